@@ -92,6 +92,9 @@ const DEPRECATED: &[(&str, Phase, &str)] = &[
 /// The metadata store as a replicated tree.
 pub const KHEPRI_DB: &str = "khepri_db";
 
+/// Stored formats and peer messages that Warren 0.1 cannot read.
+pub const WARREN_0_2: &str = "warren_0.2.0";
+
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {
     let required = |level: RequireLevel| {
@@ -122,6 +125,11 @@ pub fn core() -> Vec<Entry> {
     all.push(Properties {
         doc_url: DOCS.to_owned(),
         ..Properties::flag("warren_0.1.0", Stability::Stable, "Formats and messages of Warren 0.1")
+    });
+    all.push(Properties {
+        depends_on: needs(&["warren_0.1.0"]),
+        doc_url: DOCS.to_owned(),
+        ..Properties::flag(WARREN_0_2, Stability::Stable, "Formats and messages of Warren 0.2")
     });
     all.extend(DEPRECATED.iter().map(|(name, phase, desc)| Properties {
         doc_url: DEPRECATED_DOCS.to_owned(),

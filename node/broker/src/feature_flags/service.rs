@@ -105,8 +105,9 @@ pub struct FeatureFlags {
     version: String,
 }
 
-/// Deprecated features that this binary's own code asks about.
+/// Flags and deprecated features that this binary's own code asks about.
 struct Known {
+    warren_0_2: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -182,6 +183,7 @@ impl FeatureFlags {
         Ok(FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random_u64())),
             known: Known {
+                warren_0_2: registry.id(catalogue::WARREN_0_2),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -392,6 +394,22 @@ impl FeatureFlags {
             if denied { tracing::error!("{text}") } else { tracing::warn!("{text}") }
         }
         if denied { Err(self.message(feature.name())) } else { Ok(()) }
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.2. One atomic load.
+    pub fn has_warren_0_2(&self) -> bool {
+        self.known.warren_0_2.is_some_and(|id| self.member.states().is_on(id))
+    }
+
+    /// Refuses `feature` while a node of Warren 0.1 may be in the cluster.
+    pub fn require_warren_0_2(&self, feature: &str) -> Result<(), crate::error::BrokerError> {
+        if self.has_warren_0_2() {
+            return Ok(());
+        }
+        Err(crate::error::BrokerError::PreconditionFailed(format!(
+            "{feature} requires the feature flag '{}': enable it once all nodes are upgraded",
+            catalogue::WARREN_0_2
+        )))
     }
 
     fn message(&self, name: &str) -> String {
