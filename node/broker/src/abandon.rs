@@ -7,6 +7,13 @@
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
+/// Exit status after a failed write or sync of a log.
+pub const EXIT_LOG_WRITE_FAILED: i32 = 74;
+/// Exit status after a fault inside the metadata group.
+pub const EXIT_INTERNAL: i32 = 70;
+/// Exit status when an operator must act before the node can run.
+pub const EXIT_NEEDS_OPERATOR: i32 = 78;
+
 /// How long the last line may take: the log file may lie on the disk that does not answer.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 

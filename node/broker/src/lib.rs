@@ -8,7 +8,9 @@
 mod abandon;
 pub mod access;
 pub mod alarms;
+mod capabilities;
 pub mod cluster;
+mod config;
 pub mod connections;
 mod dangers;
 pub mod dead_letter;
@@ -21,18 +23,26 @@ pub mod limits;
 pub mod metadata;
 pub mod node;
 pub mod operations;
+mod peer_calls;
 pub mod policy;
 pub mod queue;
+pub mod queue_rpc;
+mod random;
 pub mod session;
 pub mod start;
+mod tasks;
 #[cfg(feature = "test-service")]
 pub mod test_service;
 
+pub use capabilities::Capabilities;
+pub use config::{Limits, NodeConfig};
 pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, Traffic};
 pub use dangers::Dangers;
 pub use error::BrokerError;
-pub use node::{Broker, LeaderLocator, Limits, NodeConfig};
+pub use node::Broker;
+pub use policy::LeaderLocator;
 pub use queue::protocol::{ConsumerStatus, QueuedMessage, Settlement, Traits};
+pub use queue_rpc::router::QueueRouter;
 pub use session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use session::{ConsumerSpec, Delivered, Output, Session};
 pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;

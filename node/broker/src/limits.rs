@@ -1,4 +1,4 @@
-//! Limits on connections and channels of a user or a virtual host (spec: broker-model.md, section 10).
+//! Limits on connections and channels of a user or a virtual host.
 //!
 //! They count over the whole cluster: whoever would open one more under a limit asks the other nodes what they have. Nobody
 //! asks where there is no limit. A node that does not answer has nothing that counts, so a limit may be exceeded while nodes do
@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::CallTarget;
+use warren_raft::transport::{CallTarget, Transport};
 
+use crate::connections::Connections;
 use crate::error::BrokerError;
-use crate::node::Broker;
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// Asks a node what it has of a user and of a virtual host.
 pub(crate) const USED: &str = "broker/used";
@@ -68,7 +70,20 @@ impl Drop for Admission {
     }
 }
 
-impl Broker {
+/// Enforces the limits on connections and channels.
+pub(crate) struct ConnectionLimits {
+    me: NodeId,
+    metadata: Metadata,
+    transport: Transport,
+    connections: Arc<Connections>,
+    admissions: Arc<Admissions>,
+}
+
+impl ConnectionLimits {
+    pub fn new(me: NodeId, metadata: Metadata, transport: Transport, connections: Arc<Connections>) -> Self {
+        ConnectionLimits { me, metadata, transport, connections, admissions: Arc::default() }
+    }
+
     /// Whether the user may open one more connection to the virtual host.
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
         let of_vhost = limit(self.metadata.vhost(vhost).and_then(|record| record.max_connections));
@@ -123,7 +138,7 @@ impl Broker {
         let mut asking = JoinSet::new();
         let others = self.metadata.nodes();
         let others: Vec<NodeId> = others.iter().map(|node| node.id).filter(|id| *id != self.me).collect();
-        for node in others.into_iter().filter(|node| self.links.is_up(*node)) {
+        for node in others.into_iter().filter(|node| self.transport.is_up(*node)) {
             let (transport, payload) = (self.transport.clone(), payload.clone());
             asking.spawn(async move {
                 let reply =
@@ -155,10 +170,14 @@ impl Broker {
         used
     }
 
-    /// Answers another node's [`USED`].
-    pub(crate) fn answer_used(&self, payload: &[u8]) -> Result<Used, String> {
-        let question: Question = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
-        Ok(self.used_here(&question))
+    /// Registers [`USED`].
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(USED, Callers::Any, Arc::downgrade(self), |limits, payload, replies| async move {
+            match serde_json::from_slice(&payload) {
+                Ok(question) => reply_json(&limits.used_here(&question), &replies).await,
+                Err(error) => replies.fail("invalid", error.to_string()).await,
+            }
+        });
     }
 }
 

@@ -9,6 +9,8 @@ use libfuzzer_sys::fuzz_target;
 #[allow(dead_code)]
 #[path = "../../src/cluster/identity_file.rs"]
 mod identity_file;
+#[path = "../../src/random.rs"]
+mod random;
 
 use identity_file::{Cluster, Founder, NodeIdentity};
 

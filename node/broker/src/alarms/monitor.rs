@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::{Alarms, disk};
+use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
 const HEARING: Duration = Duration::from_secs(2);
@@ -11,14 +12,14 @@ const HEARING: Duration = Duration::from_secs(2);
 const FIRST_LOOK: Duration = Duration::from_secs(5);
 
 /// Has a node know all alarms, its own included, before clients may publish, and keeps them true from then on.
-pub(crate) async fn start(alarms: &Arc<Alarms>) {
+pub(crate) async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
     alarms.look_at_memory();
     let _ = tokio::time::timeout(FIRST_LOOK, alarms.look_at_disk()).await;
     let _ = tokio::time::timeout(HEARING, heard_all(alarms)).await;
     alarms.compare();
-    tokio::spawn(hear_others(Arc::downgrade(alarms)));
-    tokio::spawn(watch_memory(Arc::downgrade(alarms)));
-    tokio::spawn(watch_disk(Arc::downgrade(alarms)));
+    tasks.spawn("peer alarms", Arc::downgrade(alarms), hear_others);
+    tasks.spawn("memory monitor", Arc::downgrade(alarms), watch_memory);
+    tasks.spawn("disk monitor", Arc::downgrade(alarms), watch_disk);
 }
 
 /// Waits until every node that can be reached has said what it is short of.

@@ -1,13 +1,13 @@
 //! Where the other nodes are, noted in `$DATA/contacts.json`: for a start at which the metadata cannot be read yet, or is lost.
 
 use std::fs;
-use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::LocalMember;
 use super::formation::Peer;
 use super::identity_file::IdentityError;
 use super::next_life::write;
-use crate::node::Broker;
 
 const CONTACTS: &str = "contacts.json";
 
@@ -24,18 +24,12 @@ pub(super) fn store_contacts(data: &Path, contacts: &[Peer]) -> Result<(), Ident
 
 /// Keeps the notes true while the node runs. To be started once the metadata is current: a log that is replayed names nodes as they
 /// were.
-pub(crate) async fn keep(broker: Weak<Broker>) {
-    let Some(mut changes) = broker.upgrade().map(|broker| broker.metadata.nodes_changed()) else { return };
-    loop {
-        let Some(noted) = broker.upgrade().map(|broker| note(&broker)) else { return };
-        if noted.await.is_err() || changes.changed().await.is_err() {
-            return;
-        }
-    }
+pub(crate) async fn keep(member: Arc<LocalMember>, data: PathBuf) {
+    let mut changes = member.metadata.nodes_changed();
+    while save(data.clone(), member.peers()).await.is_ok() && changes.changed().await.is_ok() {}
 }
 
-fn note(broker: &Arc<Broker>) -> tokio::task::JoinHandle<()> {
-    let (data, nodes) = (broker.config.data.clone(), broker.peers());
+fn save(data: PathBuf, nodes: Vec<Peer>) -> tokio::task::JoinHandle<()> {
     tokio::task::spawn_blocking(move || {
         if contacts(&data) != nodes
             && let Err(error) = store_contacts(&data, &nodes)

@@ -15,10 +15,9 @@ use serde::{Deserialize, Serialize};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::identity_file::{Cluster, Founder, NodeIdentity, not_zero, random_u64};
+use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{FeatureFlags, FlagsError};
-use crate::node::NodeConfig;
-use crate::start::StartError;
 
 /// Method of the transport's calls that [`Hello`] answers.
 pub const HELLO: &str = "cluster.hello";
@@ -119,11 +118,13 @@ const ROUNDS_A_WORD: u32 = 10;
 pub async fn find_cluster(
     identity: &NodeIdentity,
     me: &Peer,
-    config: &NodeConfig,
+    peers: &[Peer],
+    pause: Duration,
+    forced: &Forced,
     transport: &Transport,
     flags: &FeatureFlags,
-) -> Result<Membership, StartError> {
-    let others: Vec<&Peer> = config.peers.iter().filter(|p| p.name != me.name).collect();
+) -> Result<Membership, FlagsError> {
+    let others: Vec<&Peer> = peers.iter().filter(|p| p.name != me.name).collect();
     let (mut round, mut refused) = (0_u32, 0_u32);
     loop {
         let hellos = ask_all(&others, transport).await;
@@ -148,10 +149,10 @@ pub async fn find_cluster(
             }
             refused += 1;
         } else if let Some(why) = flags.incompatibility() {
-            return Err(FlagsError::Incompatible(why).into());
+            return Err(FlagsError::Incompatible(why));
         } else if hellos.len() == others.len() && others.iter().all(|p| me.name < p.name) {
             let begin: Vec<BTreeSet<String>> = hellos.iter().map(|hello| hello.begins_with.clone()).collect();
-            flags.found(&config.flags.forced, &begin)?;
+            flags.found(forced, &begin)?;
             return Ok(Membership::Founder(found(identity, me, &others, &hellos)));
         } else if round.is_multiple_of(ROUNDS_A_WORD) {
             let missing: Vec<&str> =
@@ -160,7 +161,6 @@ pub async fn find_cluster(
         }
         round += 1;
         // Nodes that are started together find each other at once.
-        let pause = config.discovery_pause;
         tokio::time::sleep(if round < QUICK_ROUNDS { pause.min(QUICK_PAUSE) } else { pause }).await;
     }
 }
@@ -178,14 +178,14 @@ async fn hold_turn(
     others: &[&Peer],
     transport: &Transport,
     flags: &FeatureFlags,
-) -> Result<Result<(), NotTaken>, StartError> {
+) -> Result<Result<(), NotTaken>, FlagsError> {
     let Some(peer) = others.iter().find(|peer| peer.name == member) else {
         return Ok(Err(NotTaken::Yet(format!("{member} is not among the configured nodes"))));
     };
     match flags.begin_join(transport, CallTarget::Address(peer.address.clone())).await {
         Ok(()) => Ok(Ok(())),
         Err(CallError::Failed { code, message }) if code == INCOMPATIBLE_FLAGS || code == INCOMPATIBLE_VERSION => {
-            Err(FlagsError::Incompatible(message).into())
+            Err(FlagsError::Incompatible(message))
         }
         Err(error) => Ok(Err(NotTaken::Yet(format!("{member}: {error}")))),
     }

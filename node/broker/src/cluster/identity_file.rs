@@ -10,6 +10,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use warren_proto::ids::Incarnation;
 
+pub use crate::random::random_u64;
+
 /// A member of the metadata group as the cluster was formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
@@ -199,21 +201,9 @@ fn founders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Founder>, 
     Ok(founders)
 }
 
-/// A random number that is not zero.
-pub fn random_u64() -> u64 {
-    let mut bytes = [0; 8];
-    loop {
-        if getrandom::fill(&mut bytes).is_err() {
-            // No entropy source: time and address-space layout are the best that is left.
-            let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-            let here = std::ptr::from_ref(&bytes) as usize as u64;
-            bytes = (now.as_nanos() as u64 ^ here.rotate_left(32)).to_le_bytes();
-        }
-        let n = u64::from_le_bytes(bytes);
-        if n != 0 {
-            return n;
-        }
-    }
+/// The databases of the metadata and of the queues.
+pub(crate) fn database_paths(data: &Path, queues_data: &Path) -> [PathBuf; 2] {
+    [data.join("metadata"), queues_data.join("queues")]
 }
 
 #[cfg(test)]

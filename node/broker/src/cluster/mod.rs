@@ -1,11 +1,16 @@
 //! Which nodes there are, and how this one became one of them.
 
+mod admission;
 pub mod contacts;
 pub mod dns;
 pub mod formation;
+pub(crate) mod hello;
 pub mod identity_file;
 pub mod join;
+mod local_member;
 pub mod next_life;
 pub mod removal;
 pub mod standalone;
 pub mod voters;
+
+pub(crate) use local_member::{LocalMember, known_peers};

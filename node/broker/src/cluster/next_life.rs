@@ -13,9 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::contacts::store_contacts;
 use super::formation::Peer;
-use super::identity_file::{Cluster, IdentityError, NodeIdentity, random_u64};
+use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths, random_u64};
 use crate::feature_flags::file::FlagFile;
-use crate::start::database_paths;
 
 const NEXT_LIFE: &str = "next-life.json";
 

@@ -1,4 +1,4 @@
-//! A node that knows of no metadata leader asks its peers where it stands (spec: operations.md, section 5.5).
+//! A node that knows of no metadata leader asks its peers where it stands.
 //!
 //! Nobody talks to a removed member of the metadata group, which to that member looks as if it were cut off. A peer answers
 //! once it has compared itself with the leader, and ids of members never return: "no" is final, and the node ends.
@@ -6,7 +6,7 @@
 //! One that belongs may not know the leader's address, or the leader not its own: it has just joined by way of another node,
 //! or came back under a name that was removed. So the question says where the asker is, and the answer where the others are.
 
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,10 +15,9 @@ use tokio::task::JoinSet;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
+use super::LocalMember;
 use super::formation::Peer;
-use crate::abandon::abandon;
-use crate::node::Broker;
-use crate::start::EXIT_DAMAGED;
+use crate::abandon::{EXIT_NEEDS_OPERATOR, abandon};
 
 /// Method of the transport's calls that [`Standing`] answers.
 pub const STANDING: &str = "cluster.standing";
@@ -60,12 +59,12 @@ pub(super) async fn ask(peer: &Peer, payload: Bytes, transport: &Transport) -> R
     Ok(serde_json::from_slice(&reply).ok())
 }
 
-impl Broker {
+impl LocalMember {
     /// Whether peers say that this node's member was removed from the metadata group, and none says that it was not.
     pub(crate) async fn was_removed(&self) -> bool {
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let Some(status) = status else { return false };
-        let from = Peer { name: self.config.name.clone(), address: self.config.peer_address.clone() };
+        let from = self.own.clone();
         let question = Question { cluster: self.cluster.id, member: status.me.0, from };
         let Ok(payload) = serde_json::to_vec(&question) else { return false };
         let payload = Bytes::from(payload);
@@ -111,37 +110,31 @@ impl Broker {
         if belongs {
             self.transport.set_peer(id, &question.from.name, &question.from.address);
         }
-        Ok(Standing { belongs, nodes: self.recorded_nodes() })
-    }
-
-    fn recorded_nodes(&self) -> Vec<Peer> {
-        let nodes = self.metadata.nodes();
-        nodes.iter().map(|n| Peer { name: n.name.to_string(), address: n.address.clone() }).collect()
+        Ok(Standing { belongs, nodes: self.peers() })
     }
 
     /// All other nodes that are configured, founded the cluster, belonged to it when this node heard of it last, or were
     /// named to it since.
     fn peers_to_ask(&self) -> Vec<Peer> {
-        let configured = self.config.peers.iter().cloned();
+        let configured = self.configured.iter().cloned();
         let founders = self.cluster.founders.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
         let told = self.transport.peers().into_iter().map(|(_, name, address)| Peer { name, address });
-        let all = configured.chain(founders).chain(self.recorded_nodes()).chain(told);
-        let mut all: Vec<Peer> = all.filter(|peer| peer.name != self.config.name).collect();
+        let all = configured.chain(founders).chain(self.peers()).chain(told);
+        let mut all: Vec<Peer> = all.filter(|peer| peer.name != self.own.name).collect();
         all.sort_by(|a, b| (&a.name, &a.address).cmp(&(&b.name, &b.address)));
         all.dedup();
         all
     }
 }
 
-/// Ends the process of a node that was removed while it ran, cut off from the others. Runs until the broker is gone.
-pub(crate) async fn watch(broker: Weak<Broker>) {
+/// Ends the process of a node that was removed while it ran, cut off from the others.
+pub(crate) async fn watch(member: Arc<LocalMember>) {
     let mut leaderless = false;
     loop {
         tokio::time::sleep(LOOK).await;
-        let Some(broker) = broker.upgrade() else { return };
-        let before = std::mem::replace(&mut leaderless, broker.metadata.leader().is_none());
-        if before && leaderless && broker.was_removed().await {
-            abandon(EXIT_DAMAGED, || tracing::error!("{ADVICE}"));
+        let before = std::mem::replace(&mut leaderless, member.metadata.leader().is_none());
+        if before && leaderless && member.was_removed().await {
+            abandon(EXIT_NEEDS_OPERATOR, || tracing::error!("{ADVICE}"));
         }
     }
 }

@@ -7,8 +7,7 @@ use warren_raft::driver::make_alone;
 use warren_raft::log_store::{LogStore, StoreError, Write};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
-use super::identity_file::{Founder, IdentityError, NodeIdentity};
-use crate::start::database_paths;
+use super::identity_file::{Founder, IdentityError, NodeIdentity, database_paths};
 
 /// Groups written at once.
 const BATCH: usize = 256;

@@ -1,4 +1,4 @@
-//! Who votes in the metadata group (spec: metadata-store.md, section 8): five members at most. Those beyond only follow, which
+//! Who votes in the metadata group: five members at most. Those beyond only follow, which
 //! keeps the cost of a write, and the number of nodes that a node waits for when it starts, from growing with the cluster.
 //!
 //! A follower takes the place of a voter that leaves, or whose node has been away for so long that it is taken for lost. The
@@ -6,7 +6,6 @@
 //! leader goes on.
 
 use std::collections::HashMap;
-use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,7 +14,7 @@ use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
 
-use crate::node::Broker;
+use crate::metadata::Metadata;
 
 /// Voters at most.
 pub const VOTERS: usize = 5;
@@ -75,18 +74,17 @@ fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -
     Some(MemberChange::Add(Member { role: MemberRole::Promotable { target: 0 }, ..*next }))
 }
 
-/// Runs until the broker is gone.
-pub(crate) async fn watch(broker: Weak<Broker>) {
+/// Maintains the voters while this node leads. One that is down for `replace_after` loses its vote to a non-voter.
+pub(crate) async fn watch(metadata: Metadata, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         tokio::time::sleep(LOOK).await;
-        let Some(broker) = broker.upgrade() else { return };
-        let Some(host) = broker.metadata.host() else { continue };
+        let Some(host) = metadata.host() else { continue };
         let Some(status) = host.status(GroupId::METADATA) else { continue };
         let nodes: Vec<NodeId> = status.membership.members.iter().map(|m| m.node).collect();
         let now = Instant::now();
-        away.retain(|node, _| nodes.contains(node) && !broker.links.is_up(*node));
-        for node in nodes.into_iter().filter(|node| !broker.links.is_up(*node)) {
+        away.retain(|node, _| nodes.contains(node) && !metadata.is_up(*node));
+        for node in nodes.into_iter().filter(|node| !metadata.is_up(*node)) {
             away.entry(node).or_insert(now);
         }
         if status.role != Role::Leader {
@@ -94,7 +92,7 @@ pub(crate) async fn watch(broker: Weak<Broker>) {
         }
         let health = |node: NodeId| match away.get(&node) {
             None => Health::Up,
-            Some(since) if now.duration_since(*since) >= broker.config.voter_replacement => Health::Lost,
+            Some(since) if now.duration_since(*since) >= replace_after => Health::Lost,
             Some(_) => Health::Away,
         };
         let Some(change) = next_change(&status.membership, status.me, health) else { continue };

@@ -21,9 +21,8 @@ mod service;
 pub mod states;
 #[cfg(test)]
 mod tests;
-mod uses;
 
 pub use controller::{EnableError, Planned};
 pub use inventory::{Incompatible, Inventory, check_compatible};
-pub(crate) use service::{ASK, JOIN_TURN, join_turn};
+pub(crate) use service::join_turn;
 pub use service::{Feature, FeatureFlags, FlagSettings, FlagsError};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,8 +24,9 @@ use super::member::{Answer, Ask, AskError, Description, Host, Member};
 use super::registry::{FlagId, Properties, Registry};
 use super::states::State;
 use super::{catalogue, definitions};
-use crate::cluster::identity_file::random_u64;
-use crate::node::Broker;
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls};
+use crate::random::random_u64;
 
 /// Method by which a controller asks a node.
 pub const ASK: &str = "feature_flags.ask";
@@ -178,7 +179,7 @@ impl FeatureFlags {
         }
         let member = Arc::new(member);
         let cluster =
-            Arc::new(Cluster { member: Arc::clone(&member), transport: OnceLock::new(), broker: OnceLock::new() });
+            Arc::new(Cluster { member: Arc::clone(&member), transport: OnceLock::new(), metadata: OnceLock::new() });
         let nodes: Arc<dyn Nodes> = Arc::clone(&cluster) as Arc<dyn Nodes>;
         Ok(FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random_u64())),
@@ -288,10 +289,20 @@ impl FeatureFlags {
         self.refused.lock().clone()
     }
 
-    /// The broker is there: deprecated features can be looked for.
-    pub(crate) fn connect(&self, broker: &Arc<Broker>) {
-        let _ = self.cluster.broker.set(Arc::downgrade(broker));
-        self.member.connect(Box::new(HostOf(Arc::downgrade(broker))));
+    /// Sets the sources of the node list and of feature usage, which start later than the flags.
+    pub(crate) fn connect(&self, metadata: Metadata, host: Box<dyn Host>) {
+        let _ = self.cluster.metadata.set(metadata);
+        self.member.connect(host);
+    }
+
+    /// Registers the calls by which other nodes read and change this node's flags.
+    pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(ASK, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
+            flags.answer_ask(&payload, &replies).await;
+        });
+        calls.register(JOIN_TURN, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
+            flags.answer_join(&payload, &replies).await;
+        });
     }
 
     pub(crate) fn set_transport(&self, transport: &Transport) {
@@ -326,16 +337,14 @@ impl FeatureFlags {
         Ok(())
     }
 
-    /// Looks after what was left undecided, unwritten or different. Runs until the broker is gone.
-    pub(crate) async fn look_after(self: Arc<Self>, broker: Weak<Broker>) {
+    /// Looks after what was left undecided, unwritten or different.
+    pub(crate) async fn look_after(self: Arc<Self>) {
         for tick in 1_u64.. {
             let compare = tokio::select! {
                 () = tokio::time::sleep(TICK) => tick.is_multiple_of(COMPARE),
                 () = self.compare.notified() => true,
             };
-            let Some(strong) = broker.upgrade() else { return };
-            self.show(&strong).await;
-            drop(strong);
+            self.show().await;
             if tick.is_multiple_of(WRITE_AGAIN) {
                 self.member.write_again();
             }
@@ -345,17 +354,18 @@ impl FeatureFlags {
 
     /// Notes in the metadata what is enabled, for whoever looks there; nothing reads it to decide anything. The node that
     /// leads the metadata does it.
-    async fn show(&self, broker: &Broker) {
-        if broker.metadata.leader() != Some(broker.me) {
+    async fn show(&self) {
+        let Some(metadata) = self.cluster.metadata.get() else { return };
+        if metadata.leader() != Some(NodeId::of_name(self.member.node())) {
             return;
         }
         let enabled = self.enabled();
-        let shown = records::FeatureFlags::get(&broker.metadata.tree());
+        let shown = records::FeatureFlags::get(&metadata.tree());
         if shown.is_ok_and(|shown| shown.is_some_and(|shown| shown.record.enabled == enabled)) {
             return;
         }
         let record = records::FeatureFlags { enabled, ..records::FeatureFlags::default() };
-        if let Err(error) = broker.metadata.write(record.put()).await {
+        if let Err(error) = metadata.write(record.put()).await {
             tracing::debug!(%error, "the enabled feature flags could not be noted in the metadata");
         }
     }
@@ -507,7 +517,7 @@ impl FeatureFlags {
     // --- Other nodes.
 
     /// Answers a controller.
-    pub(crate) async fn answer_ask(&self, payload: &[u8], replies: &Replies) {
+    async fn answer_ask(&self, payload: &[u8], replies: &Replies) {
         let ask: Ask = match serde_json::from_slice(payload) {
             Ok(ask) => ask,
             Err(error) => return replies.fail("unreadable", error.to_string()).await,
@@ -534,7 +544,7 @@ impl FeatureFlags {
     }
 
     /// Holds the turn for a node that joins, until it has joined or gives up.
-    pub(crate) async fn answer_join(&self, payload: &[u8], replies: &Replies) {
+    async fn answer_join(&self, payload: &[u8], replies: &Replies) {
         let guest: Inventory = match serde_json::from_slice(payload) {
             Ok(guest) => guest,
             Err(error) => return replies.fail("unreadable", error.to_string()).await,
@@ -642,19 +652,13 @@ impl Introduction for FeatureFlags {
 struct Cluster {
     member: Arc<Member>,
     transport: OnceLock<Transport>,
-    broker: OnceLock<Weak<Broker>>,
-}
-
-impl Cluster {
-    fn broker(&self) -> Option<Arc<Broker>> {
-        self.broker.get().and_then(Weak::upgrade)
-    }
+    metadata: OnceLock<Metadata>,
 }
 
 impl Nodes for Cluster {
     fn members(&self) -> Vec<String> {
-        let mut names: Vec<String> = match self.broker() {
-            Some(broker) => broker.metadata().nodes().iter().map(|node| node.name.to_string()).collect(),
+        let mut names: Vec<String> = match self.metadata.get() {
+            Some(metadata) => metadata.nodes().iter().map(|node| node.name.to_string()).collect(),
             None => Vec::new(),
         };
         let me = self.member.node();
@@ -706,17 +710,5 @@ fn refusal(error: CallError) -> AskError {
             _ => AskError::Unreachable(message),
         },
         other => AskError::Unreachable(other.to_string()),
-    }
-}
-
-struct HostOf(Weak<Broker>);
-
-impl Host for HostOf {
-    fn uses(&self, feature: &str) -> bool {
-        self.0.upgrade().is_some_and(|broker| broker.uses_feature(feature))
-    }
-
-    fn behind(&self, version: u16) -> super::member::Behind {
-        self.0.upgrade().map(|broker| broker.below_machine_version(version)).unwrap_or_default()
     }
 }

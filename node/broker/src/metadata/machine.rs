@@ -1,23 +1,21 @@
 //! The metadata tree as a replicated state machine of this node.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use warren_metastore::machine::{Machine, Meta, encode_drop_dedups};
-use warren_metastore::records::{Delta, Queue, QueueKind, RecordChange, Stored, record_changes};
+use warren_metastore::records::{Delta, Queue, RecordChange, record_changes};
 use warren_metastore::tree::Changes;
 use warren_proto::batch::{Batch, BatchBuilder};
-use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
+use warren_proto::ids::{MachineVersion, NodeId, Reference};
 use warren_raft::machine::{
     Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
 };
 
 use super::Shared;
-use crate::queue::classic_host::ClassicHost;
-use crate::queue::supervisor::QueueChange;
 
 /// Commands between snapshots (`metadata_store.khepri.snapshot_interval`), as reclaimable bytes.
 const RECLAIMABLE_PER_COMMAND: u64 = 512;
@@ -66,34 +64,9 @@ impl MetaMachine {
         }
     }
 
-    /// Classic queues run where they are declared, and cost nothing to start: they are there as soon as their records are. Members
-    /// of quorum queues are started and ended by the supervisor.
     fn note_queue(&self, delta: &Delta<Queue>) {
-        let tell = |change: fn(GroupId) -> QueueChange, queue: &Stored<Queue>| {
-            let _ = self.shared.queue_changes.send(change(queue.group));
-        };
-        match delta.removed() {
-            Some(old) if old.kind == QueueKind::Classic => self.at_home(old, ClassicHost::stop),
-            Some(old) => tell(QueueChange::Deleted, old),
-            None => {}
-        }
-        match delta.changed() {
-            Some(new) if new.kind != QueueKind::Classic => tell(QueueChange::Changed, new),
-            _ => {}
-        }
-        match delta.created() {
-            Some(new) if new.kind == QueueKind::Classic => self.at_home(new, ClassicHost::start),
-            Some(new) => tell(QueueChange::Created, new),
-            None => {}
-        }
-    }
-
-    /// Does something about a classic queue where it runs on this node.
-    fn at_home(&self, queue: &Stored<Queue>, act: fn(&ClassicHost, GroupId)) {
-        if queue.home == self.shared.node
-            && let Some(classic) = self.shared.classic.get().and_then(Weak::upgrade)
-        {
-            act(&classic, queue.group);
+        for observer in self.shared.observers.read().iter() {
+            observer.queue_changed(delta);
         }
     }
 }

@@ -3,20 +3,22 @@
 pub(crate) mod batch;
 mod follow;
 mod machine;
+mod peers;
 mod pending;
 mod reads;
 pub(crate) mod visibility;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use warren_metastore::machine::{MAX_COMMAND, Reply, Request, RequestId, Write, encode_dedup_ack};
 use warren_metastore::projections::Projections;
+use warren_metastore::records::{Delta, Queue};
 use warren_metastore::subscription::{Compacted, Event};
 use warren_metastore::tree::{MetaError, Pattern, Tree};
 use warren_proto::ids::{GroupId, NodeId, Reference};
@@ -26,9 +28,6 @@ use warren_raft::transport::Transport;
 
 pub use machine::MetaMachine;
 
-use crate::queue::classic_host::ClassicHost;
-use crate::queue::links::Links;
-use crate::queue::supervisor::QueueChange;
 use follow::Followed;
 use pending::Pending;
 use visibility::Visibility;
@@ -69,8 +68,16 @@ pub enum Favor {
     Consistency,
 }
 
+/// Notified of changed records, after the projections show them and before the write is acknowledged.
+///
+/// Called while the entry is applied, also during log replay, so it must not block.
+pub(crate) trait Observer: Send + Sync {
+    /// A queue was declared, updated or deleted.
+    fn queue_changed(&self, delta: &Delta<Queue>);
+}
+
 /// What the metadata group's member on this node shares with everybody else on it.
-pub struct Shared {
+struct Shared {
     node: NodeId,
     /// Distinguishes this process's requests from those of its earlier lives.
     origin: u64,
@@ -82,8 +89,7 @@ pub struct Shared {
     log_ms: AtomicU64,
     /// Since when this node knows of no leader of the group.
     leaderless: Mutex<Option<Instant>>,
-    /// The classic queues of this node.
-    classic: OnceLock<Weak<ClassicHost>>,
+    observers: RwLock<Vec<Arc<dyn Observer>>>,
     /// Sent to whenever policies changed.
     policies: watch::Sender<()>,
     /// Sent to whenever records of nodes changed.
@@ -92,18 +98,17 @@ pub struct Shared {
     current: AtomicBool,
     /// What quorum queues do where neither their arguments nor policies say so.
     queue_defaults: Config,
-    queue_changes: mpsc::UnboundedSender<QueueChange>,
     visibility: OnceLock<Visibility>,
     followed: Followed,
 }
 
-/// See the module's head. Cheap to clone.
+/// A handle to the replicated metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
     shared: Arc<Shared>,
     next_seq: Arc<AtomicU64>,
     host: Arc<OnceLock<Host<MetaMachine>>>,
-    links: Arc<OnceLock<Arc<Links>>>,
+    transport: Arc<OnceLock<Transport>>,
     limits: WriteLimits,
 }
 
@@ -160,14 +165,8 @@ impl Shared {
 }
 
 impl Metadata {
-    /// Access for this process, on `node`. Quorum queues that are declared, changed and deleted are named to `queue_changes`.
-    pub fn new(
-        node: NodeId,
-        origin: u64,
-        limits: WriteLimits,
-        queue_defaults: Config,
-        queue_changes: mpsc::UnboundedSender<QueueChange>,
-    ) -> Self {
+    /// Access for this process, on `node`.
+    pub fn new(node: NodeId, origin: u64, limits: WriteLimits, queue_defaults: Config) -> Self {
         Metadata {
             shared: Arc::new(Shared {
                 node,
@@ -177,25 +176,24 @@ impl Metadata {
                 answered: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
-                classic: OnceLock::new(),
+                observers: RwLock::default(),
                 policies: watch::Sender::new(()),
                 nodes: watch::Sender::new(()),
                 current: AtomicBool::new(false),
                 queue_defaults,
-                queue_changes,
                 visibility: OnceLock::new(),
                 followed: Followed::default(),
             }),
             next_seq: Arc::new(AtomicU64::new(1)),
             host: Arc::default(),
-            links: Arc::default(),
+            transport: Arc::default(),
             limits,
         }
     }
 
-    /// What the group's member on this node shares.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
-        Arc::clone(&self.shared)
+    /// Adds an observer of the changes that are applied from now on.
+    pub(crate) fn observe(&self, observer: Arc<dyn Observer>) {
+        self.shared.observers.write().push(observer);
     }
 
     /// A machine for this node's member.
@@ -203,11 +201,10 @@ impl Metadata {
         MetaMachine::new(Arc::clone(&self.shared))
     }
 
-    /// Names the group's host, the way to peers, and who runs the classic queues of this node. The first call counts.
-    pub fn connect(&self, host: Host<MetaMachine>, links: Arc<Links>, classic: &Arc<ClassicHost>) {
-        let _ = self.shared.classic.set(Arc::downgrade(classic));
+    /// Sets the group's host and the transport. Only the first call has an effect.
+    pub fn connect(&self, host: Host<MetaMachine>, transport: Transport) {
+        let _ = self.transport.set(transport);
         let _ = self.host.set(host);
-        let _ = self.links.set(links);
     }
 
     /// From now on, answers to writes wait until other nodes have seen them, so long at most. The first call counts.
@@ -223,13 +220,6 @@ impl Metadata {
         // What the group says of itself is a moment older than what was answered.
         let applied = self.shared.projections.peek().applied().index();
         visibility.wait(applied, self.shared.others().into_iter()).await;
-    }
-
-    /// How far this node's tree is, once it is as far as `index`, or after a while.
-    pub(crate) async fn applied_within(&self, index: u64, patience: Duration) -> Option<u64> {
-        let host = self.host.get()?;
-        let _ = tokio::time::timeout(patience, host.wait_applied(GroupId::METADATA, index)).await;
-        Some(host.status(GroupId::METADATA)?.applied)
     }
 
     /// The Raft host of the metadata group.
@@ -333,8 +323,8 @@ impl Metadata {
         let outcome = loop {
             if Instant::now() >= next_copy {
                 next_copy = Instant::now() + RETRY;
-                if let (Some(leader), Some(links)) = (self.leader(), self.links.get()) {
-                    links.to_metadata(leader, command.clone());
+                if let Some(leader) = self.leader() {
+                    self.forward(leader, command.clone());
                     copies += 1;
                 }
             }
@@ -373,10 +363,10 @@ impl Metadata {
         }
         let all = std::mem::take(&mut *answered);
         drop(answered);
-        if let (Some(leader), Some(links)) = (self.leader(), self.links.get()) {
+        if let Some(leader) = self.leader() {
             let mut command = Vec::new();
             encode_dedup_ack(&all, &mut command);
-            links.to_metadata(leader, command.into());
+            self.forward(leader, command.into());
         }
     }
 
@@ -388,10 +378,10 @@ impl Metadata {
 
     /// Whether a majority of the group's voters is there, as far as this node knows.
     pub(crate) fn has_majority(&self) -> bool {
-        let (Some(host), Some(links)) = (self.host.get(), self.links.get()) else { return false };
+        let Some(host) = self.host.get() else { return false };
         host.status(GroupId::METADATA).is_some_and(|status| {
             let voters = status.membership.voters().count();
-            let up = status.membership.voters().filter(|voter| links.is_up(voter.node)).count();
+            let up = status.membership.voters().filter(|voter| self.is_up(voter.node)).count();
             status.leader.is_some() && up * 2 > voters
         })
     }
@@ -439,9 +429,8 @@ mod tests {
     use super::*;
 
     fn unconnected() -> Metadata {
-        let (queue_changes, _) = mpsc::unbounded_channel();
         let limits = WriteLimits { timeout: Duration::from_millis(20), fail_fast_after: Some(Duration::from_secs(60)) };
-        Metadata::new(NodeId(1), 7, limits, Config::default(), queue_changes)
+        Metadata::new(NodeId(1), 7, limits, Config::default())
     }
 
     #[tokio::test]

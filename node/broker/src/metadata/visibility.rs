@@ -19,7 +19,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::broker_message::Kind;
 use warren_raft::transport::{CallTarget, Transport};
 
-use crate::queue::links::send_one;
+use super::peers::send_one;
 
 /// Method of the transport's calls by which a node is asked to say when it has applied an index.
 pub(crate) const APPLIED: &str = "metadata.applied";

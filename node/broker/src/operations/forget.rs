@@ -15,10 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Node, NodeMaintenance, Queue, QueueKind, Stored};
+use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::driver::{ChangeError, MemberChange};
 
+use crate::capabilities::Capabilities;
 use crate::cluster::formation::{self, NoHello, Peer};
 use crate::metadata::WriteError;
 use crate::node::Broker;
@@ -64,7 +65,7 @@ impl Broker {
     pub fn queues_with_member(&self, node: NodeId) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let has = |target: &&Arc<QueueTarget>| {
-            target.kind == QueueKind::Quorum && target.members().iter().any(|member| member.node == node)
+            Capabilities::of(target.kind).replicated && target.members().iter().any(|member| member.node == node)
         };
         view.queues().filter(has).cloned().collect()
     }
@@ -73,7 +74,7 @@ impl Broker {
     fn queues_alone_on(&self, node: NodeId) -> Vec<Arc<Stored<Queue>>> {
         let alone = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) if owner.node == node => true,
-            _ => queue.kind == QueueKind::Classic && queue.home == node,
+            _ => !Capabilities::of(queue.kind).replicated && queue.home == node,
         };
         self.metadata.queues().into_iter().filter(|queue| alone(queue)).collect()
     }

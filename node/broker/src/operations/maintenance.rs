@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{MaintenanceStatus, NodeMaintenance, QueueKind};
+use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use super::members::TRANSFER_TIME;
+use crate::capabilities::Capabilities;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 
@@ -94,7 +95,7 @@ impl Broker {
     fn led_queues(&self) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let led = |t: &&Arc<QueueTarget>| {
-            t.kind == QueueKind::Quorum && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
+            Capabilities::of(t.kind).replicated && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
         };
         view.queues().filter(led).cloned().collect()
     }

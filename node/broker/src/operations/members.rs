@@ -12,16 +12,18 @@ use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{self, Queue, QueueKind, Stored};
+use warren_metastore::records::{self, Queue, Stored};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::machine::Role;
 use warren_raft::transport::{CallError, CallTarget};
 
+use crate::capabilities::Capabilities;
 use crate::cluster::identity_file::random_u64;
 use crate::metadata::WriteError;
 use crate::node::Broker;
+use crate::peer_calls::{Callers, PeerCalls};
 
 /// The call by which a node has a queue's leader do something.
 pub(crate) const ORDER: &str = "queues/order";
@@ -213,8 +215,18 @@ impl From<WriteError> for MemberError {
 }
 
 impl Broker {
+    /// Registers [`ORDER`].
+    pub(crate) fn register_member_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(ORDER, Callers::Any, Arc::downgrade(self), |broker, payload, replies| async move {
+            match broker.take_order(&payload).await {
+                Ok(()) => drop(replies.send("{}").await),
+                Err(refused) => replies.fail(refused.word(), "membership change failed").await,
+            }
+        });
+    }
+
     /// Carries out another node's order.
-    pub(crate) async fn take_order(&self, payload: &[u8]) -> Result<(), Refused> {
+    async fn take_order(&self, payload: &[u8]) -> Result<(), Refused> {
         let order: OrderFor = serde_json::from_slice(payload).map_err(|_| Refused::Again)?;
         self.carry_out(GroupId(order.group), order.order).await
     }
@@ -316,7 +328,7 @@ impl Broker {
     }
 
     pub(super) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {
-        if target.kind != QueueKind::Quorum {
+        if !Capabilities::of(target.kind).replicated {
             return Err(MemberError::NotQuorum);
         }
         let found = Queue::get(&self.metadata.tree(), &target.vhost, &target.name);
@@ -480,7 +492,7 @@ impl Broker {
     /// Members of this node that are lost with its old data, or cannot be read, are replaced by new ones, and those that the
     /// group does not know yet are named to it again.
     pub(crate) async fn complete_members(&self) {
-        let quorum = self.metadata.queues().into_iter().filter(|q| q.kind == QueueKind::Quorum);
+        let quorum = self.metadata.queues().into_iter().filter(|q| Capabilities::of(q.kind).replicated);
         // One without a leader takes its time, and keeps no other waiting.
         stream::iter(quorum)
             .for_each_concurrent(AT_ONCE, |queue| async move { self.complete_member(&queue).await })

@@ -4,6 +4,7 @@
 pub(crate) mod arguments;
 pub(crate) mod binding;
 pub(crate) mod exchange;
+pub(crate) mod expiry;
 pub mod forget;
 pub mod maintenance;
 pub mod members;

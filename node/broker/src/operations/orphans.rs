@@ -26,7 +26,7 @@ const FENCE: Duration = Duration::from_secs(5);
 
 /// Works until the broker is gone. `left`: queues that lost their last consumer. `dead`: those that the last process left
 /// behind and that could not be deleted yet.
-pub(crate) async fn run(broker: Weak<Broker>, mut left: mpsc::UnboundedReceiver<GroupId>, dead: HashSet<GroupId>) {
+pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver<GroupId>, dead: HashSet<GroupId>) {
     let (mut abandoned, mut dead) = (HashSet::new(), dead);
     let mut pause = if dead.is_empty() { LOOK } else { PAUSE };
     let mut look_at = Instant::now() + pause;

@@ -7,10 +7,9 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use warren_metastore::records::{Node, Queue, QueueKind, Stored};
+use warren_metastore::records::{Node, Queue, Stored};
 use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::driver::GroupStatus;
@@ -18,6 +17,8 @@ use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
 use super::members::{AT_ONCE, MemberError, Order, Part, REMOVE_TIME};
+use crate::capabilities::Capabilities;
+pub use crate::config::Reconciliation;
 use crate::node::Broker;
 use crate::policy;
 
@@ -30,34 +31,6 @@ const GHOST: u32 = 3;
 const REPAIRS: usize = 2_000;
 /// Queues that one round gives a member.
 const ROUND: usize = 256;
-
-/// Continuous membership reconciliation (`quorum_queue.continuous_membership_reconciliation`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reconciliation {
-    /// Whether it is on.
-    pub enabled: bool,
-    /// Members that every quorum queue is to have; a queue's own `x-quorum-target-group-size` and its policies'
-    /// `target-group-size` count where they are higher.
-    pub target_size: Option<usize>,
-    /// Whether members on nodes that left the cluster are removed.
-    pub auto_remove: bool,
-    /// Time between two rounds.
-    pub interval: Duration,
-    /// Time from what may have changed something, such as a new node or queue, to the next round.
-    pub trigger_interval: Duration,
-}
-
-impl Default for Reconciliation {
-    fn default() -> Self {
-        Reconciliation {
-            enabled: false,
-            target_size: None,
-            auto_remove: false,
-            interval: Duration::from_secs(3600),
-            trigger_interval: Duration::from_secs(10),
-        }
-    }
-}
 
 /// Differences between groups and records, and how many looks in a row saw them.
 #[derive(Debug, Default)]
@@ -128,7 +101,7 @@ impl Broker {
     }
 
     fn led_here(&self) -> impl Iterator<Item = (Arc<Stored<Queue>>, GroupStatus)> {
-        let queues = self.metadata.queues().into_iter().filter(|q| q.kind == QueueKind::Quorum);
+        let queues = self.metadata.queues().into_iter().filter(|q| Capabilities::of(q.kind).replicated);
         queues.filter_map(|queue| {
             let status = self.queues.status(queue.group)?;
             (status.role == Role::Leader && !status.membership.is_joint()).then_some((queue, status))

@@ -5,8 +5,8 @@ use warren_metastore::records::Definition;
 use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
 
+use super::LeaderLocator;
 use super::merge::delivery_limit;
-use crate::node::LeaderLocator;
 
 /// What a queue was declared with and what its policies say, by the key that both have.
 struct Sources<'a> {

@@ -5,9 +5,11 @@
 
 mod effective;
 mod keys;
+mod leader_locator;
 mod merge;
 
 pub(crate) use effective::{leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
 pub(crate) use keys::term;
 pub use keys::{Kind, problems};
+pub use leader_locator::LeaderLocator;
 pub use merge::merged;

@@ -21,6 +21,7 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::wire;
+use crate::metadata::Metadata;
 use crate::session::registry::Sessions;
 
 /// Bytes of one frame after which a new one is begun.
@@ -39,10 +40,6 @@ enum Outgoing {
 pub trait LocalQueues: Send + Sync + 'static {
     /// Hands a request to the queue on this node. What cannot be taken is answered with `NotLeader`.
     fn accept(&self, to: ToQueue);
-    /// Hands an encoded metadata command from a node to the metadata group's member on this node.
-    fn accept_metadata(&self, from: NodeId, command: Bytes);
-    /// The metadata's leader says that other nodes have applied its log so far.
-    fn metadata_applied(&self, leader: NodeId, index: u64);
 }
 
 /// Sends requests to queues and events to sessions, wherever they are.
@@ -118,18 +115,8 @@ impl Links {
         }
     }
 
-    /// Sends a metadata command to the metadata group's member on `node`. Where the lane is full it is dropped: whoever waits for
-    /// an answer sends it again.
-    pub fn to_metadata(&self, node: NodeId, command: Bytes) {
-        if node != self.me {
-            let _ = send_one(&self.transport, node, peer::broker_message::Kind::MetadataCommand(command));
-        } else if let Some(local) = self.local.get() {
-            local.accept_metadata(node, command);
-        }
-    }
-
     /// A frame of broker traffic from a peer.
-    pub fn received(&self, from: NodeId, frame: Bytes) {
+    pub fn received(&self, from: NodeId, frame: Bytes, metadata: &Metadata) {
         let frame = match peer::BrokerFrame::decode(frame) {
             Ok(frame) => frame,
             Err(error) => {
@@ -144,11 +131,11 @@ impl Links {
                 Some(Kind::ToQueue(to)) => wire::decode_to_queue(to).map(|to| local.accept(to)),
                 Some(Kind::ToSession(to)) => wire::decode_to_session(to).map(|to| self.arrived(from, to)),
                 Some(Kind::MetadataCommand(command)) => {
-                    local.accept_metadata(from, command);
+                    metadata.accept_command(from, command);
                     Ok(())
                 }
                 Some(Kind::MetadataApplied(index)) => {
-                    local.metadata_applied(from, index);
+                    metadata.accept_applied(from, index);
                     Ok(())
                 }
                 // Something that a newer peer knows.
@@ -269,13 +256,6 @@ impl Outlet {
             }
         }
     }
-}
-
-/// Sends a message of its own, without waiting behind anything; false = the lane is full.
-pub(crate) fn send_one(transport: &Transport, node: NodeId, kind: peer::broker_message::Kind) -> bool {
-    let frame = peer::BrokerFrame { messages: vec![peer::BrokerMessage { kind: Some(kind) }] };
-    let payload = Bytes::from(frame.encode_to_vec());
-    transport.send(node, Lane::Queue, peer::Frame { kind: Some(peer::frame::Kind::Broker(payload)) }).is_ok()
 }
 
 fn encode(outgoing: Outgoing) -> peer::BrokerMessage {

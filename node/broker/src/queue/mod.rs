@@ -1,7 +1,9 @@
 //! Queues as sessions reach them.
 
 pub mod classic_host;
+pub(crate) mod feature_usage;
 pub mod group;
+pub(crate) mod hosts;
 pub mod links;
 pub(crate) mod policies;
 pub mod protocol;

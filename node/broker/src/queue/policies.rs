@@ -10,9 +10,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use warren_metastore::projections::{Policies, QueueTarget, View};
-use warren_metastore::records::QueueKind;
 
 use super::group::GroupRequest;
+use crate::capabilities::Capabilities;
 use crate::node::Broker;
 use crate::policy::warn_of_fallback;
 
@@ -62,7 +62,7 @@ fn doubtful(view: &View, known: &mut Known) -> Vec<Doubtful> {
         if Arc::ptr_eq(&before, policies) || (before.is_empty() && policies.is_empty()) {
             continue;
         }
-        let quorum = vhost.queues().filter(|queue| queue.kind == QueueKind::Quorum);
+        let quorum = vhost.queues().filter(|queue| Capabilities::of(queue.kind).replicated);
         found.extend(quorum.map(|queue| (Arc::clone(queue), Arc::clone(&before), Arc::clone(policies))));
     }
     *known = now;

@@ -8,18 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use warren_metastore::records::{Definition, Queue, QueueKind};
-use warren_proto::amqp091::FieldTable;
-use warren_proto::ids::{GroupId, Incarnation, MachineVersion};
-use warren_queues::quorum::{Config, LATEST};
-use warren_raft::driver::{GroupSpec, OpenError};
-use warren_raft::log_store::{Member, MemberRole};
-use warren_raft::runtime::{CreateError, HostError};
+use warren_metastore::records::{Delta, Queue, Stored};
+use warren_proto::ids::GroupId;
 
-use super::group::QuorumMachine;
+use crate::capabilities::Capabilities;
+use crate::metadata::Observer;
 use crate::node::Broker;
 use crate::operations::reconcile::Doubts;
-use crate::policy::quorum_config;
 
 /// How often everything is compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
@@ -30,7 +25,7 @@ const NEXT_LEADER: Duration = Duration::from_secs(3);
 /// Something that may need a queue started or ended here.
 #[derive(Debug, Clone)]
 pub enum QueueChange {
-    /// A quorum queue was declared. The metadata's member starts and ends classic queues itself.
+    /// A replicated queue was declared.
     Created(GroupId),
     /// A queue's record changed: perhaps its members did.
     Changed(GroupId),
@@ -42,8 +37,22 @@ pub enum QueueChange {
     Compare,
 }
 
+/// Queues changes of replicated queues for [`run`]: starting and removing their members waits for the disk.
+impl Observer for mpsc::UnboundedSender<QueueChange> {
+    fn queue_changed(&self, delta: &Delta<Queue>) {
+        let send = |change: fn(GroupId) -> QueueChange, queue: Option<&Stored<Queue>>| {
+            if let Some(queue) = queue.filter(|queue| Capabilities::of(queue.kind).replicated) {
+                let _ = self.send(change(queue.group));
+            }
+        };
+        send(QueueChange::Deleted, delta.removed());
+        send(QueueChange::Changed, delta.changed());
+        send(QueueChange::Created, delta.created());
+    }
+}
+
 /// Runs until the broker is gone.
-pub async fn run(broker: std::sync::Weak<Broker>, mut changes: mpsc::UnboundedReceiver<QueueChange>) {
+pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     let mut tending: Option<tokio::task::JoinHandle<Doubts>> = None;
     compare.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -64,7 +73,7 @@ pub async fn run(broker: std::sync::Weak<Broker>, mut changes: mpsc::UnboundedRe
                 broker.may_grow.notify_one();
             }
             QueueChange::Changed(group) => broker.follow_members(group).await,
-            QueueChange::Deleted(group) if !broker.exists(group) => broker.end_here(group).await,
+            QueueChange::Deleted(group) if !broker.exists(group) => broker.hosts.remove_member(group).await,
             QueueChange::Deleted(_) => {}
             QueueChange::Damaged(group) => {
                 // At once: it neither leads nor votes with what it cannot read.
@@ -101,13 +110,9 @@ pub async fn run(broker: std::sync::Weak<Broker>, mut changes: mpsc::UnboundedRe
 }
 
 impl Broker {
-    /// Starts what this node has to run of a queue, unless it runs.
+    /// Starts this node's part of a queue, unless it is running.
     pub(crate) async fn start_here(&self, queue: &Queue) {
-        match queue.kind {
-            QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
-            QueueKind::Classic => {}
-            QueueKind::Quorum => self.start_member(queue).await,
-        }
+        self.hosts.start(queue).await;
     }
 
     /// Ends this node's member where the queue has none here any more, and starts what is missing. Where the queue has
@@ -117,7 +122,7 @@ impl Broker {
         let local = self.queues.status(group).map(|s| s.me);
         let Some(queue) = self.metadata.queue_of_group(group) else { return };
         let own = queue.members.iter().find(|m| m.node == self.me).map(|m| m.uid);
-        if queue.kind == QueueKind::Quorum && local.is_some() && local != own {
+        if Capabilities::of(queue.kind).replicated && local.is_some() && local != own {
             if own.is_some() {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "this node's member was replaced by another one");
                 if let Err(error) = self.queues.close_group(queue.group) {
@@ -127,59 +132,9 @@ impl Broker {
                 return;
             }
             tracing::info!(queue = %queue.name, vhost = %queue.vhost, "this node's member was removed from the queue");
-            self.end_here(queue.group).await;
+            self.hosts.remove_member(queue.group).await;
         }
         self.start_here(&queue).await;
-    }
-
-    async fn start_member(&self, queue: &Queue) {
-        let Some(me) = queue.members.iter().find(|m| m.node == self.me) else { return };
-        if self.queues.has_group(queue.group) {
-            return;
-        }
-        if me.node_incarnation != Incarnation(self.incarnation) {
-            // This node's data was wiped since: a member that starts empty under the old uid could vote for a log that
-            // it has lost.
-            tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "this node's member is lost with its old data");
-            return;
-        }
-        let (me, joined) = (me.uid, me.joined);
-        // Founders begin with the same list, whenever they start. A member that joins knows that it has no vote yet; for the rest,
-        // the log and the leader's snapshot correct what it believes.
-        let begin = if joined { queue.members.clone() } else { queue.founding_members() };
-        let role =
-            |uid| if joined && uid == me { MemberRole::Promotable { target: u64::MAX } } else { MemberRole::Voter };
-        let members = begin.iter().map(|m| Member { uid: m.uid, node: m.node, role: role(m.uid) }).collect();
-        let spec = GroupSpec {
-            group: queue.group,
-            me,
-            members,
-            version: match queue.machine_version {
-                0 => LATEST,
-                version => MachineVersion(version),
-            },
-            init: bytes::Bytes::copy_from_slice(&queue.arguments),
-            campaign: queue.home == self.me && !joined,
-            machine: self.quorum_machine(&queue.arguments),
-        };
-        if let Err(error) = self.queues.create_group(spec).await
-            && !matches!(error, CreateError::Open(OpenError::Exists))
-        {
-            tracing::error!(queue = %queue.name, vhost = %queue.vhost, %error, "a queue's member could not be started");
-        }
-    }
-
-    /// Every member begins with what the arguments say: policies come and go, and reach the members through the log.
-    fn quorum_machine(&self, arguments: &[u8]) -> QuorumMachine {
-        let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
-        QuorumMachine::new(Arc::clone(&self.groups), quorum_config(&arguments, &Definition::new(), &Config::default()))
-    }
-
-    async fn end_here(&self, group: GroupId) {
-        match self.queues.remove_group(group).await {
-            Ok(()) | Err(HostError::NoSuchGroup) => {}
-            Err(error) => tracing::warn!(%group, %error, "a deleted queue's data could not be removed yet"),
-        }
     }
 
     fn exists(&self, group: GroupId) -> bool {

@@ -1,15 +1,17 @@
 //! What the broker knows that flags depend on: whether deprecated features are in use, and how far quorum queues are.
 
-use warren_metastore::records::QueueKind;
+use std::sync::Arc;
+
 use warren_proto::ids::NodeId;
 
-use super::catalogue::features;
-use super::member::Behind;
-use crate::node::Broker;
+use super::hosts::QueueHosts;
+use crate::capabilities::Capabilities;
+use crate::feature_flags::catalogue::features;
+use crate::feature_flags::member::{Behind, Host};
 
-impl Broker {
+impl Host for Arc<QueueHosts> {
     /// Whether a deprecated feature is in use, where that can be told.
-    pub(crate) fn uses_feature(&self, feature: &str) -> bool {
+    fn uses(&self, feature: &str) -> bool {
         match feature {
             features::TRANSIENT_NONEXCL_QUEUES => {
                 self.metadata.queues().iter().any(|queue| !queue.durable && queue.exclusive_owner.is_none())
@@ -19,7 +21,7 @@ impl Broker {
     }
 
     /// Quorum queues with a member here, and nodes, that are below a machine version.
-    pub(crate) fn below_machine_version(&self, version: u16) -> Behind {
+    fn behind(&self, version: u16) -> Behind {
         let nodes = self.metadata.nodes();
         let name =
             |node: NodeId| nodes.iter().find(|n| n.id == node).map_or_else(|| node.to_string(), |n| n.name.to_string());
@@ -27,8 +29,8 @@ impl Broker {
             nodes: nodes.iter().filter(|n| n.machine_version < version).map(|n| n.name.to_string()).collect(),
             ..Behind::default()
         };
-        for queue in self.metadata.queues().into_iter().filter(|queue| queue.kind == QueueKind::Quorum) {
-            let Some(status) = self.queues.status(queue.group).filter(|status| status.version.0 < version) else {
+        for queue in self.metadata.queues().into_iter().filter(|queue| Capabilities::of(queue.kind).replicated) {
+            let Some(status) = self.quorum.status(queue.group).filter(|status| status.version.0 < version) else {
                 continue;
             };
             let holds = |node: NodeId| match nodes.iter().find(|n| n.id == node) {

@@ -1,0 +1,33 @@
+//! What each queue type supports.
+//!
+//! Code reads this table or matches [`QueueKind`] exhaustively, so that the compiler flags every decision that a new type
+//! needs.
+
+use warren_metastore::records::QueueKind;
+
+/// The features of a queue type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capabilities {
+    /// It is a Raft group with members and an elected leader. Otherwise it lives on its home node alone.
+    pub replicated: bool,
+    /// It may be exclusive, auto-delete, non-durable or server-named.
+    pub temporary: bool,
+    /// `queue.delete` honours `if-unused` and `if-empty`.
+    pub conditional_delete: bool,
+    /// Its consumers can share a channel-wide prefetch limit.
+    pub global_qos: bool,
+}
+
+impl Capabilities {
+    /// The capabilities of `kind`.
+    pub const fn of(kind: QueueKind) -> Self {
+        match kind {
+            QueueKind::Classic => {
+                Self { replicated: false, temporary: true, conditional_delete: true, global_qos: true }
+            }
+            QueueKind::Quorum => {
+                Self { replicated: true, temporary: false, conditional_delete: false, global_qos: false }
+            }
+        }
+    }
+}

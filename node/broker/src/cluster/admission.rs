@@ -1,0 +1,77 @@
+//! Admits a joining node to the metadata group.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
+use warren_raft::driver::{GroupStatus, MemberChange};
+use warren_raft::log_store::Member;
+use warren_raft::transport::{CallError, CallTarget, Replies};
+
+use super::formation::{JOIN, JoinRequest, NotTaken, REMOVED};
+use super::{LocalMember, voters};
+
+/// Timeout of the consistent read that tells whether a returning node was removed.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request that is forwarded to the leader.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl LocalMember {
+    pub(super) async fn handle_join(&self, payload: &[u8], replies: &Replies) {
+        let request: JoinRequest = match serde_json::from_slice(payload) {
+            Ok(request) => request,
+            Err(error) => return replies.fail("invalid", error.to_string()).await,
+        };
+        match self.admit(&request).await {
+            Ok(()) => drop(replies.send("{}").await),
+            Err(NotTaken::Removed) => replies.fail(REMOVED, NotTaken::Removed.to_string()).await,
+            Err(NotTaken::Yet(reason)) => replies.fail("not_admitted", reason).await,
+        }
+    }
+
+    /// Makes a node a member of the metadata group, in place of whatever member it had before.
+    async fn admit(&self, request: &JoinRequest) -> Result<(), NotTaken> {
+        let retry = |reason: &str| NotTaken::Yet(reason.to_owned());
+        let host = self.metadata.host().ok_or_else(|| retry("the node is starting"))?;
+        if self.metadata.leader() != Some(self.me) {
+            let leader = self.metadata.leader().ok_or_else(|| retry("the metadata group has no leader"))?;
+            let payload = serde_json::to_vec(request).map_err(|e| retry(&e.to_string()))?;
+            let asked = async {
+                let target = CallTarget::Node(leader);
+                self.transport.call(target, JOIN, Bytes::from(payload), FORWARD_TIMEOUT).await?.one().await
+            };
+            return asked.await.map(|_| ()).map_err(|error| match error {
+                CallError::Failed { code, .. } if code == REMOVED => NotTaken::Removed,
+                error => retry(&error.to_string()),
+            });
+        }
+        let node = NodeId::of_name(&request.name);
+        let look = || host.status(GroupId::METADATA).ok_or_else(|| retry("the node is starting"));
+        let is_in = |status: &GroupStatus| status.membership.member(MemberUid(request.uid)).is_some();
+        let mut status = look()?;
+        if is_in(&status) {
+            return Ok(());
+        }
+        if request.returns {
+            // This node may have been cut off, and another leader have admitted the member meanwhile.
+            self.metadata.fence(FENCE_TIMEOUT).await.map_err(|e| retry(&e.to_string()))?;
+            status = look()?;
+            if is_in(&status) {
+                return Ok(());
+            }
+            let incarnation = Incarnation(request.incarnation);
+            if !self.metadata.nodes().iter().any(|n| n.id == node && n.incarnation == incarnation) {
+                return Err(NotTaken::Removed);
+            }
+        }
+        self.transport.set_peer(node, &request.name, &request.address);
+        let old = status.membership.members.iter().filter(|m| m.node == node).map(|m| m.uid);
+        let mut change: Vec<MemberChange> = old.map(MemberChange::Remove).collect();
+        if !change.is_empty() {
+            tracing::info!(name = request.name, "the node comes back without its data: its old member is replaced");
+        }
+        let role = voters::joining_role(&status.membership, |m| m.node == node);
+        change.push(MemberChange::Add(Member { uid: MemberUid(request.uid), node, role }));
+        host.change_members(GroupId::METADATA, change).await.map_err(|e| retry(&e.to_string()))
+    }
+}

@@ -1,0 +1,52 @@
+//! Replies to [`HELLO`] from the moment that the peer port opens: blank nodes form their cluster by it.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use warren_proto::ids::GroupId;
+
+use super::formation::{HELLO, Hello};
+use super::identity_file::{Cluster, NodeIdentity};
+use crate::feature_flags::FeatureFlags;
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+/// What this node advertises about itself.
+pub(crate) struct HelloService {
+    hello: Mutex<Hello>,
+    flags: Arc<FeatureFlags>,
+    metadata: OnceLock<Metadata>,
+}
+
+impl HelloService {
+    /// Serves [`HELLO`] until the result is dropped.
+    pub fn register(identity: &NodeIdentity, flags: Arc<FeatureFlags>, calls: &PeerCalls) -> Arc<Self> {
+        let hello = Hello {
+            name: identity.name.clone(),
+            incarnation: identity.incarnation,
+            cluster: identity.cluster.clone(),
+            metadata_version: 0,
+            begins_with: flags.could_begin_with(),
+            enabled: None,
+        };
+        let service = Arc::new(HelloService { hello: Mutex::new(hello), flags, metadata: OnceLock::new() });
+        calls.register(HELLO, Callers::Any, Arc::downgrade(&service), |service, _, replies| async move {
+            reply_json(&service.current(), &replies).await;
+        });
+        service
+    }
+
+    /// Advertises the cluster that this node now belongs to.
+    pub fn joined(&self, cluster: Cluster, metadata: Metadata) {
+        let _ = self.metadata.set(metadata);
+        self.hello.lock().cluster = Some(cluster);
+    }
+
+    fn current(&self) -> Hello {
+        let mut hello = self.hello.lock().clone();
+        let status = self.metadata.get().and_then(|metadata| metadata.host()?.status(GroupId::METADATA));
+        hello.metadata_version = status.map_or(0, |status| status.version.0);
+        hello.enabled = hello.cluster.is_some().then(|| self.flags.enabled());
+        hello
+    }
+}

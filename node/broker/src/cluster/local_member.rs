@@ -1,0 +1,71 @@
+//! This node as a member of its cluster.
+
+use std::sync::Arc;
+
+use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::transport::Transport;
+
+use super::formation::{JOIN, Peer};
+use super::hello::HelloService;
+use super::identity_file::Cluster;
+use super::removal::STANDING;
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+/// Admits joining nodes, lists peers and detects this node's own removal.
+pub(crate) struct LocalMember {
+    pub me: NodeId,
+    /// This node's name and peer address.
+    pub own: Peer,
+    /// The peers in the configuration.
+    pub configured: Vec<Peer>,
+    pub cluster: Cluster,
+    pub metadata: Metadata,
+    pub transport: Transport,
+    pub hello: Arc<HelloService>,
+}
+
+impl LocalMember {
+    /// Advertises the cluster, and registers [`JOIN`] and [`STANDING`].
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        self.hello.joined(self.cluster.clone(), self.metadata.clone());
+        calls.register(JOIN, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
+            member.handle_join(&payload, &replies).await;
+        });
+        calls.register(STANDING, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
+            match member.standing(&payload).await {
+                Ok(standing) => reply_json(&standing, &replies).await,
+                Err(reason) => replies.fail("unknown", reason).await,
+            }
+        });
+    }
+
+    /// The nodes in the metadata, sorted by name.
+    pub fn peers(&self) -> Vec<Peer> {
+        let nodes = self.metadata.nodes();
+        nodes.iter().map(|n| Peer { name: n.name.to_string(), address: n.address.clone() }).collect()
+    }
+
+    /// Names of the unreachable metadata members. Works before the metadata can be read.
+    pub fn missing_members(&self) -> Vec<String> {
+        // Those that have left since are not waited for.
+        let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
+        let belongs = |node| status.as_ref().is_none_or(|s| s.membership.on_node(node).is_some());
+        let peers = known_peers(&self.configured, &self.cluster).into_iter().map(|peer| peer.name);
+        let misses = |name: &String| {
+            let node = NodeId::of_name(name);
+            belongs(node) && !self.metadata.is_up(node)
+        };
+        peers.filter(misses).collect()
+    }
+}
+
+/// The configured peers and the initial members, possibly including this node.
+pub(crate) fn known_peers(configured: &[Peer], cluster: &Cluster) -> Vec<Peer> {
+    let mut peers = configured.to_vec();
+    let founders = cluster.founders.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
+    peers.extend(founders);
+    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    peers.dedup_by(|a, b| a.name == b.name);
+    peers
+}

@@ -1,0 +1,146 @@
+//! The broker's settings. Boot hands each component the part that it needs.
+
+pub(crate) mod vhost_defaults;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::MachineVersion;
+
+use crate::alarms::AlarmSettings;
+use crate::cluster::formation::Peer;
+use crate::dangers::Dangers;
+use crate::feature_flags::FlagSettings;
+use crate::metadata::WriteLimits;
+use crate::policy::LeaderLocator;
+use vhost_defaults::VhostDefaults;
+
+/// Limits on what clients may create; `None` is no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Limits {
+    /// Virtual hosts of the cluster (`vhost_max`).
+    pub vhosts: Option<usize>,
+    /// Queues of the cluster (`cluster_queue_limit`).
+    pub queues: Option<usize>,
+    /// Exchanges of the cluster, those that every virtual host has included (`cluster_exchange_limit`).
+    pub exchanges: Option<usize>,
+}
+
+/// Continuous membership reconciliation (`quorum_queue.continuous_membership_reconciliation`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reconciliation {
+    /// Whether it is on.
+    pub enabled: bool,
+    /// Members that every quorum queue is to have; a queue's own `x-quorum-target-group-size` and its policies'
+    /// `target-group-size` count where they are higher.
+    pub target_size: Option<usize>,
+    /// Whether members on nodes that left the cluster are removed.
+    pub auto_remove: bool,
+    /// Time between two rounds.
+    pub interval: Duration,
+    /// Time from what may have changed something, such as a new node or queue, to the next round.
+    pub trigger_interval: Duration,
+}
+
+impl Default for Reconciliation {
+    fn default() -> Self {
+        Reconciliation {
+            enabled: false,
+            target_size: None,
+            auto_remove: false,
+            interval: Duration::from_secs(3600),
+            trigger_interval: Duration::from_secs(10),
+        }
+    }
+}
+
+/// What a node needs to know to start, read once from the configuration.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    /// `name@host`.
+    pub name: String,
+    /// `<data_dir>/<node name>`; exists, and is locked by the caller.
+    pub data: PathBuf,
+    /// Where the databases of queue groups live; `data` if not moved (`raft.data_dir`).
+    pub queues_data: PathBuf,
+    /// Where the peer port listens.
+    pub peer_listen: SocketAddr,
+    /// `host:port` under which other nodes reach it.
+    pub peer_address: String,
+    /// The cluster's shared secret.
+    pub secret: Bytes,
+    /// The nodes of the cluster as configured, this one included; empty = a cluster of one.
+    pub peers: Vec<Peer>,
+    /// Name of the cluster, if configured.
+    pub cluster_name: Option<String>,
+    /// What the cluster is called besides (`cluster_tags`).
+    pub cluster_tags: BTreeMap<String, String>,
+    /// What this node is called besides (`node_tags`).
+    pub node_tags: BTreeMap<String, String>,
+    /// How long metadata writes wait for a majority.
+    pub metadata_limits: WriteLimits,
+    /// How long the answer to a metadata write waits for other nodes to have seen it; zero: not at all.
+    pub visibility_wait: Duration,
+    /// How long to wait for a metadata leader at boot.
+    pub leader_wait: Duration,
+    /// A voter of the metadata group whose node is away for so long gives its vote to a follower, where there is one.
+    pub voter_replacement: Duration,
+    /// Commands of the metadata group between two snapshots.
+    pub metadata_snapshot_interval: u64,
+    /// A write to disk that takes longer costs the node its leaderships; six times that ends the process.
+    pub disk_stall: Duration,
+    /// Pause of a node that looks for its cluster before it asks again.
+    pub discovery_pause: Duration,
+    /// Where a new quorum queue's leader is placed unless its arguments say otherwise.
+    pub leader_locator: LeaderLocator,
+    /// Limits on what clients may create.
+    pub limits: Limits,
+    /// The newest machine version of quorum queues that this node supports.
+    pub machine_version: MachineVersion,
+    /// Feature flags and deprecated features.
+    pub flags: FlagSettings,
+    /// Whether and how quorum queues get the members that they lack.
+    pub reconciliation: Reconciliation,
+    /// How long a quorum queue's consumer may hold a message, in ms, where neither it nor the queue says so.
+    pub consumer_timeout_ms: Option<u64>,
+    /// How long it keeps its messages while its node cannot be reached, in ms, where the queue does not say.
+    pub consumer_disconnected_timeout_ms: u64,
+    /// Dead messages of one queue that may be on their way to queues that confirm them.
+    pub dead_letter_prefetch: u32,
+    /// Pause before such a message that was refused, or had no queue to go to, is tried again.
+    pub dead_letter_retry: Duration,
+    /// Members of a new quorum queue.
+    pub quorum_size: u32,
+    /// Queue type where neither the client nor the vhost names one.
+    pub default_queue_type: QueueKind,
+    /// Whether definitions are imported at boot: then a new cluster begins without the default user and virtual host.
+    pub loads_definitions: bool,
+    /// Nodes that the cluster is meant to have: queues and bindings of definitions wait for them.
+    pub target_cluster_size: usize,
+    /// Created on first boot.
+    pub default_vhost: String,
+    /// Created on first boot.
+    pub default_user: String,
+    /// Its password.
+    pub default_pass: String,
+    /// Its tags.
+    pub default_user_tags: Vec<String>,
+    /// Its permissions: configure, write, read.
+    pub default_permissions: [String; 3],
+    /// What new virtual hosts get.
+    pub vhost_defaults: VhostDefaults,
+    /// Users who may log in from loopback addresses only.
+    pub loopback_users: Vec<String>,
+    /// Raft shards for queue groups; 0 = one per core, at most 8.
+    pub shards: usize,
+    /// Connections of this node at most.
+    pub max_connections: Option<usize>,
+    /// When it is short of memory or disk.
+    pub alarms: AlarmSettings,
+    /// Promises that it breaks, for tests that must fail.
+    pub dangers: Dangers,
+}

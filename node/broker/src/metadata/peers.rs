@@ -1,0 +1,66 @@
+//! Metadata traffic between nodes, outside Raft: forwarded commands and applied indexes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::peer;
+use warren_raft::transport::{Lane, Transport};
+
+use super::Metadata;
+use super::visibility::{APPLIED, PATIENCE};
+use crate::peer_calls::{Callers, PeerCalls, reply_not_ready};
+
+impl Metadata {
+    /// Sends a command to the member on `leader`. A full lane drops it, and the writer retries.
+    pub(super) fn forward(&self, leader: NodeId, command: Bytes) {
+        if leader == self.shared.node {
+            self.accept_command(leader, command);
+        } else if let Some(transport) = self.transport.get() {
+            send_one(transport, leader, peer::broker_message::Kind::MetadataCommand(command));
+        }
+    }
+
+    /// Hands a command to the local member. A full mailbox drops it, and the writer retries.
+    pub(crate) fn accept_command(&self, from: NodeId, command: Bytes) {
+        if from != self.shared.node {
+            self.shared.waits(from);
+        }
+        if let Some(host) = self.host.get() {
+            let _ = host.send(GroupId::METADATA, command);
+        }
+    }
+
+    /// The leader reports that all other reachable nodes have applied `index`.
+    pub(crate) fn accept_applied(&self, leader: NodeId, index: u64) {
+        self.shared.applied_by_others(leader, index);
+    }
+
+    /// Whether a node is reachable. This one always is.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        node == self.shared.node || self.transport.get().is_some_and(|transport| transport.is_up(node))
+    }
+
+    /// Registers [`APPLIED`], which replies with the applied index once that has reached the requested one, or on timeout.
+    pub(crate) fn register_calls(&self, calls: &PeerCalls) {
+        calls.register(APPLIED, Callers::Any, Arc::downgrade(&self.host), |host, payload, replies| async move {
+            let Some(host) = host.get() else { return reply_not_ready(&replies).await };
+            let Ok(index) = payload.as_ref().try_into().map(u64::from_be_bytes) else {
+                return replies.fail("invalid", "an index has eight bytes").await;
+            };
+            let _ = tokio::time::timeout(PATIENCE, host.wait_applied(GroupId::METADATA, index)).await;
+            match host.status(GroupId::METADATA) {
+                Some(status) => drop(replies.send(status.applied.to_be_bytes().to_vec()).await),
+                None => reply_not_ready(&replies).await,
+            }
+        });
+    }
+}
+
+/// Sends a message of its own, without waiting behind anything; false = the lane is full.
+pub(super) fn send_one(transport: &Transport, node: NodeId, kind: peer::broker_message::Kind) -> bool {
+    let frame = peer::BrokerFrame { messages: vec![peer::BrokerMessage { kind: Some(kind) }] };
+    let payload = Bytes::from(frame.encode_to_vec());
+    transport.send(node, Lane::Queue, peer::Frame { kind: Some(peer::frame::Kind::Broker(payload)) }).is_ok()
+}

@@ -1,0 +1,33 @@
+//! Deletes queues whose `x-expires` has elapsed.
+
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use warren_proto::ids::GroupId;
+
+use crate::node::Broker;
+
+/// Age at which a report of an unused queue is stale.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
+
+/// Deletes the queues that their leaders report as unused. Runs until the broker is dropped.
+pub(crate) async fn run(broker: Weak<Broker>, unused: &mut mpsc::UnboundedReceiver<(GroupId, Instant)>) {
+    while let Some((group, noted)) = unused.recv().await {
+        let Some(broker) = broker.upgrade() else { return };
+        if noted.elapsed() > MAX_REPORT_AGE {
+            // Somebody may use it by now. If not, its leader says so again.
+            continue;
+        }
+        let Some(queue) = broker.metadata.queue_of_group(group) else { continue };
+        match broker.delete_queue(&queue).await {
+            Ok(()) => {
+                tracing::info!(queue = %queue.name, vhost = %queue.vhost, "a queue was deleted because it was not used");
+            }
+            // Its leader says so again.
+            Err(error) => {
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "an unused queue was not deleted yet");
+            }
+        }
+    }
+}

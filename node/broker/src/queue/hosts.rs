@@ -1,0 +1,220 @@
+//! Dispatch by queue type: the one place that knows which host runs which queues.
+
+use std::sync::Arc;
+
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Definition, Delta, Queue, QueueKind};
+use warren_proto::amqp091::FieldTable;
+use warren_proto::ids::{GroupId, Incarnation, MachineVersion, NodeId};
+use warren_queues::quorum::{Config, LATEST, Overflow};
+use warren_raft::driver::{GroupSpec, GroupStatus, OpenError};
+use warren_raft::log_store::{Member, MemberRole};
+use warren_raft::runtime::{CreateError, Host, HostError};
+
+use super::classic_host::ClassicHost;
+use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
+use super::links::{Links, LocalQueues};
+use super::protocol::ToQueue;
+use crate::metadata::{Metadata, Observer};
+use crate::policy::quorum_config;
+use crate::queue_rpc::router::QueueLocator;
+
+/// The hosts of this node's queues, one per queue type.
+pub(crate) struct QueueHosts {
+    pub me: NodeId,
+    /// Incarnation of this node's data directory.
+    pub incarnation: u64,
+    pub metadata: Metadata,
+    pub links: Arc<Links>,
+    pub classic: Arc<ClassicHost>,
+    pub quorum: Host<QuorumMachine>,
+    pub groups: Arc<GroupContext>,
+}
+
+impl QueueHosts {
+    /// Starts this node's part of a queue, unless it is running.
+    pub async fn start(&self, queue: &Queue) {
+        match queue.kind {
+            QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
+            QueueKind::Classic => {}
+            QueueKind::Quorum => self.start_member(queue).await,
+        }
+    }
+
+    async fn start_member(&self, queue: &Queue) {
+        let Some(me) = queue.members.iter().find(|m| m.node == self.me) else { return };
+        if self.quorum.has_group(queue.group) {
+            return;
+        }
+        if me.node_incarnation != Incarnation(self.incarnation) {
+            // This node's data was wiped since: a member that starts empty under the old uid could vote for a log that
+            // it has lost.
+            tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "this node's member is lost with its old data");
+            return;
+        }
+        let (me, joined) = (me.uid, me.joined);
+        // Founders begin with the same list, whenever they start. A member that joins knows that it has no vote yet; for the rest,
+        // the log and the leader's snapshot correct what it believes.
+        let begin = if joined { queue.members.clone() } else { queue.founding_members() };
+        let role =
+            |uid| if joined && uid == me { MemberRole::Promotable { target: u64::MAX } } else { MemberRole::Voter };
+        let members = begin.iter().map(|m| Member { uid: m.uid, node: m.node, role: role(m.uid) }).collect();
+        let spec = GroupSpec {
+            group: queue.group,
+            me,
+            members,
+            version: match queue.machine_version {
+                0 => LATEST,
+                version => MachineVersion(version),
+            },
+            init: bytes::Bytes::copy_from_slice(&queue.arguments),
+            campaign: queue.home == self.me && !joined,
+            machine: quorum_machine(&self.groups, &queue.arguments),
+        };
+        if let Err(error) = self.quorum.create_group(spec).await
+            && !matches!(error, CreateError::Open(OpenError::Exists))
+        {
+            tracing::error!(queue = %queue.name, vhost = %queue.vhost, %error, "a queue's member could not be started");
+        }
+    }
+
+    /// Stops this node's member of a replicated queue and deletes its data.
+    pub async fn remove_member(&self, group: GroupId) {
+        match self.quorum.remove_group(group).await {
+            Ok(()) | Err(HostError::NoSuchGroup) => {}
+            Err(error) => tracing::warn!(%group, %error, "a deleted queue's data could not be removed yet"),
+        }
+    }
+
+    /// The leader of a queue, if this node knows it.
+    pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
+        match target.kind {
+            QueueKind::Classic => Some(target.home),
+            QueueKind::Quorum => self.quorum.leader(target.group),
+        }
+    }
+
+    /// A peer became reachable.
+    pub fn peer_up(&self, node: NodeId) {
+        self.quorum.peer_up(node);
+        self.broadcast(|| GroupRequest::NodeUp(node));
+        self.classic.node_up(node);
+    }
+
+    /// A peer became unreachable.
+    pub fn peer_down(&self, node: NodeId) {
+        self.quorum.peer_down(node);
+        self.broadcast(|| GroupRequest::NodeDown(node));
+        self.classic.node_down(node);
+    }
+
+    /// Queue traffic with a peer may have been lost.
+    pub fn peer_gap(&self, node: NodeId) {
+        if self.links.is_up(node) {
+            self.classic.node_up(node);
+        }
+    }
+
+    /// Flushes pending writes and stops the hosts' threads. Blocks.
+    pub fn shutdown(&self) {
+        self.quorum.shutdown();
+    }
+
+    fn broadcast(&self, request: impl Fn() -> GroupRequest) {
+        for group in self.quorum.groups() {
+            let _ = self.quorum.send(group, request());
+        }
+    }
+
+    /// The leader if it is known here, otherwise the members in turn.
+    fn find_member(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
+        if let Some(leader) = self.quorum.leader(target.group) {
+            return Some(leader);
+        }
+        let votes = |s: GroupStatus| s.membership.member(s.me).is_some_and(|m| m.role == MemberRole::Voter);
+        if self.quorum.status(target.group).is_some_and(votes) {
+            // A voter of this node would know a leader if there were one that this node can reach. One that has just
+            // joined may not have heard of it yet.
+            return None;
+        }
+        let members = target.members();
+        let up = |node: NodeId| node != self.me && self.links.is_up(node);
+        // First where its leader was when it last looked, then one after the other.
+        if *member == 0 {
+            *member = 1;
+            if let Some(leader) = target.record().leader.filter(|node| up(*node)) {
+                return Some(leader);
+            }
+        }
+        for _ in 0..members.len() {
+            let node = members[*member % members.len()].node;
+            *member = member.wrapping_add(1).max(1);
+            if up(node) {
+                return Some(node);
+            }
+        }
+        None
+    }
+}
+
+/// The initial state of a quorum queue's member. It depends on the arguments alone: policies arrive through the log.
+pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> QuorumMachine {
+    let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
+    QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
+}
+
+/// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.
+impl Observer for QueueHosts {
+    fn queue_changed(&self, delta: &Delta<Queue>) {
+        if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
+            match old.kind {
+                QueueKind::Classic => self.classic.stop(old.group),
+                QueueKind::Quorum => {}
+            }
+        }
+        if let Some(new) = delta.created().filter(|queue| queue.home == self.me) {
+            match new.kind {
+                QueueKind::Classic => self.classic.start(new.group),
+                QueueKind::Quorum => {}
+            }
+        }
+    }
+}
+
+impl LocalQueues for QueueHosts {
+    fn accept(&self, to: ToQueue) {
+        let group = to.group;
+        if self.classic.contains(group) {
+            self.classic.accept(to);
+        } else if let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to)) {
+            // There is no member here, or its mailbox is full. The session retries in either case.
+            refuse(&self.links, self.me, to, None, self.quorum.has_group(group));
+        }
+    }
+}
+
+impl QueueLocator for QueueHosts {
+    fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
+        match target.kind {
+            QueueKind::Classic => Some(target.home).filter(|home| self.links.is_up(*home)),
+            QueueKind::Quorum => self.find_member(target, member),
+        }
+    }
+
+    fn home_is_lost(&self, target: &QueueTarget) -> bool {
+        match target.kind {
+            QueueKind::Classic => !self.links.is_up(target.home) && self.classic.is_lost(target.home),
+            QueueKind::Quorum => false,
+        }
+    }
+
+    fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
+        match target.kind {
+            QueueKind::Classic => false,
+            QueueKind::Quorum => self
+                .metadata
+                .quorum_config(target.group)
+                .is_some_and(|config| config.overflow == Overflow::RejectPublish),
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Finds a queue's leader and calls it, retrying across elections.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{NodeId, SessionRef};
+use warren_raft::machine::EntryReader;
+
+use crate::capabilities::Capabilities;
+use crate::error::BrokerError;
+use crate::feature_flags::FeatureFlags;
+use crate::metadata::Metadata;
+use crate::queue::links::Links;
+use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+use crate::session::registry::Sessions;
+
+/// How long an operation waits for a queue that has no leader.
+pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Short, because a newly declared queue elects its leader within milliseconds.
+const MIN_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(30);
+
+/// The part of routing that depends on the queue type. [`QueueRouter`] documents the methods.
+pub(crate) trait QueueLocator: Send + Sync {
+    fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId>;
+    fn home_is_lost(&self, target: &QueueTarget) -> bool;
+    fn may_refuse_publishes(&self, target: &QueueTarget) -> bool;
+}
+
+/// What a session needs to reach any queue in the cluster.
+pub struct QueueRouter {
+    pub(crate) me: NodeId,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) entries: Arc<dyn EntryReader>,
+    pub(crate) locator: Arc<dyn QueueLocator>,
+}
+
+impl QueueRouter {
+    /// This node.
+    pub fn me(&self) -> NodeId {
+        self.me
+    }
+
+    /// Sessions of this node.
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// The way to queues and sessions.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// The metadata tree.
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    /// Feature flags and deprecated features.
+    pub fn feature_flags(&self) -> &Arc<FeatureFlags> {
+        &self.flags
+    }
+
+    /// Reads message bodies of quorum queues from this node's log.
+    pub fn entry_reader(&self) -> Arc<dyn EntryReader> {
+        Arc::clone(&self.entries)
+    }
+
+    /// The node to send a queue's requests to: the leader if known, otherwise each member in turn, with `member` as the cursor.
+    pub fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
+        self.locator.find_leader(target, member)
+    }
+
+    /// Whether an unreplicated queue's node has been unreachable for longer than the grace period.
+    pub fn home_is_lost(&self, target: &QueueTarget) -> bool {
+        self.locator.home_is_lost(target)
+    }
+
+    /// Whether a queue may refuse what is published to it, because it has a limit.
+    pub(crate) fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
+        self.locator.may_refuse_publishes(target)
+    }
+
+    /// Sends a request to a queue, retrying until its leader replies or [`QUEUE_TIMEOUT`] has passed.
+    pub async fn call_queue(
+        &self,
+        from: SessionRef,
+        target: &QueueTarget,
+        request: QueueRequest,
+    ) -> Result<QueueReply, BrokerError> {
+        self.call_queue_at(from, target, request).await.map(|(_, reply)| reply)
+    }
+
+    /// The same, with the node that answered.
+    pub async fn call_queue_at(
+        &self,
+        from: SessionRef,
+        target: &QueueTarget,
+        request: QueueRequest,
+    ) -> Result<(NodeId, QueueReply), BrokerError> {
+        let deadline = tokio::time::Instant::now() + QUEUE_TIMEOUT;
+        let mut answer;
+        loop {
+            answer = self
+                .ask_queue(from, target, QUEUE_TIMEOUT, |correlation| QueueItem::Command {
+                    correlation,
+                    request: request.clone(),
+                })
+                .await?;
+            if answer.event.needs_bodies() {
+                let (entries, group) = (self.entry_reader(), target.group);
+                let loading = tokio::task::spawn_blocking(move || {
+                    answer.event.load(group, &entries);
+                    answer
+                });
+                answer = loading.await.map_err(|e| BrokerError::Internal(e.to_string()))?;
+            }
+            // Another member leads in a moment, and answers the same.
+            if !answer.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
+                break;
+            }
+            tokio::time::sleep(MAX_BACKOFF).await;
+        }
+        match answer.event {
+            QueueEvent::Replied { reply, .. } => match reply {
+                QueueReply::Unsupported => Err(BrokerError::Internal(format!(
+                    "queue '{}' in vhost '{}' has a member that does not support this yet",
+                    target.name, target.vhost
+                ))),
+                reply => Ok((answer.leader, reply)),
+            },
+            other => Err(BrokerError::Internal(format!("the queue answered {other:?}"))),
+        }
+    }
+
+    /// A queue's stats from its leader.
+    pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
+        let from = self.anonymous();
+        let answer = self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation }).await?;
+        match answer.event {
+            QueueEvent::Stats { stats, .. } => Ok(stats),
+            other => Err(BrokerError::Internal(format!("the queue answered {other:?}"))),
+        }
+    }
+
+    /// The leader that answers for a queue.
+    pub(crate) async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
+        let answer =
+            self.ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation }).await;
+        answer.ok().map(|answer| answer.leader)
+    }
+
+    async fn ask_queue(
+        &self,
+        from: SessionRef,
+        target: &QueueTarget,
+        timeout: Duration,
+        item: impl Fn(u64) -> QueueItem,
+    ) -> Result<ToSession, BrokerError> {
+        let deadline = tokio::time::Instant::now() + timeout;
+        let mut hint = None;
+        let mut member = 0;
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            if self.metadata.projections().peek().queue_of_group(target.group).is_none() {
+                return Err(crate::error::no_queue(&target.vhost, &target.name));
+            }
+            if let Some(leader) = hint.take().or_else(|| self.find_leader(target, &mut member)) {
+                let (correlation, answer) = self.sessions.call();
+                self.links.to_queue(leader, ToQueue { group: target.group, from, items: vec![item(correlation)] });
+                let until = (tokio::time::Instant::now() + ATTEMPT_TIMEOUT).min(deadline);
+                match tokio::time::timeout_at(until, answer).await {
+                    Ok(Ok(ToSession { event: QueueEvent::NotLeader { leader: other, busy, .. }, .. })) => {
+                        hint = other.filter(|node| !busy && *node != leader);
+                    }
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(_)) | Err(_) => {}
+                }
+            } else if !Capabilities::of(target.kind).replicated {
+                return Err(BrokerError::NotFound(format!(
+                    "home node of durable queue '{}' in vhost '{}' is down or inaccessible",
+                    target.name, target.vhost
+                )));
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(BrokerError::Timeout(format!(
+                    "queue '{}' in vhost '{}' has no leader: the operation timed out",
+                    target.name, target.vhost
+                )));
+            }
+            if hint.is_none() {
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(MAX_BACKOFF);
+            }
+        }
+    }
+
+    /// The sender of requests that belong to no client session.
+    fn anonymous(&self) -> SessionRef {
+        SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
+    }
+}

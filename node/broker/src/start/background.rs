@@ -1,0 +1,63 @@
+//! The broker's background tasks.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, mpsc};
+use warren_proto::ids::GroupId;
+
+use super::queues::QueueReports;
+use super::{peers, stores};
+use crate::cluster::{contacts, removal, voters};
+use crate::node::Broker;
+use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
+use crate::queue::policies;
+use crate::queue::supervisor::{self, QueueChange};
+
+/// Wraps a task's receiver so that it survives a restart of the task.
+fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
+    Arc::new(Mutex::new(receiver))
+}
+
+/// Needed before the metadata is available: elections depend on peer status.
+pub(super) fn follow_peers(broker: &Arc<Broker>) {
+    let state = (Arc::downgrade(broker), inbox(broker.transport.events()));
+    broker.tasks.spawn("peer status", state, |(broker, events)| async move {
+        peers::follow(broker, &mut *events.lock().await).await;
+    });
+}
+
+/// Must wait until the metadata has caught up: a replayed log names old addresses.
+pub(super) fn save_peer_addresses(broker: &Broker) {
+    let state = (Arc::clone(&broker.member), broker.config.data.clone());
+    broker.tasks.spawn("peer addresses", state, |(member, data)| contacts::keep(member, data));
+}
+
+/// Spawns the tasks of a running node. `leftovers` are transient queues of the previous process that are not deleted yet.
+pub(super) fn spawn(
+    broker: &Arc<Broker>,
+    changes: mpsc::UnboundedReceiver<QueueChange>,
+    reports: QueueReports,
+    leftovers: HashSet<GroupId>,
+) {
+    let tasks = &broker.tasks;
+    let weak = || Arc::downgrade(broker);
+    let replace_after = broker.config.voter_replacement;
+    tasks.spawn("queue supervisor", (weak(), inbox(changes)), |(broker, changes)| async move {
+        supervisor::run(broker, &mut *changes.lock().await).await;
+    });
+    tasks.spawn("membership reconciliation", weak(), reconcile::run);
+    tasks.spawn("policies", weak(), policies::run);
+    tasks.spawn("removed nodes", (weak(), reports.unreachable), |(broker, nodes)| forget::run(broker, nodes));
+    tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
+    tasks.spawn("maintenance mode", weak(), maintenance::watch);
+    tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));
+    let state = (weak(), inbox(reports.abandoned), leftovers);
+    tasks.spawn("orphaned queues", state, |(broker, abandoned, leftovers)| async move {
+        orphans::run(broker, &mut *abandoned.lock().await, leftovers).await;
+    });
+    tasks.spawn("queue expiry", (weak(), inbox(reports.expired)), |(broker, expired)| async move {
+        expiry::run(broker, &mut *expired.lock().await).await;
+    });
+    tasks.spawn("log maintenance", broker.stores.clone(), stores::maintain);
+}

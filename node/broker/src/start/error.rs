@@ -1,0 +1,52 @@
+//! Boot errors.
+
+use std::time::Duration;
+
+use warren_raft::log_store::StoreError;
+use warren_raft::runtime;
+use warren_raft::transport::TransportError;
+
+use crate::cluster::identity_file::IdentityError;
+use crate::cluster::removal::ADVICE;
+use crate::feature_flags::FlagsError;
+use crate::metadata::WriteError;
+
+/// Why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A port or socket is not to be had, or the configuration contradicts itself.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    /// The data directory's identity cannot be used.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A database cannot be opened or read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The Raft host did not start.
+    #[error(transparent)]
+    Host(#[from] runtime::StartError),
+    /// The metadata group's state cannot be rebuilt.
+    #[error("the metadata cannot be rebuilt: {0}")]
+    Metadata(String),
+    /// No metadata leader within the time allowed.
+    #[error(
+        "no metadata leader within {within:?}; a majority of the metadata members must be running, and these cannot be \
+         reached: {}", missing.join(", ")
+    )]
+    NoLeader {
+        /// That time.
+        within: Duration,
+        /// Names of the members that cannot be reached.
+        missing: Vec<String>,
+    },
+    /// The cluster goes on without this node.
+    #[error("{ADVICE}")]
+    Removed,
+    /// Its feature flags do not let it start.
+    #[error(transparent)]
+    Flags(#[from] FlagsError),
+    /// What a new cluster starts with could not be written.
+    #[error("the first virtual host and user could not be created: {0}")]
+    Defaults(#[from] WriteError),
+}

@@ -1,0 +1,162 @@
+//! Joins or forms the cluster at boot, and waits for a metadata leader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use warren_proto::ids::{GroupId, MemberUid, NodeId};
+use warren_raft::driver::GroupSpec;
+use warren_raft::log_store::{Member, StoreError};
+use warren_raft::runtime::Host;
+
+use super::{Boot, StartError};
+use crate::cluster::formation::{self, Membership, Peer};
+use crate::cluster::identity_file::{Cluster, NodeIdentity};
+use crate::cluster::{LocalMember, known_peers, voters};
+use crate::config::NodeConfig;
+use crate::feature_flags::{FeatureFlags, FlagsError};
+use crate::metadata::MetaMachine;
+
+/// Interval between progress logs while waiting for a metadata leader.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// Time without a leader after which the node asks its peers whether it was removed.
+const REMOVAL_CHECK_DELAY: Duration = Duration::from_secs(2);
+
+/// Whether the node knows of no other one that may know its cluster.
+pub(super) fn is_alone(identity: &NodeIdentity, config: &NodeConfig) -> bool {
+    let Some(cluster) = &identity.cluster else { return true };
+    known_peers(&config.peers, cluster).iter().all(|peer| peer.name == config.name)
+}
+
+/// Dials the known peers and waits until this node belongs to a cluster.
+pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Arc<LocalMember>, StartError> {
+    let own = Peer { name: boot.config.name.clone(), address: boot.config.peer_address.clone() };
+    for peer in boot.config.peers.iter().filter(|p| p.name != own.name) {
+        boot.transport.set_peer(NodeId::of_name(&peer.name), &peer.name, &peer.address);
+    }
+    let cluster = join_or_form(boot, &own, host).await?;
+    let Boot { identity, config, transport, metadata, hello, .. } = boot;
+    if !identity.has_databases {
+        identity.has_databases = true;
+        identity.store(&config.data)?;
+    }
+    // The addresses from cluster formation are the fallback.
+    let is_known = |name: &str| name == own.name || config.peers.iter().any(|peer| peer.name == name);
+    for founder in cluster.founders.iter().filter(|f| !is_known(&f.name)) {
+        transport.set_peer(NodeId::of_name(&founder.name), &founder.name, &founder.address);
+    }
+    Ok(Arc::new(LocalMember {
+        me: NodeId::of_name(&own.name),
+        own,
+        configured: config.peers.clone(),
+        cluster,
+        metadata: metadata.clone(),
+        transport: transport.clone(),
+        hello: Arc::clone(hello),
+    }))
+}
+
+/// Finds or forms the cluster, and creates this node's member of the metadata group if it has none.
+async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> Result<Cluster, StartError> {
+    let Boot { identity, config, transport, metadata, flags, .. } = boot;
+    let known = identity.cluster.clone();
+    let returns = known.is_some();
+    let (cluster, joined) = match known {
+        Some(mut cluster) => {
+            let uid = cluster.uid;
+            let founder = cluster.founders.iter_mut().find(|f| f.uid == uid);
+            let joined = founder.is_none();
+            if let Some(founder) = founder {
+                // Where it is reached may have changed since.
+                founder.address = own.address.clone();
+            }
+            (cluster, joined)
+        }
+        None => match formation::find_cluster(
+            identity,
+            own,
+            &config.peers,
+            config.discovery_pause,
+            &config.flags.forced,
+            transport,
+            flags,
+        )
+        .await?
+        {
+            Membership::Founder(cluster) => (cluster, false),
+            Membership::Joined(cluster) => (cluster, true),
+        },
+    };
+    // Written before the member exists: a node that stops here starts the same member again.
+    identity.cluster = Some(cluster.clone());
+    identity.store(&config.data)?;
+    if !host.has_group(GroupId::METADATA) {
+        if joined && returns {
+            // It is in already if the node stopped right here before: then this changes nothing.
+            let peers = known_peers(&config.peers, &cluster);
+            let joining = formation::join_again(identity, own, &peers, cluster.uid, config.discovery_pause, transport);
+            if !joining.await {
+                return Err(StartError::Removed);
+            }
+        }
+        let members = cluster
+            .founders
+            .iter()
+            .enumerate()
+            .map(|(number, founder)| Member {
+                uid: MemberUid(founder.uid),
+                node: NodeId::of_name(&founder.name),
+                role: voters::founding_role(number),
+            })
+            .collect();
+        let spec = GroupSpec {
+            group: GroupId::METADATA,
+            me: MemberUid(cluster.uid),
+            members,
+            version: *warren_metastore::machine::Machine::VERSIONS.end(),
+            init: Bytes::new(),
+            campaign: !joined && cluster.founders[0].uid == cluster.uid,
+            machine: metadata.machine(),
+        };
+        host.create_group(spec).await.map_err(|e| StoreError::Write(e.to_string()))?;
+    }
+    tracing::info!(
+        cluster = format!("{:016x}", cluster.id),
+        founders = ?cluster.founders.iter().map(|f| f.name.as_str()).collect::<Vec<_>>(),
+        joined,
+        "this node belongs to a cluster"
+    );
+    Ok(cluster)
+}
+
+/// Waits until the local metadata has caught up with a leader.
+pub(super) async fn wait_for_metadata(
+    member: &LocalMember,
+    flags: &FeatureFlags,
+    timeout: Duration,
+) -> Result<(), StartError> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let removed = async {
+            tokio::time::sleep(REMOVAL_CHECK_DELAY).await;
+            if !member.was_removed().await {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            fenced = member.metadata.fence(PROGRESS_INTERVAL) => if fenced.is_ok() {
+                return Ok(());
+            },
+            () = removed => return Err(StartError::Removed),
+        }
+        // No majority can be reached, and this is why.
+        if let Some(why) = flags.incompatibility() {
+            return Err(FlagsError::Incompatible(why).into());
+        }
+        let missing = member.missing_members();
+        if Instant::now() >= deadline {
+            return Err(StartError::NoLeader { within: timeout, missing });
+        }
+        tracing::info!(?missing, "waiting for a majority of the metadata members");
+    }
+}

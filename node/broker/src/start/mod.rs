@@ -1,0 +1,226 @@
+//! Boot and shutdown: builds the components in order and wires them together.
+
+mod background;
+mod error;
+mod membership;
+mod peers;
+mod queues;
+mod raft;
+mod seed;
+mod stores;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use warren_proto::ids::NodeId;
+use warren_queues::quorum::Config;
+use warren_raft::log_store::LogStore;
+use warren_raft::transport::{CallHandler, Introduction, Suspicion, Transport, TransportConfig};
+
+pub use error::StartError;
+
+use crate::access;
+use crate::alarms::{self, Alarms};
+use crate::cluster::hello::HelloService;
+use crate::cluster::identity_file::NodeIdentity;
+use crate::cluster::{LocalMember, formation, removal};
+use crate::config::NodeConfig;
+use crate::connections::Connections;
+use crate::feature_flags::{FeatureFlags, FlagsError};
+use crate::limits::{self, ConnectionLimits};
+use crate::metadata::{Metadata, visibility};
+use crate::node::Broker;
+use crate::operations::members;
+use crate::peer_calls::PeerCalls;
+use crate::queue::hosts::QueueHosts;
+use crate::queue::quarantine::Quarantine;
+use crate::queue_rpc::router::QueueRouter;
+use crate::random::random_u64;
+use crate::session::registry::{CloseReason, Sessions};
+use crate::tasks::Tasks;
+
+/// How long shutdown waits for a feature flag change that this node coordinates.
+const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long shutdown waits for client connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Receives the name of each boot phase.
+pub type Progress = Arc<dyn Fn(&str) + Send + Sync>;
+
+impl Broker {
+    /// Opens the databases, joins or forms the cluster, and waits until the metadata can be read. Client listeners may be
+    /// opened once this returns. `admin` handles management calls from the start.
+    pub async fn start(
+        config: NodeConfig,
+        admin: Arc<dyn CallHandler>,
+        progress: Progress,
+    ) -> Result<Arc<Broker>, StartError> {
+        let mut boot = Boot::open_peer_port(config, admin)?;
+
+        progress("recovering");
+        let (meta_store, queue_store) = stores::open(&boot.config).await?;
+        let quarantine =
+            Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
+        let (supervisor, changes) = mpsc::unbounded_channel();
+        // Before the metadata log is replayed, so that the supervisor sees every deletion in it.
+        boot.metadata.observe(Arc::new(supervisor.clone()));
+        stores::watch_corruption(&meta_store, &queue_store, &quarantine, supervisor);
+        let meta_host = raft::start_metadata_host(&boot, meta_store.clone())?;
+        let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), &quarantine)?;
+        boot.metadata.connect(meta_host.clone(), boot.transport.clone());
+        let router = queues::connect(&boot, &hosts);
+        raft::receive_frames(&boot.transport, &meta_host, &hosts);
+
+        progress("looking for the cluster");
+        let member = membership::join(&mut boot, &meta_host).await?;
+        let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine);
+        background::follow_peers(&broker);
+
+        progress("waiting for a metadata leader");
+        membership::wait_for_metadata(&broker.member, &broker.flags, broker.config.leader_wait).await?;
+        broker.metadata.set_current();
+        broker.seed_metadata().await?;
+        // A node that starts is in service.
+        if broker.is_in_maintenance() {
+            broker.end_maintenance().await?;
+        }
+        background::save_peer_addresses(&broker);
+        broker.flags.end_join();
+        progress("starting queues");
+        let leftovers = broker.delete_own_dead_queues().await;
+        progress("comparing feature flags");
+        broker.flags.agree().await?;
+        broker.tasks.spawn("feature flags", Arc::clone(&broker.flags), FeatureFlags::look_after);
+        progress("starting queues");
+        broker.compare_queues(false).await;
+        background::spawn(&broker, changes, reports, leftovers);
+        alarms::start(&broker.alarms, &broker.tasks).await;
+        broker.metadata.show_to_others(broker.transport.clone(), broker.config.visibility_wait);
+        progress("running");
+        Ok(broker)
+    }
+
+    /// Stops gracefully: closes client connections, transfers leadership and closes the databases.
+    pub async fn shutdown(&self) {
+        if tokio::time::timeout(FLAG_CHANGE_TIMEOUT, self.flags.controller().idle()).await.is_err() {
+            tracing::warn!("the node stops in the middle of a change of feature flags: the other nodes settle it");
+        }
+        self.sessions.close_all(&CloseReason::Shutdown);
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        while self.sessions.connection_count() > 0 && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
+        let ended = tokio::task::spawn_blocking(move || {
+            queues.shutdown();
+            if let Some(metadata) = metadata {
+                metadata.shutdown();
+            }
+        });
+        if let Err(error) = ended.await {
+            tracing::error!(%error, "the Raft hosts did not stop in order");
+        }
+        self.tasks.shutdown().await;
+        self.transport.shutdown().await;
+    }
+}
+
+/// The components that exist before any database is open.
+struct Boot {
+    config: NodeConfig,
+    identity: NodeIdentity,
+    flags: Arc<FeatureFlags>,
+    transport: Transport,
+    calls: Arc<PeerCalls>,
+    hello: Arc<HelloService>,
+    sessions: Arc<Sessions>,
+    metadata: Metadata,
+}
+
+impl Boot {
+    fn open_peer_port(config: NodeConfig, admin: Arc<dyn CallHandler>) -> Result<Self, StartError> {
+        let me = NodeId::of_name(&config.name);
+        let mut identity = NodeIdentity::load_or_create(&config.data, &config.name)?;
+        stores::check_databases(&mut identity, &config)?;
+        let flags = Arc::new(open_flags(&identity, &config)?);
+        let transport = Transport::start(TransportConfig {
+            me,
+            name: config.name.clone(),
+            incarnation: identity.incarnation,
+            listen: config.peer_listen,
+            unix_socket: Some(config.data.join("admin.sock")),
+            secret: config.secret.clone(),
+            suspicion: Suspicion::default(),
+            introduction: Some(Arc::clone(&flags) as Arc<dyn Introduction>),
+        })?;
+        flags.set_transport(&transport);
+        let calls = Arc::new(PeerCalls::new(admin));
+        calls.reserve(&[formation::JOIN, removal::STANDING, members::ORDER, visibility::APPLIED, limits::USED]);
+        flags.register_calls(&calls);
+        let hello = HelloService::register(&identity, Arc::clone(&flags), &calls);
+        transport.on_call(calls.clone());
+
+        let sessions = Arc::new(Sessions::new(me, random_u64()));
+        let queue_defaults =
+            Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
+        let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
+        Ok(Boot { config, identity, flags, transport, calls, hello, sessions, metadata })
+    }
+
+    /// Builds the broker and registers the remaining peer calls.
+    fn assemble(
+        self,
+        member: Arc<LocalMember>,
+        hosts: Arc<QueueHosts>,
+        router: Arc<QueueRouter>,
+        stores: [Arc<dyn LogStore>; 2],
+        quarantine: Arc<Quarantine>,
+    ) -> Arc<Broker> {
+        let Boot { config, identity, flags, transport, calls, sessions, metadata, .. } = self;
+        let me = sessions.node();
+        let directories = vec![config.data.clone(), config.queues_data.clone()];
+        let connections = Arc::new(Connections::default());
+        let broker = Arc::new(Broker {
+            me,
+            incarnation: identity.incarnation,
+            sessions,
+            limits: Arc::new(ConnectionLimits::new(me, metadata.clone(), transport.clone(), Arc::clone(&connections))),
+            connections,
+            alarms: Arc::new(Alarms::new(transport.clone(), &config.name, config.alarms.clone(), directories)),
+            links: Arc::clone(&hosts.links),
+            queues: hosts.quorum.clone(),
+            classic: Arc::clone(&hosts.classic),
+            hosts,
+            router,
+            metadata,
+            flags,
+            member,
+            transport,
+            stores,
+            quarantine,
+            tasks: Tasks::default(),
+            started: Instant::now(),
+            stranger: access::stranger(),
+            may_grow: Arc::default(),
+            waiting_definitions: parking_lot::Mutex::default(),
+            exclusive: parking_lot::Mutex::default(),
+            config,
+        });
+        broker.dead_letters().connect(Arc::downgrade(&broker));
+        broker.flags.connect(broker.metadata.clone(), Box::new(Arc::clone(&broker.hosts)));
+        broker.member.register_calls(&calls);
+        broker.metadata.register_calls(&calls);
+        broker.limits.register_calls(&calls);
+        broker.register_member_calls(&calls);
+        #[cfg(feature = "test-service")]
+        broker.transport.on_test(Arc::new(crate::test_service::TestService::new(&broker)));
+        broker
+    }
+}
+
+fn open_flags(identity: &NodeIdentity, config: &NodeConfig) -> Result<FeatureFlags, FlagsError> {
+    let alone = membership::is_alone(identity, config);
+    let belongs = identity.cluster.is_some();
+    FeatureFlags::open(&config.name, &config.data, config.machine_version.0, &config.flags, belongs, alone)
+}

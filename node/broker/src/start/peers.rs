@@ -1,0 +1,122 @@
+//! Passes peer status from the failure detector to the components, and peer addresses from the metadata to the transport.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use tokio::sync::broadcast;
+use tokio::task::JoinSet;
+use warren_proto::ids::NodeId;
+use warren_raft::transport::{Lane, PeerEvent};
+
+use crate::cluster::contacts;
+use crate::node::Broker;
+
+/// A peer that has sent no heartbeat this long after boot counts as down.
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the consistent read that confirms a node's removal.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until the broker is dropped.
+pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receiver<PeerEvent>) {
+    let Some(mut changes) = broker.upgrade().map(|b| b.metadata.nodes_changed()) else { return };
+    // Those of before count as well.
+    changes.mark_changed();
+    // With those that may have left since this node last ran. Their addresses are to be looked up.
+    let noted = broker.upgrade().map(|b| contacts::contacts(&b.config.data)).unwrap_or_default();
+    let mut addresses: HashMap<NodeId, String> =
+        noted.into_iter().map(|peer| (NodeId::of_name(&peer.name), String::new())).collect();
+    // Nodes whose records went, once it is sure that they did.
+    let mut left = JoinSet::new();
+    // Peers with a reported status. The failure detector reports none for a peer that it never heard, but hibernating
+    // groups must learn that it is down.
+    let mut reported: HashSet<NodeId> = HashSet::new();
+    let mut look = tokio::time::interval_at((Instant::now() + FIRST_HEARTBEAT_TIMEOUT).into(), FIRST_HEARTBEAT_TIMEOUT);
+    loop {
+        tokio::select! {
+            _ = look.tick() => {
+                let Some(broker) = broker.upgrade() else { return };
+                let nodes = broker.metadata.nodes().into_iter().map(|node| node.id);
+                for node in nodes.filter(|node| !broker.links.is_up(*node)) {
+                    if reported.insert(node) {
+                        broker.peer_event(PeerEvent::Down(node));
+                    }
+                }
+            }
+            Some(Ok(node)) = left.join_next() => {
+                let Some(broker) = broker.upgrade() else { return };
+                if let Some(node) = node && broker.has_left(node) {
+                    broker.transport.remove_peer(node);
+                }
+            }
+            event = events.recv() => {
+                let Some(broker) = broker.upgrade() else { return };
+                if let Ok(PeerEvent::Up(node, _) | PeerEvent::Down(node)) = event {
+                    reported.insert(node);
+                }
+                match event {
+                    Ok(event) => broker.peer_event(event),
+                    // Some were missed: take every peer for new.
+                    Err(broadcast::error::RecvError::Lagged(_)) => {
+                        for (node, ..) in broker.transport.peers() {
+                            let event = if broker.transport.is_up(node) { PeerEvent::Up(node, 0) } else { PeerEvent::Down(node) };
+                            broker.peer_event(event);
+                        }
+                    }
+                    Err(broadcast::error::RecvError::Closed) => return,
+                }
+            }
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let Some(broker) = broker.upgrade() else { return };
+                let nodes = broker.metadata.nodes();
+                for (node, _) in addresses.extract_if(|id, _| !nodes.iter().any(|n| n.id == *id)) {
+                    // A replayed log names nodes that left and came back long ago. Whoever is cut off then may be the only
+                    // one to send the rest.
+                    let metadata = broker.metadata.clone();
+                    let sure = async move { metadata.fence(FENCE_TIMEOUT).await.is_ok().then_some(node) };
+                    left.spawn(sure);
+                }
+                for node in nodes {
+                    if node.id != broker.me && addresses.get(&node.id) != Some(&node.address) {
+                        broker.transport.set_peer(node.id, &node.name, &node.address);
+                        addresses.insert(node.id, node.address.clone());
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Broker {
+    fn peer_event(&self, event: PeerEvent) {
+        let meta = self.metadata.host();
+        match event {
+            PeerEvent::Up(node, _) => {
+                tracing::info!(%node, "peer is up");
+                self.flags.peer_up();
+                if let Some(host) = meta {
+                    host.peer_up(node);
+                }
+                self.hosts.peer_up(node);
+                self.sessions.node_up(node);
+                self.may_grow.notify_one();
+            }
+            PeerEvent::Down(node) => {
+                tracing::warn!(%node, "peer is down");
+                self.flags.peer_down(node);
+                if let Some(host) = meta {
+                    host.peer_down(node);
+                }
+                self.hosts.peer_down(node);
+            }
+            PeerEvent::Gap(node, Lane::Queue) => {
+                self.hosts.peer_gap(node);
+                self.sessions.node_up(node);
+            }
+            PeerEvent::Gap(..) => {}
+        }
+    }
+}

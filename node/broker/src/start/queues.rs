@@ -1,0 +1,90 @@
+//! Builds the queue hosts and the router.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use warren_proto::ids::GroupId;
+use warren_queues::quorum::{LATEST, SUPPORTED};
+use warren_raft::driver::OpenError;
+use warren_raft::log_store::{LogStore, StoreError};
+
+use super::{Boot, StartError, raft};
+use crate::dead_letter::DeadLetters;
+use crate::operations::forget::Unreachable;
+use crate::queue::classic_host::ClassicHost;
+use crate::queue::group::GroupContext;
+use crate::queue::hosts::QueueHosts;
+use crate::queue::links::Links;
+use crate::queue::quarantine::Quarantine;
+use crate::queue_rpc::router::QueueRouter;
+
+/// What queues report to background tasks.
+pub(super) struct QueueReports {
+    /// Queues whose `x-expires` has elapsed, and when it did.
+    pub expired: mpsc::UnboundedReceiver<(GroupId, Instant)>,
+    /// Queues that lost their last consumer.
+    pub abandoned: mpsc::UnboundedReceiver<GroupId>,
+    pub unreachable: Arc<Unreachable>,
+}
+
+/// Recovers this node's queues from disk.
+pub(super) fn start_hosts(
+    boot: &Boot,
+    store: Arc<dyn LogStore>,
+    quarantine: &Quarantine,
+) -> Result<(Arc<QueueHosts>, QueueReports), StartError> {
+    let Boot { config, sessions, metadata, transport, .. } = boot;
+    let me = sessions.node();
+    let links = Arc::new(Links::new(Arc::clone(sessions), transport.clone(), Handle::current()));
+    let (unused, expired) = mpsc::unbounded_channel();
+    let (last_consumer_left, abandoned) = mpsc::unbounded_channel();
+    let unreachable = Arc::new(Unreachable::default());
+
+    let (deleted, configured, nodes) = (metadata.clone(), metadata.clone(), metadata.clone());
+    let noted = Arc::clone(&unreachable);
+    let groups = Arc::new(GroupContext {
+        me,
+        sessions: Arc::clone(sessions),
+        links: Arc::clone(&links),
+        confirm_on_append: config.dangers.confirm_on_append,
+        supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
+        is_deleted: Box::new(move |group| !deleted.has_queue(group)),
+        dead_letters: Arc::new(DeadLetters::new(Handle::current())),
+        unused,
+        configuration: Box::new(move |group| configured.quorum_config(group)),
+        unreachable: Box::new(move |group, node| {
+            if !nodes.has_node(node) {
+                noted.note(group, node);
+            }
+        }),
+    });
+    let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups))?;
+    for unopened in quorum.unopened().iter() {
+        if matches!(unopened.error, OpenError::Store(StoreError::Corrupt(_))) {
+            quarantine.note_damage(unopened.record.group);
+        }
+    }
+    let classic = Arc::new(ClassicHost::new(me, Arc::clone(&links), last_consumer_left));
+
+    let incarnation = boot.identity.incarnation;
+    let hosts = Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, groups });
+    metadata.observe(hosts.clone());
+    Ok((hosts, QueueReports { expired, abandoned, unreachable }))
+}
+
+/// Makes the hosts reachable for sessions.
+pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
+    let entries = hosts.quorum.entry_reader();
+    hosts.links.connect(hosts.clone(), Arc::clone(&entries));
+    Arc::new(QueueRouter {
+        me: hosts.me,
+        sessions: Arc::clone(&boot.sessions),
+        links: Arc::clone(&hosts.links),
+        metadata: boot.metadata.clone(),
+        flags: Arc::clone(&boot.flags),
+        entries,
+        locator: hosts.clone(),
+    })
+}

@@ -1,0 +1,145 @@
+//! Starts the two Raft hosts and connects them to the transport.
+
+use std::sync::Arc;
+
+use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::peer;
+use warren_raft::driver::{Event, OpenError, Sabotage, StopReason};
+use warren_raft::log_store::LogStore;
+use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
+use warren_raft::transport::{Lane, Transport};
+
+use super::stores::log_write_failed;
+use super::{Boot, StartError};
+use crate::abandon::EXIT_INTERNAL;
+use crate::config::NodeConfig;
+use crate::metadata::MetaMachine;
+use crate::queue::group::{GroupContext, QuorumMachine};
+use crate::queue::hosts::{QueueHosts, quorum_machine};
+use crate::session::registry::Sessions;
+
+/// Bytes in the metadata group's entry cache, which only lagging followers read.
+const METADATA_CACHE: usize = 16 << 20;
+/// A stalled disk costs the node its leaderships after `disk_stall`; after this multiple of it the process exits.
+const STALLS_TO_EXIT: u32 = 6;
+
+pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Result<Host<MetaMachine>, StartError> {
+    let Boot { config, sessions, transport, .. } = boot;
+    let metadata = boot.metadata.clone();
+    let mut settings = HostConfig {
+        shards: 1,
+        in_place: true,
+        name: "meta".into(),
+        cache_bytes: METADATA_CACHE,
+        ..host_config(config, sessions)
+    };
+    settings.driver.snapshot_max_entries = config.metadata_snapshot_interval;
+    let host = Host::start(settings, store, sink(transport), hooks("metadata", true), move |_, _| metadata.machine())?;
+    if let Some(unopened) = host.unopened().first() {
+        return Err(match &unopened.error {
+            OpenError::Store(error) => StartError::Store(error.clone()),
+            other => StartError::Metadata(other.to_string()),
+        });
+    }
+    Ok(host)
+}
+
+pub(super) fn start_quorum_host(
+    boot: &Boot,
+    store: Arc<dyn LogStore>,
+    groups: Arc<GroupContext>,
+) -> Result<Host<QuorumMachine>, StartError> {
+    let Boot { config, sessions, transport, .. } = boot;
+    let settings = HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
+    let hooks = hooks("queues", false);
+    Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| quorum_machine(&groups, init))?)
+}
+
+fn shards(configured: usize) -> usize {
+    match configured {
+        0 => std::thread::available_parallelism().map_or(1, usize::from).min(8),
+        n => n,
+    }
+}
+
+/// What both Raft hosts of a node have in common.
+fn host_config(config: &NodeConfig, sessions: &Sessions) -> HostConfig {
+    let mut settings = HostConfig::new(sessions.node(), sessions.incarnation());
+    settings.driver.disk_stall_ms = config.disk_stall.as_millis() as u64;
+    if config.dangers.skip_hard_state {
+        settings.driver.sabotage = Sabotage::Forgetful;
+    }
+    settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;
+    settings
+}
+
+/// Logs a host's events. A failed log write always exits the process; a faulted group only with `exit_on_fault`.
+fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
+    HostHooks {
+        on_event: Box::new(move |event| match event {
+            Event::Stopped { group, reason } => {
+                tracing::error!(%group, ?reason, "a group stopped on this node; its log is kept");
+                if exit_on_fault && matches!(reason, StopReason::Faulted(_)) {
+                    std::process::exit(EXIT_INTERNAL);
+                }
+            }
+            Event::Amnesia { group, commit, last_index } => {
+                tracing::error!(%group, commit, last_index, "the disk lost synced writes: the member does not vote until it has caught up");
+            }
+            Event::Undecodable { group, index } => {
+                tracing::error!(%group, index, "an entry cannot be read; it changes nothing on any member");
+            }
+            Event::Role { .. } | Event::Membership { .. } | Event::Changed { .. } | Event::Read { .. } => {}
+        }),
+        on_fatal: Box::new(move |error| {
+            log_write_failed(database, error);
+        }),
+    }
+}
+
+fn sink(transport: &Transport) -> Arc<dyn PeerSink> {
+    Arc::new(Sink(transport.clone()))
+}
+
+struct Sink(Transport);
+
+impl PeerSink for Sink {
+    fn send(&self, to: NodeId, lane: warren_raft::driver::Lane, batch: peer::RaftBatch) -> bool {
+        let lane = match lane {
+            warren_raft::driver::Lane::Control => Lane::Control,
+            warren_raft::driver::Lane::Append => Lane::Append,
+            warren_raft::driver::Lane::Bulk => Lane::Bulk,
+        };
+        self.0.send(to, lane, peer::Frame { kind: Some(peer::frame::Kind::Raft(batch)) }).is_ok()
+    }
+}
+
+/// Routes incoming frames to the Raft hosts, queues and sessions.
+pub(super) fn receive_frames(transport: &Transport, meta: &Host<MetaMachine>, hosts: &Arc<QueueHosts>) {
+    for lane in [Lane::Control, Lane::Append, Lane::Bulk] {
+        let (meta, queues) = (meta.clone(), hosts.quorum.clone());
+        transport.on_frame(
+            lane,
+            Arc::new(move |from, frame| {
+                let Some(peer::frame::Kind::Raft(batch)) = frame.kind else { return };
+                let (metadata, others): (Vec<_>, Vec<_>) =
+                    batch.messages.into_iter().partition(|m| m.group == GroupId::METADATA.0);
+                if !metadata.is_empty() {
+                    meta.deliver(from, peer::RaftBatch { messages: metadata });
+                }
+                if !others.is_empty() {
+                    queues.deliver(from, peer::RaftBatch { messages: others });
+                }
+            }),
+        );
+    }
+    let hosts = Arc::downgrade(hosts);
+    transport.on_frame(
+        Lane::Queue,
+        Arc::new(move |from, frame| {
+            if let (Some(peer::frame::Kind::Broker(payload)), Some(hosts)) = (frame.kind, hosts.upgrade()) {
+                hosts.links.received(from, payload, &hosts.metadata);
+            }
+        }),
+    );
+}

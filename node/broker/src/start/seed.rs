@@ -1,0 +1,67 @@
+//! The metadata that a node writes at boot.
+
+use warren_metastore::records::{self, User, Vhost};
+use warren_proto::ids::Incarnation;
+
+use super::StartError;
+use crate::access;
+use crate::metadata::WriteError;
+use crate::node::Broker;
+
+impl Broker {
+    /// Writes this node's record and, in a new cluster, the default user and virtual host.
+    pub(super) async fn seed_metadata(&self) -> Result<(), StartError> {
+        let record = records::Node {
+            name: self.config.name.as_str().into(),
+            id: self.me,
+            incarnation: Incarnation(self.incarnation),
+            address: self.config.peer_address.clone(),
+            machine_version: self.config.machine_version.0,
+            tags: self.config.node_tags.iter().map(|(key, value)| format!("{key}={value}")).collect(),
+            ..records::Node::default()
+        };
+        self.metadata.write(record.put()).await?;
+        let tree = self.metadata.tree();
+        // The tags of the node that started last win, even if it has none.
+        if records::Cluster::tags(&tree).ok().as_ref() != Some(&self.config.cluster_tags) {
+            self.metadata.write(records::Cluster::set_tags(&self.config.cluster_tags)).await?;
+        }
+        let blank = Vhost::list(&tree).is_ok_and(|vhosts| vhosts.is_empty())
+            && User::list(&tree).is_ok_and(|users| users.is_empty())
+            && records::Cluster::internal_id(&tree).is_ok_and(|id| id.is_none());
+        if !blank {
+            return Ok(());
+        }
+        let id = records::Cluster::create_internal_id(&format!("{:016x}", self.cluster().id));
+        let name = self.config.cluster_name.clone().unwrap_or_else(|| self.cluster().founders[0].name.clone());
+        let founded = id.and(records::Cluster::set_name(&name));
+        if self.config.loads_definitions {
+            return match self.metadata.write(founded).await {
+                Ok(_) | Err(WriteError::Refused(_)) => Ok(()),
+                Err(error) => Err(error.into()),
+            };
+        }
+        let user = User::with_password(
+            &self.config.default_user,
+            self.config.default_pass.as_bytes(),
+            access::salt(),
+            self.config.default_user_tags.clone(),
+        );
+        let [configure, write, read] = self.config.default_permissions.clone();
+        let permission = records::Permission {
+            user: self.config.default_user.as_str().into(),
+            vhost: self.config.default_vhost.as_str().into(),
+            configure,
+            write,
+            read,
+            ..records::Permission::default()
+        };
+        let vhost = self.new_vhost(Vhost::named(&self.config.default_vhost));
+        // All or nothing, and only once: several nodes of a new cluster come here at the same time.
+        let defaults = founded.and(user.create()).and(vhost).and(permission.set());
+        match self.metadata.write(defaults).await {
+            Ok(_) | Err(WriteError::Refused(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Opens and maintains the Raft log databases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use warren_raft::log_store::{LogStore, StoreError};
+use warren_raft::storage::{RocksStore, StoreConfig};
+
+use super::membership::is_alone;
+use crate::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
+use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
+use crate::config::NodeConfig;
+use crate::queue::quarantine::Quarantine;
+use crate::queue::supervisor::QueueChange;
+
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Fails if a database that the node once had is missing. If that is only the metadata and peers can supply it, the node
+/// rejoins the metadata group as a new member and keeps its queue data.
+pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) -> Result<(), IdentityError> {
+    let [metadata, queues] = database_paths(&config.data, &config.queues_data);
+    identity.check_databases(&[queues])?;
+    let alone = is_alone(identity, config);
+    if alone {
+        return identity.check_databases(&[metadata]);
+    }
+    if identity.check_databases(std::slice::from_ref(&metadata)).is_err() {
+        // Written before the new database exists: a crash in between leaves no member that votes as its old self.
+        identity.renew_member();
+        identity.store(&config.data)?;
+        tracing::warn!(
+            database = %metadata.display(),
+            "the metadata is missing: this node joins the metadata group again as a new member; its queues' data stays"
+        );
+    }
+    Ok(())
+}
+
+/// Opens the databases of the metadata and of the queues.
+pub(super) async fn open(config: &NodeConfig) -> Result<(Arc<RocksStore>, Arc<RocksStore>), StoreError> {
+    let [metadata, queues] = database_paths(&config.data, &config.queues_data);
+    let sync = !config.dangers.no_fsync;
+    let opened = tokio::task::spawn_blocking(move || {
+        let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..StoreConfig::metadata() })?;
+        let queues = RocksStore::open(&queues, StoreConfig { sync, ..StoreConfig::queues() })?;
+        Ok::<_, StoreError>((metadata, queues))
+    });
+    let (metadata, queues) = opened.await.map_err(|e| StoreError::Read(e.to_string()))??;
+    Ok((Arc::new(metadata), Arc::new(queues)))
+}
+
+/// Has members with corrupt data stopped and replaced. Corrupt metadata exits the process.
+pub(super) fn watch_corruption(
+    metadata: &RocksStore,
+    queues: &RocksStore,
+    quarantine: &Arc<Quarantine>,
+    changes: mpsc::UnboundedSender<QueueChange>,
+) {
+    let quarantine = Arc::downgrade(quarantine);
+    queues.on_damage(move |group, error| {
+        // Every reader hits the same corruption; report it once.
+        if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_damage(group)) {
+            tracing::error!(%group, %error, "a group's data on this node is damaged: its member stops and is replaced");
+            let _ = changes.send(QueueChange::Damaged(group));
+        }
+    });
+    metadata.on_damage(|_, error| {
+        let error = error.clone();
+        abandon(
+            EXIT_NEEDS_OPERATOR,
+            move || tracing::error!(%error, "the metadata on this node is damaged: the node stops"),
+        );
+    });
+}
+
+/// Exits: after a failed write nothing may be acknowledged.
+pub(super) fn log_write_failed(database: &'static str, error: StoreError) -> ! {
+    abandon(EXIT_LOG_WRITE_FAILED, move || {
+        tracing::error!(
+            database, %error,
+            "the log cannot be written: the node stops, so that nothing is acknowledged that is not on disk"
+        );
+    })
+}
+
+/// Runs periodic maintenance on both databases.
+pub(super) async fn maintain(stores: [Arc<dyn LogStore>; 2]) {
+    let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
+    loop {
+        tick.tick().await;
+        let stores = stores.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            for (database, store) in ["metadata", "queues"].into_iter().zip(&stores) {
+                match store.maintain() {
+                    Ok(()) => {}
+                    Err(error @ StoreError::Write(_)) => log_write_failed(database, error),
+                    Err(error) => tracing::error!(database, %error, "log maintenance failed"),
+                }
+            }
+        });
+        if let Err(error) = done.await
+            && let Ok(panic) = error.try_into_panic()
+        {
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
