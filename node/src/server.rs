@@ -20,7 +20,7 @@ use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::feature_flags::{FeatureFlags, FlagSettings, FlagsError};
 use warren_broker::metadata::WriteLimits;
 use warren_broker::start::StartError;
-use warren_broker::{Broker, Dangers, Limits, NodeConfig};
+use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
 use warren_metastore::records::{Cluster, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 use warren_proto::ids::{MachineVersion, NodeId};
@@ -61,7 +61,7 @@ pub struct Options {
     recreate_feature_flags: Option<Vec<String>>,
     #[cfg(feature = "unsafe-test")]
     #[command(flatten)]
-    dangers: Switches,
+    faults: Switches,
 }
 
 /// Promises to break, in a node that is tested.
@@ -84,24 +84,24 @@ struct Switches {
 
 impl Options {
     #[cfg(feature = "unsafe-test")]
-    fn dangers(&self) -> Dangers {
-        Dangers {
-            no_fsync: self.dangers.unsafe_no_fsync,
-            confirm_on_append: self.dangers.unsafe_confirm_on_append,
-            skip_hard_state: self.dangers.unsafe_skip_hardstate,
-            local_reads: self.dangers.unsafe_local_reads,
-        }
+    fn faults(&self) -> FaultInjection {
+        use warren_broker::Fault;
+        FaultInjection::default()
+            .with(Fault::NoFsync, self.faults.unsafe_no_fsync)
+            .with(Fault::ConfirmOnAppend, self.faults.unsafe_confirm_on_append)
+            .with(Fault::SkipHardState, self.faults.unsafe_skip_hardstate)
+            .with(Fault::LocalReads, self.faults.unsafe_local_reads)
     }
 
     #[cfg(not(feature = "unsafe-test"))]
-    fn dangers(&self) -> Dangers {
-        Dangers::default()
+    fn faults(&self) -> FaultInjection {
+        FaultInjection::default()
     }
 }
 
 /// Runs a node until it is stopped.
 pub fn run(options: Options) -> Exit {
-    let dangers = options.dangers();
+    let faults = options.faults();
     let overrides = Overrides {
         config: options.config,
         data_dir: options.data_dir,
@@ -118,7 +118,7 @@ pub fn run(options: Options) -> Exit {
             return Exit::Config;
         }
     };
-    match Server::prepare(configuration, dangers) {
+    match Server::prepare(configuration, faults) {
         Ok(server) => server.run(),
         Err(Refused { why, exit }) => {
             complain!("Error: {why}");
@@ -203,11 +203,11 @@ struct Server {
     data: DataDir,
     secret: String,
     log_file: Option<LogFile>,
-    dangers: Dangers,
+    faults: FaultInjection,
 }
 
 impl Server {
-    fn prepare(configuration: Configuration, dangers: Dangers) -> Result<Self, Refused> {
+    fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, Refused> {
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
@@ -215,11 +215,9 @@ impl Server {
         for warning in &configuration.warnings {
             tracing::warn!(origin = %warning.origin, "{}", warning.text);
         }
-        for warning in dangers.warnings() {
-            tracing::warn!("UNSAFE, for tests only: {warning}");
-        }
+        faults.warn();
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
-        Ok(Server { configuration, data, secret, log_file, dangers })
+        Ok(Server { configuration, data, secret, log_file, faults })
     }
 
     fn run(self) -> Exit {
@@ -529,7 +527,7 @@ impl Server {
                 memory_used: memory::used(settings.alarms.strategy),
                 disk: settings.alarms.disk,
             },
-            dangers: self.dangers,
+            faults: self.faults,
         }
     }
 }

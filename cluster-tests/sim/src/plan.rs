@@ -1,7 +1,7 @@
 //! What a seed decides before anything happens: the cluster, its settings, the clients and the faults.
 
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
-use warren_raft::driver::{DriverConfig, Sabotage};
+use warren_raft::driver::{DriverConfig, Fault as RaftFault};
 use warren_raft::log_store::{Member, MemberRole};
 
 use crate::queues::{DEAD_LETTERS, QueuePlan};
@@ -442,15 +442,15 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
     config.disk_stall_ms = r.spread(1_000, 10_000);
     // Drawn apart, so that recorded seeds stay what they were.
     config.hibernate_ticks = Random::part(seed, "sleep").pick(&[0, 1, 2, 5, 20]);
-    config.sabotage = match defect {
-        Defect::VoteBeforeSync => Sabotage::VoteBeforeSync,
-        Defect::AckBeforeSync => Sabotage::AckBeforeSync,
-        Defect::CountUnsynced => Sabotage::CountUnsynced,
-        Defect::DeafSleepers => Sabotage::DeafSleepers,
-        Defect::BlindTrust => Sabotage::BlindTrust,
-        Defect::VotingAmnesiac => Sabotage::VotingAmnesiac,
-        Defect::DeafToDoubt => Sabotage::DeafToDoubt,
-        Defect::OneSnapshot => Sabotage::OneSnapshot,
+    config.fault = match defect {
+        Defect::VoteBeforeSync => Some(RaftFault::VoteBeforeSync),
+        Defect::AckBeforeSync => Some(RaftFault::AckBeforeSync),
+        Defect::CountUnsynced => Some(RaftFault::CountUnsynced),
+        Defect::DeafSleepers => Some(RaftFault::IgnorePeerStatus),
+        Defect::BlindTrust => Some(RaftFault::TrustCommitIndex),
+        Defect::VotingAmnesiac => Some(RaftFault::VoteAfterLostWrites),
+        Defect::DeafToDoubt => Some(RaftFault::SkipLogVerification),
+        Defect::OneSnapshot => Some(RaftFault::NoSnapshotRetry),
         Defect::None
         | Defect::DroppedDedup
         | Defect::ForgottenRequests
@@ -461,7 +461,7 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
         | Defect::UnfencedReads
         | Defect::DeadLettersForgotten
         | Defect::CutTooFar
-        | Defect::StaleProjections => Sabotage::None,
+        | Defect::StaleProjections => None,
     };
     config
 }

@@ -13,7 +13,7 @@ use warren_proto::ids::MachineVersion;
 
 use crate::alarms::AlarmSettings;
 use crate::cluster::formation::Peer;
-use crate::dangers::Dangers;
+use crate::fault_injection::FaultInjection;
 use crate::feature_flags::FlagSettings;
 use crate::metadata::WriteLimits;
 use crate::policy::LeaderLocator;
@@ -141,6 +141,6 @@ pub struct NodeConfig {
     pub max_connections: Option<usize>,
     /// When it is short of memory or disk.
     pub alarms: AlarmSettings,
-    /// Promises that it breaks, for tests that must fail.
-    pub dangers: Dangers,
+    /// Injected faults; none outside test builds.
+    pub faults: FaultInjection,
 }

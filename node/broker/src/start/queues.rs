@@ -12,6 +12,7 @@ use warren_raft::log_store::{LogStore, StoreError};
 
 use super::{Boot, StartError, raft};
 use crate::dead_letter::DeadLetters;
+use crate::fault_injection::Fault;
 use crate::operations::forget::Unreachable;
 use crate::queue::classic_host::ClassicHost;
 use crate::queue::group::GroupContext;
@@ -48,7 +49,7 @@ pub(super) fn start_hosts(
         me,
         sessions: Arc::clone(sessions),
         links: Arc::clone(&links),
-        confirm_on_append: config.dangers.confirm_on_append,
+        confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
         is_deleted: Box::new(move |group| !deleted.has_queue(group)),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
-use warren_raft::driver::{Event, OpenError, Sabotage, StopReason};
+use warren_raft::driver::{Event, OpenError, StopReason};
 use warren_raft::log_store::LogStore;
 use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
 use warren_raft::transport::{Lane, Transport};
@@ -66,8 +66,9 @@ fn shards(configured: usize) -> usize {
 fn host_config(config: &NodeConfig, sessions: &Sessions) -> HostConfig {
     let mut settings = HostConfig::new(sessions.node(), sessions.incarnation());
     settings.driver.disk_stall_ms = config.disk_stall.as_millis() as u64;
-    if config.dangers.skip_hard_state {
-        settings.driver.sabotage = Sabotage::Forgetful;
+    #[cfg(feature = "fault-injection")]
+    if config.faults.has(crate::fault_injection::Fault::SkipHardState) {
+        settings.driver.fault = Some(warren_raft::driver::Fault::SkipHardState);
     }
     settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;
     settings

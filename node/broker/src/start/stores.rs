@@ -11,6 +11,7 @@ use super::membership::is_alone;
 use crate::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
 use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
 use crate::config::NodeConfig;
+use crate::fault_injection::Fault;
 use crate::queue::quarantine::Quarantine;
 use crate::queue::supervisor::QueueChange;
 
@@ -40,7 +41,7 @@ pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) 
 /// Opens the databases of the metadata and of the queues.
 pub(super) async fn open(config: &NodeConfig) -> Result<(Arc<RocksStore>, Arc<RocksStore>), StoreError> {
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
-    let sync = !config.dangers.no_fsync;
+    let sync = !config.faults.has(Fault::NoFsync);
     let opened = tokio::task::spawn_blocking(move || {
         let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..StoreConfig::metadata() })?;
         let queues = RocksStore::open(&queues, StoreConfig { sync, ..StoreConfig::queues() })?;

@@ -18,6 +18,7 @@ use warren_proto::ids::GroupId;
 use warren_proto::test_service as proto;
 use warren_raft::transport::MetaKv;
 
+use crate::fault_injection::Fault;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use registers::{Register, Txn, register};
@@ -72,7 +73,7 @@ impl MetaKv for TestService {
         let request = request.into_inner();
         let path = register(&request.key)?;
         let broker = self.broker()?;
-        if request.mode() == proto::ReadMode::Linearizable && !broker.config().dangers.local_reads {
+        if request.mode() == proto::ReadMode::Linearizable && !broker.config().faults.has(Fault::LocalReads) {
             let fenced = broker.metadata().fence(LIMIT).await;
             fenced.map_err(|error| Status::deadline_exceeded(error.to_string()))?;
         }

@@ -1,9 +1,6 @@
 //! Settings of a driver, read once.
 
 use warren_proto::ids::NodeId;
-use warren_proto::peer::RaftMessageKind;
-
-use crate::log_store::HardState;
 
 /// How a driver paces elections, batches and snapshots. Times are in ticks where they drive Raft, so that a simulated
 /// run needs no clock.
@@ -77,8 +74,9 @@ pub struct DriverConfig {
     /// Milliseconds after which a write that is not durable yet means that the disk is stuck: the driver gives up
     /// leadership until it moves again.
     pub disk_stall_ms: u64,
-    /// Deliberate defects, for tests that must fail.
-    pub sabotage: Sabotage,
+    /// The rule that is broken on purpose.
+    #[cfg(any(test, feature = "fault-injection"))]
+    pub fault: Option<super::Fault>,
 }
 
 impl DriverConfig {
@@ -116,59 +114,8 @@ impl DriverConfig {
             snapshot_stall_ticks: 50,
             snapshot_max_state: 4 << 30,
             disk_stall_ms: 10_000,
-            sabotage: Sabotage::None,
-        }
-    }
-}
-
-/// Defects that the simulation must be able to find.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Sabotage {
-    /// None: the only value for a real node that is not tested.
-    #[default]
-    None,
-    /// Votes, asked for or given, leave before the term and the vote are durable.
-    VoteBeforeSync,
-    /// Acknowledgements of entries leave before the entries are durable.
-    AckBeforeSync,
-    /// A member counts its own entries as written when they are only handed to the writer.
-    CountUnsynced,
-    /// Verdicts about nodes do not wake groups that sleep.
-    DeafSleepers,
-    /// A member takes every commit index for its own, also beyond the end of its log.
-    BlindTrust,
-    /// A member whose disk lost what it acknowledged votes and stands all the same.
-    VotingAmnesiac,
-    /// A leader does not believe a member that doubts what it has.
-    DeafToDoubt,
-    /// What is lost of a snapshot on its way is never sent again.
-    OneSnapshot,
-    /// Terms and votes are not written.
-    Forgetful,
-}
-
-impl Sabotage {
-    /// Whether a message leaves without waiting for what it promises.
-    pub(crate) fn lets_pass(self, kind: RaftMessageKind) -> bool {
-        match self {
-            Sabotage::None
-            | Sabotage::CountUnsynced
-            | Sabotage::DeafSleepers
-            | Sabotage::BlindTrust
-            | Sabotage::VotingAmnesiac
-            | Sabotage::DeafToDoubt
-            | Sabotage::OneSnapshot
-            | Sabotage::Forgetful => false,
-            Sabotage::VoteBeforeSync => matches!(kind, RaftMessageKind::RaftVote | RaftMessageKind::RaftVoteResponse),
-            Sabotage::AckBeforeSync => kind == RaftMessageKind::RaftAppendResponse,
-        }
-    }
-
-    /// What is written of a hard state.
-    pub(crate) fn written(self, hard: HardState) -> HardState {
-        match self {
-            Sabotage::Forgetful => HardState { term: 0, vote: 0, ..hard },
-            _ => hard,
+            #[cfg(any(test, feature = "fault-injection"))]
+            fault: None,
         }
     }
 }

@@ -12,8 +12,8 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::applier::{Applier, Effect};
 use super::change::PendingChange;
-use super::config::Sabotage;
 use super::election::Election;
+use super::fault::Fault;
 use super::hibernation::Sleep;
 use super::log::GroupLog;
 use super::output::{Event, Outgoing, StopReason};
@@ -296,7 +296,7 @@ impl<M: StateMachine> Group<M> {
             (None, Some(back)) => back.ready = number,
             (None, None) => self.raw.on_persist_ready(number),
         }
-        if shared.config.sabotage == Sabotage::CountUnsynced {
+        if shared.config.injects(Fault::CountUnsynced) {
             self.raw.on_persist_ready(number);
         }
         self.apply_committed(committed, shared);
@@ -330,7 +330,7 @@ impl<M: StateMachine> Group<M> {
         // A commit index alone is not worth a sync: a restarted member learns it again.
         if voted || (wrote && hard != self.hard) {
             self.hard = hard;
-            let written = shared.config.sabotage.written(hard);
+            let written = shared.config.persisted(hard);
             let number = shared.write(self.id, Write::HardState(self.id, written));
             if voted {
                 self.vote_write = number;
@@ -346,7 +346,7 @@ impl<M: StateMachine> Group<M> {
     /// Writes a commit index beyond the log, beside the term and the vote that are written already.
     pub fn remember_commit(&mut self, shared: &mut Shared) {
         self.hard.commit = self.commit_to_remember();
-        let written = shared.config.sabotage.written(self.hard);
+        let written = shared.config.persisted(self.hard);
         self.last_write = shared.write(self.id, Write::HardState(self.id, written));
     }
 
@@ -392,7 +392,7 @@ impl<M: StateMachine> Group<M> {
             _ => {}
         }
         let out = Outgoing { to: node, lane: wire::lane(kind), message };
-        if after > shared.persisted && !shared.config.sabotage.lets_pass(kind) {
+        if after > shared.persisted && !shared.config.sends_unsynced(kind) {
             self.held.push((after, out));
         } else {
             shared.messages.push(out);

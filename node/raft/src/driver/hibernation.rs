@@ -14,7 +14,7 @@ use warren_proto::ids::{MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Driver;
-use super::config::Sabotage;
+use super::fault::Fault;
 use super::group::Group;
 use super::shared::Shared;
 use crate::log_store::MemberRole;
@@ -267,7 +267,7 @@ impl<M: StateMachine> Group<M> {
 
     /// The verdict about a node changed. Answers whether that concerns this member.
     pub fn node_changed(&mut self, node: NodeId, up: bool, shared: &mut Shared) -> bool {
-        let deaf = shared.config.sabotage == Sabotage::DeafSleepers && self.sleep.asleep;
+        let deaf = shared.config.injects(Fault::IgnorePeerStatus) && self.sleep.asleep;
         if deaf || self.is_faulted() || self.state.membership.on_node(node).is_none() {
             return false;
         }

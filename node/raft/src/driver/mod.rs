@@ -10,6 +10,7 @@ mod change;
 mod config;
 mod election;
 mod entry_cache;
+mod fault;
 mod figures;
 mod group;
 mod hibernation;
@@ -40,8 +41,9 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::{GroupId, NodeId};
 
 pub use alone::make_alone;
-pub use config::{DriverConfig, Sabotage};
+pub use config::DriverConfig;
 pub use entry_cache::{EntryCache, shard_of};
+pub use fault::Fault;
 pub use figures::DriverFigures;
 #[cfg(any(test, fuzzing))]
 pub(crate) use membership::{decode_change, encode_change};

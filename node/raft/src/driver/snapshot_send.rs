@@ -16,7 +16,7 @@ use warren_proto::peer::{
     SnapshotStep, snapshot_step,
 };
 
-use super::config::Sabotage;
+use super::fault::Fault;
 use super::group::Group;
 use super::membership;
 use super::output::{Work, WorkDone, live_len};
@@ -260,7 +260,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Sends again what may be lost, and ends transfers that make no progress.
     pub fn tick_sending(&mut self, shared: &mut Shared) {
-        if shared.config.sabotage == Sabotage::OneSnapshot {
+        if shared.config.injects(Fault::NoSnapshotRetry) {
             return;
         }
         let stall = shared.config.snapshot_stall_ticks;

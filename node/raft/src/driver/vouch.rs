@@ -14,7 +14,7 @@ use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
 use warren_proto::peer::RaftMessage;
 
-use super::config::Sabotage;
+use super::fault::Fault;
 use super::group::Group;
 use super::output::Event;
 use super::shared::Shared;
@@ -72,7 +72,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Takes from a heartbeat's commit index what this member cannot vouch for.
     pub fn doubt_commit(&mut self, message: &mut eraftpb::Message, shared: &mut Shared) {
-        if shared.config.sabotage == Sabotage::BlindTrust {
+        if shared.config.injects(Fault::TrustCommitIndex) {
             return;
         }
         if message.commit > self.last_index() {
@@ -93,7 +93,7 @@ impl<M: StateMachine> Group<M> {
 
     /// A member cannot vouch for what it acknowledged: its log is compared anew, and until then it has nothing.
     pub fn member_doubts(&mut self, response: &eraftpb::Message, shared: &Shared) {
-        let deaf = shared.config.sabotage == Sabotage::DeafToDoubt;
+        let deaf = shared.config.injects(Fault::SkipLogVerification);
         if deaf || !self.is_raft_leader() || response.term != self.raw.raft.term {
             return;
         }
@@ -116,7 +116,7 @@ impl<M: StateMachine> Group<M> {
         let last_index = self.last_index();
         tracing::error!(group = self.id.0, commit, last_index, "the disk lost acknowledged entries");
         shared.events.push(Event::Amnesia { group: self.id, commit, last_index });
-        if shared.config.sabotage != Sabotage::VotingAmnesiac {
+        if !shared.config.injects(Fault::VoteAfterLostWrites) {
             self.amnesia = Some(commit);
             self.remember_commit(shared);
         }

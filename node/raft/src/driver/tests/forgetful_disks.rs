@@ -1,7 +1,7 @@
 //! Disks that say a write is synced and forget it when power is lost.
 
 use super::*;
-use crate::driver::config::Sabotage;
+use crate::driver::fault::Fault;
 use crate::driver::mem_store::Memory;
 
 /// A follower crashes and comes back with what its disk had then.
@@ -181,14 +181,14 @@ fn an_honest_member_that_restarts_is_compared_once_and_learns_what_is_committed(
 fn a_blindly_trusting_member_panics_and_a_deaf_leader_leaves_the_gap() {
     let (mut c, _, follower, then) = about_to_forget(206, |config| {
         awake(config);
-        config.sabotage = Sabotage::BlindTrust;
+        config.fault = Some(Fault::TrustCommitIndex);
     });
     forgets(&mut c, follower, &then);
     c.run(5_000);
     assert!(c.status(follower).unwrap().stopped.is_some());
     let (mut c, _, follower, then) = about_to_forget(207, |config| {
         awake(config);
-        config.sabotage = Sabotage::DeafToDoubt;
+        config.fault = Some(Fault::SkipLogVerification);
     });
     forgets(&mut c, follower, &then);
     assert!(c.run_for_equal(20_000).is_err());

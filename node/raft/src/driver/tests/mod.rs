@@ -12,7 +12,7 @@ use warren_proto::ids::{MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind, snapshot_step};
 
 use super::output::{ChangeError, Event, MemberChange, StopReason};
-use super::{DriverConfig, Lane, Sabotage, make_alone};
+use super::{DriverConfig, Fault, Lane, make_alone};
 use crate::log_store::{LogStore, Member, MemberRole};
 use crate::machine::{Refusal, Role};
 use cluster::{Cluster, GROUP};
@@ -795,7 +795,7 @@ fn no_vote_and_no_acknowledgement_leaves_before_it_is_durable() {
 
 #[test]
 fn the_sabotaged_driver_votes_before_its_disk_knows() {
-    let mut c = Cluster::new(3, 3, 22, |config| config.sabotage = Sabotage::VoteBeforeSync);
+    let mut c = Cluster::new(3, 3, 22, |config| config.fault = Some(Fault::VoteBeforeSync));
     c.stuck = vec![0, 1, 2];
     c.record_sent = true;
     c.run(3_000);
@@ -1000,7 +1000,7 @@ fn nothing_committed_is_lost_under_crashes_loss_and_partitions() {
 fn the_checks_find_a_member_that_counts_entries_before_they_are_synced() {
     let sabotaged = |config: &mut DriverConfig| {
         small_snapshots(config);
-        config.sabotage = Sabotage::CountUnsynced;
+        config.fault = Some(Fault::CountUnsynced);
     };
     let found = (0..200).any(|seed| chaos_fails(seed, sabotaged));
     assert!(found);
@@ -1010,7 +1010,7 @@ fn the_checks_find_a_member_that_counts_entries_before_they_are_synced() {
 fn the_checks_find_a_member_that_answers_before_it_is_durable() {
     let sabotaged = |config: &mut DriverConfig| {
         small_snapshots(config);
-        config.sabotage = Sabotage::AckBeforeSync;
+        config.fault = Some(Fault::AckBeforeSync);
     };
     let found = (0..200).any(|seed| chaos_fails(seed, sabotaged));
     assert!(found);
