@@ -136,7 +136,7 @@ fn a_wiped_node_waits_for_a_majority_and_comes_back_as_a_new_member() {
     cluster[2].wipe();
     // One of three is no majority: it knows the cluster and cannot change its members.
     cluster[2].start();
-    let waits = "this node waits until its cluster takes it in, which needs a majority of the cluster's nodes";
+    let waits = "waiting to be admitted to the cluster, which needs a majority of its nodes";
     wait_for("the node to say what it waits for", Duration::from_secs(60), || {
         cluster[2].log().contains(waits).then_some(())
     });
@@ -145,8 +145,8 @@ fn a_wiped_node_waits_for_a_majority_and_comes_back_as_a_new_member() {
     cluster.restart(1);
     cluster[2].wait_ready(Duration::from_secs(60));
     forms_one_cluster(&cluster);
-    let old = cluster[0].log().matches("its old member is replaced").count()
-        + cluster[1].log().matches("its old member is replaced").count();
+    let old = cluster[0].log().matches("replacing its metadata member").count()
+        + cluster[1].log().matches("replacing its metadata member").count();
     assert!(old > 0, "the old member is still there");
     wait_for("the new member to vote", Duration::from_secs(60), || {
         let rows = cluster[0].ctl_rows(&["metadata_store_status"])?;

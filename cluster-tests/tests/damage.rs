@@ -179,7 +179,7 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
 fn repair_metadata(node: &mut Node, files: &[PathBuf]) {
     let said = start(node).expect("a node with damaged metadata is refused");
     assert!(files.iter().any(|file| said.contains(&file_name(file))), "no file is named: {said}");
-    assert!(said.contains("move that folder away"), "the way out is not named: {said}");
+    assert!(said.contains("move that directory away"), "the way out is not named: {said}");
     let (folder, aside) = (node.database("metadata"), node.database("metadata-aside"));
     let _ = fs::remove_dir_all(&aside);
     fs::rename(folder, aside).expect("a folder can be moved");
@@ -224,7 +224,7 @@ fn a_bit_in_the_metadata_is_refused_and_the_queues_outlive_the_repair() {
         repair_metadata(&mut cluster[2], &files);
         // Its member of the queue is the one that it was.
         wait_member(&cluster, queue, 2);
-        assert!(cluster[2].log().contains("joins the metadata group again"));
+        assert!(cluster[2].log().contains("rejoining the metadata group"));
         // The new metadata member counts: without it there is no majority.
         wait_for("the node's metadata member to vote", SOON, || {
             let rows = cluster[0].ctl_rows(&["metadata_store_status"])?;

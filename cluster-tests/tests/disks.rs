@@ -42,7 +42,7 @@ fn ends_for_its_log(cluster: &mut Cluster, index: usize, limit: Duration) -> Dur
     let status = wait_for("the node to end", limit, || cluster[index].exited());
     assert_eq!(status.code(), Some(LOG_FAILED), "ended with {status}");
     let log = cluster[index].log();
-    assert!(log.contains("the log cannot be written"), "the log does not say why: {log}");
+    assert!(log.contains("log write failed"), "the log does not say why: {log}");
     started.elapsed()
 }
 
@@ -234,7 +234,7 @@ fn a_disk_that_stalls_costs_the_leadership_and_in_the_end_the_process() {
     let took = stalled.elapsed();
     assert!(took > Duration::from_secs(10), "it ended after {took:?}");
     let log = cluster[second].log();
-    assert!(log.contains("the disk does not answer"), "the reason is not named: {log}");
+    assert!(log.contains("disk stalled"), "the reason is not named: {log}");
 
     cluster[second].mend_disk();
     cluster.restart(second);

@@ -84,7 +84,7 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
 /// The flags whose callbacks have run on a node, in order.
 fn ran(node: &Node) -> Vec<String> {
     let log = node.log();
-    let lines = log.lines().filter(|line| line.contains("a feature flag's callback has run: enable"));
+    let lines = log.lines().filter(|line| line.contains("feature flag callback finished: enable"));
     lines.map(|line| field(line, "feature_flag")).collect()
 }
 
@@ -226,7 +226,7 @@ fn a_flag_is_enabled_on_all_nodes_that_can_have_it_or_on_none() {
     for node in cluster.iter() {
         assert_eq!(state(node, "fails"), "disabled");
         let told = node.log().lines().any(|line| {
-            line.contains("callback runs: post_enable") && line.contains("fails") && line.contains("enabled=false")
+            line.contains("callback running: post_enable") && line.contains("fails") && line.contains("enabled=false")
         });
         assert!(told, "{} is told that it was in vain", node.name());
     }
@@ -303,7 +303,10 @@ fn while_a_flag_changes_clients_are_served_and_others_wait_their_turn() {
         let order: Vec<&str> =
             log.lines().filter(|line| line.contains("callback") && line.contains("enable")).collect();
         let place = |text: &str| order.iter().position(|line| line.contains(text)).unwrap();
-        assert!(place("has run: enable feature_flag=slow") < place("runs: enable feature_flag=other"), "{order:#?}");
+        assert!(
+            place("finished: enable feature_flag=slow") < place("running: enable feature_flag=other"),
+            "{order:#?}"
+        );
     }
 }
 
@@ -505,7 +508,7 @@ fn a_flag_that_cannot_be_written_is_in_force_and_written_later() {
         status["feature_flags_written_to_disk"].clone()
     };
     assert_eq!((written(&cluster[0]), written(&cluster[1])), (json!(true), json!(false)));
-    assert!(cluster[1].log().contains("could not be written to disk"));
+    assert!(cluster[1].log().contains("failed to save feature flag"));
     assert!(!stored(&cluster[1]).contains(&"new".to_owned()));
     fs::remove_dir(&obstacle).unwrap();
     wait_for("the file to catch up", SOON, || stored(&cluster[1]).contains(&"new".to_owned()).then_some(()));

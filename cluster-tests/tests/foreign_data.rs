@@ -108,7 +108,7 @@ fn a_removed_node_that_returns_with_its_old_data_refuses_to_start_and_says_so() 
     let status = wait_for("the node to give up", SOON, || cluster[2].exited());
     assert_eq!(status.code(), Some(78), "ended with {status}");
     let log = cluster[2].log();
-    assert!(log[said_before..].contains("a member which the cluster has removed"), "the reason is not named: {log}");
+    assert!(log[said_before..].contains("this node was removed from the cluster"), "the reason is not named: {log}");
     assert!(!log[said_before..].contains(" started "), "it served clients");
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();

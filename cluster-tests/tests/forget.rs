@@ -251,7 +251,7 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
     }
     // Its clients' sessions are ended: what they held comes back, and they are waited for no longer.
     wait_for("no consumer to be left", SOON, || consumers(&cluster[0]).is_empty().then_some(()));
-    assert!(cluster.iter().any(|node| node.log().contains("sessions of a node that has left the cluster are ended")));
+    assert!(cluster.iter().any(|node| node.log().contains("closing sessions of a removed node")));
     runtime.block_on(async {
         let (lost, stays, channel, mut far) = held;
         drop(lost);

@@ -353,7 +353,7 @@ fn a_member_that_was_removed_does_not_come_back_with_a_restart() {
     wait_for("the first member to be removed", SOON, || {
         cluster[1].ctl(&["delete_member", queue, &first]).status.success().then_some(())
     });
-    let ended = "this node's member was removed from the queue";
+    let ended = "local replica removed from queue";
     wait_for("its data to go", SOON, || {
         cluster[0].ctl_ok(&["metrics"]).contains("warren_raft_groups{database=\"queues\"} 0\n").then_some(())
     });

@@ -86,7 +86,7 @@ fn a_node_that_joins_while_the_metadatas_leader_stands_still_is_not_taken_for_a_
     old.suspend();
     wait_for("another leader", SOON, || leader_by(other).filter(|name| name != old.name()));
     let mut joining = cluster[3].start_ctl(&["join_cluster", &reached_at(other)]);
-    wait_for("the node to begin anew", SOON, || cluster[3].log().contains("it begins anew").then_some(()));
+    wait_for("the node to begin anew", SOON, || cluster[3].log().contains("node reset").then_some(()));
     // The node asks it too, and it still believes that it leads.
     std::thread::sleep(Duration::from_millis(500));
     old.resume();
@@ -213,7 +213,7 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
     let (code, why) = refused(&cluster[1], &["join_cluster", &own]);
     assert!(code == 70 && why.contains("cannot_cluster_node_with_itself"), "{code}: {why}");
     let (code, why) = refused(&cluster[1], &["join_cluster", "nobody@localhost:1"]);
-    assert!(code == 69 && why.contains("does not answer"), "{code}: {why}");
+    assert!(code == 69 && why.contains("is unreachable"), "{code}: {why}");
     assert_eq!(refused(&cluster[1], &["join_cluster", "--ram", &seed]).0, 64);
     assert_eq!(vhosts(&cluster[1]), ["/", "of1"]);
 

@@ -118,7 +118,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
     assert!(refused > Duration::from_secs(10), "after {refused:?}");
     wait_for("its client to be told", Duration::from_secs(2), || (!client.status().connected()).then_some(()));
     let log = cluster[frozen].log();
-    assert!(log.contains("the disk does not answer"), "the reason is not named: {log}");
+    assert!(log.contains("disk stalled"), "the reason is not named: {log}");
     let state = std::fs::read_to_string(format!("/proc/{}/status", cluster[frozen].pid().unwrap()));
     println!(
         "what is left of the process: {:?}",

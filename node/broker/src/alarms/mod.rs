@@ -115,7 +115,7 @@ impl Alarms {
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.own.lock().0.memory_setting = limit;
         self.look_at_memory();
-        tracing::info!(bytes = self.figures().memory_limit, "the memory watermark was set");
+        tracing::info!(bytes = self.figures().memory_limit, "memory high watermark set");
     }
 
     /// Sets the disk space that must be free until this node starts the next time, and looks at once.
@@ -123,7 +123,7 @@ impl Alarms {
         self.own.lock().0.disk_setting = limit;
         self.look_at_disk().await;
         self.disk_limit_changed.notify_one();
-        tracing::info!(bytes = self.figures().disk_limit, "the limit of free disk space was set");
+        tracing::info!(bytes = self.figures().disk_limit, "free disk space limit set");
     }
 
     fn look_at_memory(&self) {
@@ -153,7 +153,7 @@ impl Alarms {
             match &free {
                 Ok(free) => *short = short.with(Resource::Disk, *free < figures.disk_limit),
                 Err(error) if figures.disk_free.is_some() => {
-                    tracing::warn!(%error, "the free disk space cannot be told any more: its alarm stays as it is");
+                    tracing::warn!(%error, "failed to read free disk space; disk alarm unchanged");
                 }
                 Err(_) => {}
             }

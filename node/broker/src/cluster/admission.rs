@@ -68,7 +68,7 @@ impl LocalMember {
         let old = status.membership.members.iter().filter(|m| m.node == node).map(|m| m.uid);
         let mut change: Vec<MemberChange> = old.map(MemberChange::Remove).collect();
         if !change.is_empty() {
-            tracing::info!(name = request.name, "the node comes back without its data: its old member is replaced");
+            tracing::info!(name = request.name, "node rejoined without its data, replacing its metadata member");
         }
         let role = voters::joining_role(&status.membership, |m| m.node == node);
         change.push(MemberChange::Add(Member { uid: MemberUid(request.uid), node, role }));

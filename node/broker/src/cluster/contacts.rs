@@ -34,7 +34,7 @@ fn save(data: PathBuf, nodes: Vec<Peer>) -> tokio::task::JoinHandle<()> {
         if contacts(&data) != nodes
             && let Err(error) = store_contacts(&data, &nodes)
         {
-            tracing::warn!(%error, "where the other nodes are could not be noted");
+            tracing::warn!(%error, "failed to save peer addresses");
         }
     })
 }

@@ -21,7 +21,7 @@ pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>,
         for address in addresses {
             match dns_lookup::lookup_addr(&address.ip()) {
                 Ok(host) => drop(peers.entry(node_name(&prefix, &host, long)).or_insert(address)),
-                Err(error) => tracing::warn!(%address, %error, "an address found by DNS has no name"),
+                Err(error) => tracing::warn!(%address, %error, "reverse DNS lookup failed"),
             }
         }
         peers

@@ -167,7 +167,7 @@ pub async fn find_cluster(
 
 fn say_refused(times: u32, reason: &NotTaken) {
     if times.is_multiple_of(ROUNDS_A_WORD) {
-        tracing::warn!(%reason, "this node waits until its cluster takes it in, which needs a majority of the cluster's nodes");
+        tracing::warn!(%reason, "waiting to be admitted to the cluster, which needs a majority of its nodes");
     }
 }
 
@@ -248,11 +248,11 @@ pub(crate) async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoH
     let bytes = match reply.await {
         Ok(bytes) => bytes,
         Err(CallError::Failed { code, message }) if code.starts_with(INCOMPATIBLE) => {
-            tracing::debug!(peer = peer.name, message, "peer does not go together with this node");
+            tracing::debug!(peer = peer.name, message, "incompatible peer");
             return Err(NoHello::Incompatible(message));
         }
         Err(error) => {
-            tracing::debug!(peer = peer.name, %error, "peer does not answer");
+            tracing::debug!(peer = peer.name, %error, "peer unreachable");
             return Err(NoHello::Unknown);
         }
     };
@@ -262,9 +262,9 @@ pub(crate) async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoH
             address = peer.address,
             expected = peer.name,
             found = hello.name,
-            "another node answers there"
+            "unexpected node at peer address"
         ),
-        Err(error) => tracing::warn!(peer = peer.name, %error, "peer's answer does not decode"),
+        Err(error) => tracing::warn!(peer = peer.name, %error, "failed to decode peer reply"),
     }
     Err(NoHello::Unknown)
 }
@@ -297,7 +297,7 @@ pub(super) async fn join(
     let (name, address) = (me.name.clone(), me.address.clone());
     let request = JoinRequest { name, incarnation: identity.incarnation, uid, address, returns };
     let payload = serde_json::to_vec(&request).map_err(|e| NotTaken::Yet(e.to_string()))?;
-    let mut reason = "no member of the cluster answered".to_owned();
+    let mut reason = "no member of the cluster is reachable".to_owned();
     for peer in others {
         let target = CallTarget::Address(peer.address.clone());
         let answer = async {

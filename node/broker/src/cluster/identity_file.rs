@@ -138,7 +138,7 @@ impl NodeIdentity {
         match &identity.cluster {
             None if identity.has_databases => Err(serde_json::Error::custom("databases without a cluster")),
             Some(cluster) if cluster.founders.iter().any(|f| f.uid == cluster.uid && !identity.is(f)) => {
-                Err(serde_json::Error::custom("the node's member is another founder's"))
+                Err(serde_json::Error::custom("the node's member id belongs to another initial member"))
             }
             _ => Ok(identity),
         }
@@ -191,12 +191,12 @@ pub(super) fn not_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64
 fn founders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Founder>, D::Error> {
     let founders = Vec::<Founder>::deserialize(deserializer)?;
     if founders.is_empty() {
-        return Err(D::Error::invalid_length(0, &"at least one founder"));
+        return Err(D::Error::invalid_length(0, &"at least one initial member"));
     }
     let names: BTreeSet<&str> = founders.iter().map(|f| f.name.as_str()).collect();
     let uids: BTreeSet<u64> = founders.iter().map(|f| f.uid).collect();
     if names.len() < founders.len() || uids.len() < founders.len() {
-        return Err(D::Error::custom("a founder is there twice"));
+        return Err(D::Error::custom("duplicate initial member"));
     }
     Ok(founders)
 }
@@ -306,12 +306,12 @@ mod tests {
             let error = read(&json).unwrap_err();
             assert!(error.contains(why), "{error}");
         };
-        refused(with("/cluster/founders", Vec::<Value>::new()), "at least one founder");
-        refused(with("/cluster/founders/0/name", "c@h"), "a founder is there twice");
-        refused(with("/cluster/founders/0/uid", 13), "a founder is there twice");
-        refused(with("/cluster/uid", 11), "another founder's");
-        refused(with("/name", "d@h"), "another founder's");
-        refused(with("/incarnation", 5), "another founder's");
+        refused(with("/cluster/founders", Vec::<Value>::new()), "at least one initial member");
+        refused(with("/cluster/founders/0/name", "c@h"), "duplicate initial member");
+        refused(with("/cluster/founders/0/uid", 13), "duplicate initial member");
+        refused(with("/cluster/uid", 11), "another initial member");
+        refused(with("/name", "d@h"), "another initial member");
+        refused(with("/incarnation", 5), "another initial member");
         refused(with("/cluster", Value::Null), "databases without a cluster");
         for zero in [
             "/incarnation",

@@ -27,7 +27,7 @@ pub enum JoinError {
     #[error("cannot_cluster_node_with_itself: node {0} cannot join itself")]
     Itself(String),
     /// Nobody answers there, or another node does.
-    #[error("node {name} does not answer at {address}")]
+    #[error("node {name} is unreachable at {address}")]
     Unreachable {
         /// The node that was named.
         name: String,
@@ -90,7 +90,7 @@ pub async fn join(
     // It answers once it has compared itself with its leader, so this tells whether there is a majority.
     let standing = match removal::ask(member, Bytes::from(payload), transport).await {
         Ok(Some(standing)) => standing,
-        Ok(None) => return Err(JoinError::Incompatible(format!("the answer of {} cannot be read", member.name))),
+        Ok(None) => return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name))),
         Err(CallError::Failed { message, .. }) => return Err(no_majority(message)),
         Err(error) => return Err(no_majority(error.to_string())),
     };
@@ -115,7 +115,7 @@ pub async fn join(
     };
     let incarnation = random_u64();
     let new = NodeIdentity { name: me.name.clone(), incarnation, cluster: None, has_databases: false };
-    let mut why = format!("no answer within {timeout:?}");
+    let mut why = format!("no reply within {timeout:?}");
     let taken = async {
         // Another change of members may be under way: one is made at a time.
         while let Err(reason) = formation::join(&new, me, uid, false, &[member], transport).await {

@@ -83,7 +83,7 @@ pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
     fs::remove_file(&path).and_then(|()| File::open(data)?.sync_all()).map_err(|error| failed(&path, error))?;
     tracing::info!(
         cluster = identity.cluster.as_ref().map(|cluster| format!("{:016x}", cluster.id)),
-        "the node's data was deleted: it begins anew"
+        "node reset: data deleted"
     );
     Ok(())
 }

@@ -49,9 +49,8 @@ pub struct Standing {
 }
 
 /// What a removed node tells whoever runs it.
-pub const ADVICE: &str = "this node's data is that of a member which the cluster has removed: other nodes ignore it, and it \
-                          does not run. To have the node join again as a new one, reset it: start it with an empty data \
-                          directory";
+pub const ADVICE: &str = "this node was removed from the cluster and cannot run with its old data. To have it join \
+    again as a new node, reset it: start it with an empty data directory";
 
 pub(super) async fn ask(peer: &Peer, payload: Bytes, transport: &Transport) -> Result<Option<Standing>, CallError> {
     let target = CallTarget::Address(peer.address.clone());

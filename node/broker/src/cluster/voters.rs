@@ -97,10 +97,10 @@ pub(crate) async fn watch(metadata: Metadata, replace_after: Duration) {
         };
         let Some(change) = next_change(&status.membership, status.me, health) else { continue };
         match host.change_members(GroupId::METADATA, vec![change]).await {
-            Ok(()) => tracing::info!(?change, "the voters of the metadata store were changed"),
+            Ok(()) => tracing::info!(?change, "metadata voters changed"),
             // Another change is under way, or another member leads.
             Err(ChangeError::NotPermitted | ChangeError::NotLeader(_)) => {}
-            Err(error) => tracing::warn!(?change, %error, "the voters of the metadata store were not changed yet"),
+            Err(error) => tracing::warn!(?change, %error, "failed to change metadata voters, will retry"),
         }
     }
 }

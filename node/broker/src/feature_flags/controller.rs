@@ -105,7 +105,7 @@ pub enum EnableError {
         why: AskError,
     },
     /// A node could not be asked.
-    #[error("node {node} does not answer: {why}")]
+    #[error("node {node} is unreachable: {why}")]
     NoAnswer {
         /// The node.
         node: String,
@@ -113,13 +113,11 @@ pub enum EnableError {
         why: AskError,
     },
     /// The controller lost its turn.
-    #[error(
-        "the turn ended early: {0} did not renew the lease; the feature flags in question are settled by the nodes"
-    )]
+    #[error("feature flag lease expired: {0} did not renew it; the nodes will resolve the affected flags")]
     TurnLost(String),
     /// It is not known whether a flag is enabled on a node that fell silent.
     #[error(
-        "feature flag '{name}': {node} fell silent while it was to be enabled there ({why}); its state follows that of the nodes"
+        "feature flag '{name}': {node} became unreachable while enabling it ({why}); the nodes will resolve its state"
     )]
     Unsure {
         /// The flag.
@@ -308,13 +306,13 @@ impl Controller {
         if self.member.is_unresolved()
             && let Err(error) = self.resolve().await
         {
-            tracing::warn!(%error, "a feature flag that was left undecided could not be settled yet");
+            tracing::warn!(%error, "failed to resolve interrupted feature flag change, will retry");
         }
         if compare
             && self.is_out_of_sync().await
             && let Err(error) = self.sync().await
         {
-            tracing::warn!(%error, "feature flags differ between the nodes and could not be brought in line yet");
+            tracing::warn!(%error, "failed to synchronize feature flags, will retry");
         }
     }
 
@@ -402,7 +400,7 @@ impl Controller {
                 }
             }
             let Some(owner) = busy else { return Ok(turn) };
-            tracing::debug!(owner, "waiting for a turn to change feature flags");
+            tracing::debug!(owner, "waiting for the feature flag lease");
             turn.give_back();
             tokio::time::sleep(TURN_PAUSE).await;
         }
@@ -424,7 +422,7 @@ impl Controller {
             // What is left is settled by whoever can: this node first, if it still can.
             let settled = tokio::time::timeout(ANSWER, self.settle(turn)).await;
             if !matches!(settled, Ok(Ok(()))) {
-                tracing::warn!("feature flags that were being decided are left to the nodes");
+                tracing::warn!("feature flag change interrupted; the nodes will resolve it");
             }
         }
         outcome
@@ -463,7 +461,7 @@ impl Controller {
             match answer {
                 Ok(Answer::Inventory(inventory)) => inventories.push(*inventory),
                 Ok(_) => {
-                    let why = AskError::Failed("it answered something else".to_owned());
+                    let why = AskError::Failed("unexpected reply".to_owned());
                     return Err(EnableError::NoAnswer { node: node.clone(), why });
                 }
                 Err(why) => return Err(EnableError::NoAnswer { node: node.clone(), why }),
@@ -547,7 +545,7 @@ impl Controller {
         self.commit(turn, name, off).await?;
         let post = || Ask::PostEnable(turn.lease.clone(), name.to_owned(), off.to_vec(), true);
         if let Err(error) = self.step(name, "post_enable", off, CALLBACK, post).await {
-            tracing::warn!(%error, "a feature flag is enabled, and one node has not cleaned up after it");
+            tracing::warn!(%error, "feature flag enabled, but post_enable failed on a node");
         }
         Ok(())
     }
@@ -569,7 +567,7 @@ impl Controller {
         }
         let others: Vec<String> = off.iter().filter(|node| *node != first).cloned().collect();
         if let Err(error) = self.step(name, "enable", &others, ANSWER, || self.finish(turn, name, true)).await {
-            tracing::warn!(%error, "a feature flag is enabled, and one node has not heard of it yet");
+            tracing::warn!(%error, "feature flag enabled, but a node has not acknowledged it");
         }
         Ok(())
     }
@@ -586,7 +584,7 @@ impl Controller {
             self.step(name, "disable", off, ANSWER, || self.finish(turn, name, false)).await,
         ];
         for error in steps.into_iter().filter_map(Result::err) {
-            tracing::warn!(%error, "a feature flag is off again, and one node has not heard of it yet");
+            tracing::warn!(%error, "feature flag rolled back, but a node has not acknowledged it");
         }
     }
 
@@ -657,7 +655,7 @@ impl Controller {
             let nodes: Vec<String> =
                 inventories.iter().filter(|i| i.changing.contains(&name)).map(|i| i.node.clone()).collect();
             let enabled = inventories.iter().any(|i| i.enabled.contains(&name));
-            tracing::warn!(feature_flag = name, enabled, ?nodes, "a feature flag was left undecided and is settled");
+            tracing::warn!(feature_flag = name, enabled, ?nodes, "interrupted feature flag change resolved");
             let begin = || Ask::Begin(turn.lease.clone(), name.clone());
             self.step(&name, "begin", &nodes, ANSWER, begin).await?;
             if !enabled {

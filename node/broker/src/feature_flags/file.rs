@@ -33,7 +33,7 @@ pub enum FileError {
     #[error("{0}: {1}")]
     Io(String, io::Error),
     /// It holds something else.
-    #[error("{0} cannot be read ({1}); restore it, or delete it: then the flags of the cluster count")]
+    #[error("{0} cannot be read ({1}); restore it, or delete it to adopt the cluster's flags")]
     Corrupt(String, String),
 }
 

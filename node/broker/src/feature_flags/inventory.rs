@@ -109,7 +109,7 @@ impl fmt::Display for Incompatible {
             }
             Incompatible::Version { one: (a, va), other: (b, vb) } => write!(
                 f,
-                "{INCOMPATIBLE_VERSION}: {a} runs version {va} and {b} version {vb}; only neighbouring minor versions go together"
+                "{INCOMPATIBLE_VERSION}: {a} runs version {va} and {b} version {vb}; only adjacent minor versions are compatible"
             ),
         }
     }

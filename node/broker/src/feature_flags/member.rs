@@ -112,10 +112,10 @@ impl Behind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
     /// Another lease is in force.
-    #[error("it is the turn of {0}")]
+    #[error("the lease is held by {0}")]
     Busy(String),
     /// The lease is not in force any more.
-    #[error("the controller's lease has ended")]
+    #[error("the controller's lease has expired")]
     LeaseLost,
     /// The node does not know the flag.
     #[error("the feature flag is not known")]
@@ -318,12 +318,12 @@ impl Member {
         match self.file.store(self.enabled(inner)) {
             Ok(()) => {
                 if inner.unwritten.take().is_some() {
-                    tracing::info!("the enabled feature flags are written to disk again");
+                    tracing::info!("feature flags saved after an earlier failure");
                 }
             }
             Err(error) => {
                 if inner.unwritten.is_none_or(|told| told.elapsed() >= ALERT) {
-                    tracing::error!(%error, "the enabled feature flags could not be written to disk; they are in force");
+                    tracing::error!(%error, "failed to save feature flags; they remain enabled");
                     inner.unwritten = Some(Instant::now());
                 }
             }
@@ -409,7 +409,7 @@ impl Member {
                 }
             }
         };
-        tracing::info!(feature_flag = name, "a feature flag's callback runs: enable");
+        tracing::info!(feature_flag = name, "feature flag callback running: enable");
         let outcome = tokio::select! {
             biased;
             outcome = running => match outcome {
@@ -419,8 +419,8 @@ impl Member {
             () = lost => Err(AskError::LeaseLost),
         };
         match &outcome {
-            Ok(()) => tracing::info!(feature_flag = name, "a feature flag's callback has run: enable"),
-            Err(error) => tracing::error!(feature_flag = name, %error, "a feature flag's callback failed: enable"),
+            Ok(()) => tracing::info!(feature_flag = name, "feature flag callback finished: enable"),
+            Err(error) => tracing::error!(feature_flag = name, %error, "feature flag callback failed: enable"),
         }
         outcome.map(|()| Answer::Done)
     }
@@ -429,7 +429,7 @@ impl Member {
         let entry = self.registry().get(name).ok_or(AskError::Unknown)?;
         let Some(callback) = &entry.callback else { return Ok(Answer::Done) };
         let run = Run { node: self.description.node.clone(), flag: entry.properties.clone(), nodes };
-        tracing::info!(feature_flag = name, enabled, "a feature flag's callback runs: post_enable");
+        tracing::info!(feature_flag = name, enabled, "feature flag callback running: post_enable");
         let outcome = AssertUnwindSafe(callback.post_enable(&run, enabled)).catch_unwind().await;
         let error = match outcome {
             Ok(Ok(())) => return Ok(Answer::Done),
@@ -437,7 +437,7 @@ impl Member {
             Err(_) => "the callback panicked".to_owned(),
         };
         // The flag is decided: nothing depends on it any more.
-        tracing::warn!(feature_flag = name, %error, "a feature flag's callback failed: post_enable");
+        tracing::warn!(feature_flag = name, %error, "feature flag callback failed: post_enable");
         Ok(Answer::Done)
     }
 
@@ -479,7 +479,7 @@ impl Member {
             }
             tracing::error!(
                 feature_flag = name, %error,
-                "the enabled feature flag could not be written to disk; it is in force, and writing is tried again"
+                "failed to save feature flag, will retry; it remains enabled"
             );
             self.states.set(id, State::Enabled);
         }

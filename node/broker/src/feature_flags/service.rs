@@ -84,7 +84,7 @@ pub enum FlagsError {
     #[error("{0}")]
     InUse(EnableError),
     /// It could not agree with the others.
-    #[error("the feature flags could not be brought in line with those of the other nodes: {0}")]
+    #[error("failed to synchronize feature flags with the other nodes: {0}")]
     Sync(EnableError),
 }
 
@@ -172,7 +172,7 @@ impl FeatureFlags {
                 (None, Some(names)) => recreate(&member, &registry, names)?,
                 (None, None) if alone => return Err(StartRefused::Lost.into()),
                 (None, None) => {
-                    tracing::warn!("feature_flags.json is missing: the feature flags of the other nodes count");
+                    tracing::warn!("feature_flags.json is missing, adopting the cluster's feature flags");
                     member.joined();
                 }
             }
@@ -280,7 +280,7 @@ impl FeatureFlags {
     pub fn abandon_join(&self) {
         self.joining.lock().take();
         if let Err(error) = self.member.file().remove() {
-            tracing::warn!(%error, "the feature flags of a join that failed could not be removed");
+            tracing::warn!(%error, "failed to remove feature flags after a failed join");
         }
     }
 
@@ -328,7 +328,7 @@ impl FeatureFlags {
                 }
                 EnableError::Incompatible(why) => return Err(FlagsError::Incompatible(why.to_string())),
                 error if attempt == START_ATTEMPTS => return Err(FlagsError::Sync(error)),
-                error => tracing::warn!(%error, "the feature flags differ from those of the other nodes still"),
+                error => tracing::warn!(%error, "failed to synchronize feature flags, retrying"),
             }
             tokio::time::sleep(START_PAUSE).await;
         }
@@ -366,7 +366,7 @@ impl FeatureFlags {
         }
         let record = records::FeatureFlags { enabled, ..records::FeatureFlags::default() };
         if let Err(error) = metadata.write(record.put()).await {
-            tracing::debug!(%error, "the enabled feature flags could not be noted in the metadata");
+            tracing::debug!(%error, "failed to record enabled feature flags in the metadata");
         }
     }
 
@@ -562,7 +562,7 @@ impl FeatureFlags {
             }
             let Ok(bytes) = serde_json::to_vec(&self.enabled()) else { return };
             if replies.send(bytes).await {
-                tracing::info!(node = guest.node, "a node joins: feature flags do not change meanwhile");
+                tracing::info!(node = guest.node, "feature flags locked while a node joins");
                 let _ = tokio::time::timeout(JOIN_HOLD, replies.closed()).await;
             }
         });
@@ -585,7 +585,7 @@ pub(crate) async fn join_turn(
 ) -> Result<(BTreeSet<String>, CallReplies), CallError> {
     let payload = serde_json::to_vec(&guest.brief()).map_err(|e| CallError::failed("internal", e.to_string()))?;
     let mut turn = transport.call(target, JOIN_TURN, payload, JOIN_TIME).await?;
-    let none = || CallError::failed("no_reply", "the node gave no answer about its feature flags");
+    let none = || CallError::failed("no_reply", "the node did not reply with its feature flags");
     let bytes = turn.next().await.ok_or_else(none)??;
     let enabled = serde_json::from_slice(&bytes).map_err(|error| CallError::failed("unreadable", error.to_string()))?;
     Ok((enabled, turn))

@@ -86,7 +86,7 @@ impl StateMachine for MetaMachine {
 
     fn prepare(&mut self, request: Bytes, out: &mut BatchBuilder, _cx: &GroupCx<'_>) {
         if let Err(error) = out.push(MachineVersion(1), |bytes: &mut BytesMut| bytes.extend_from_slice(&request)) {
-            tracing::error!(%error, "a metadata command was refused");
+            tracing::error!(%error, "metadata command rejected");
         }
     }
 
@@ -133,7 +133,7 @@ impl StateMachine for MetaMachine {
         let mut leaderless = self.shared.leaderless.lock();
         *leaderless = if cx.leader.is_some() { None } else { leaderless.or_else(|| Some(Instant::now())) };
         if cx.role == Role::Leader {
-            tracing::info!(term = cx.term, "this node leads the metadata group");
+            tracing::info!(term = cx.term, "elected metadata leader");
         }
     }
 

@@ -22,11 +22,11 @@ pub(crate) async fn run(broker: Weak<Broker>, unused: &mut mpsc::UnboundedReceiv
         let Some(queue) = broker.metadata.queue_of_group(group) else { continue };
         match broker.delete_queue(&queue).await {
             Ok(()) => {
-                tracing::info!(queue = %queue.name, vhost = %queue.vhost, "a queue was deleted because it was not used");
+                tracing::info!(queue = %queue.name, vhost = %queue.vhost, "expired queue deleted");
             }
             // Its leader says so again.
             Err(error) => {
-                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "an unused queue was not deleted yet");
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to delete expired queue, will retry");
             }
         }
     }

@@ -56,7 +56,7 @@ pub enum ForgetError {
     )]
     NoMajority,
     /// It was begun, and is finished by doing it again.
-    #[error("the node is not removed altogether ({0}): run the command again")]
+    #[error("node removal is incomplete ({0}): run the command again")]
     Unfinished(String),
 }
 
@@ -162,7 +162,7 @@ impl Broker {
                 return Err(ForgetError::StillRunning(name.to_owned()));
             }
         }
-        tracing::info!(node = name, queues = deleted, "the node was removed from the cluster");
+        tracing::info!(node = name, queues = deleted, "node removed from the cluster");
         // Declared on it while it was on its way out.
         Ok(deleted + self.delete_queues_alone_on(node).await?)
     }
@@ -241,7 +241,7 @@ impl Broker {
             return;
         }
         for (node, groups) in questions.into_iter().filter(|(node, _)| self.has_left(*node)) {
-            tracing::info!(%node, queues = groups.len(), "sessions of a node that has left the cluster are ended");
+            tracing::info!(%node, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
                 // A member that is busy asks again.
                 let _ = self.queues.send(group, GroupRequest::NodesLeft(vec![node]));

@@ -71,7 +71,7 @@ impl Broker {
     fn leave_leading_to_others(&self, leave: bool) {
         let metadata = self.metadata.host().map_or(Ok(()), |host| host.set_abstains(leave));
         if let Err(error) = metadata.and(self.queues.set_abstains(leave)) {
-            tracing::warn!(leave, %error, "groups of this node were not all told whether to stand for election");
+            tracing::warn!(leave, %error, "failed to apply maintenance mode to all Raft groups");
         }
     }
 
@@ -111,7 +111,7 @@ impl Broker {
             match host.transfer_leadership(GroupId::METADATA, Some(node), TRANSFER_TIME).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::warn!(%node, %error, "the metadata's leadership was not handed over to this node")
+                    tracing::warn!(%node, %error, "metadata leadership transfer failed")
                 }
             }
         }
@@ -129,7 +129,7 @@ impl Broker {
             match self.queues.transfer_leadership(target.group, to, TRANSFER_TIME).await {
                 Ok(()) => return true,
                 Err(error) => {
-                    tracing::warn!(queue = %target.name, vhost = %target.vhost, node = %member.node, %error, "the queue's leadership was not handed over to this node");
+                    tracing::warn!(queue = %target.name, vhost = %target.vhost, node = %member.node, %error, "queue leadership transfer failed");
                 }
             }
         }

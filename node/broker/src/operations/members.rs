@@ -367,7 +367,7 @@ impl Broker {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(MemberError::Metadata("the queue's record is changed by others all the time".into()))
+        Err(MemberError::Metadata("too many concurrent updates of the queue's record".into()))
     }
 
     fn known_node(&self, name: &str) -> Result<Arc<Stored<records::Node>>, MemberError> {
@@ -429,7 +429,7 @@ impl Broker {
             Err(error) => Err(error),
         };
         if let Err(error) = undone {
-            tracing::warn!(queue = %target.name, vhost = %target.vhost, %error, "a member that was not added is not removed either");
+            tracing::warn!(queue = %target.name, vhost = %target.vhost, %error, "failed to roll back adding a replica");
         }
     }
 
@@ -509,22 +509,22 @@ impl Broker {
         if lost && queue.members.len() == 1 {
             tracing::warn!(
                 queue = %queue.name, vhost = %queue.vhost,
-                "the queue had its only copy on this node, whose data is lost: it can only be deleted"
+                "only replica lost with this node's data; the queue can only be deleted"
             );
             return;
         }
         if damaged && let Err(error) = self.replace_damaged(queue, own).await {
             tracing::warn!(
                 queue = %queue.name, vhost = %queue.vhost, %error,
-                "this node's damaged member is not replaced yet; its data is kept and not used"
+                "failed to replace corrupt replica, will retry; its data is kept"
             );
             return;
         }
         let Some(target) = self.metadata.queue_target(&queue.vhost, &queue.name) else { return };
         match self.add_member(&target, &self.config.name, Part::Promotable).await {
-            Ok(()) => tracing::info!(queue = %queue.name, vhost = %queue.vhost, "this node's member joins the queue"),
+            Ok(()) => tracing::info!(queue = %queue.name, vhost = %queue.vhost, "replica joining queue"),
             Err(error) => {
-                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "this node's member does not join the queue yet");
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "replica failed to join queue, will retry");
             }
         }
     }

@@ -127,7 +127,7 @@ impl Broker {
         stream::iter(work.into_iter().take(REPAIRS))
             .for_each_concurrent(AT_ONCE, |(queue, strangers, ghosts)| async move {
                 if let Err(error) = self.repair_record(&queue, &strangers, &ghosts).await {
-                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "the queue's record is not repaired yet");
+                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to repair queue record, will retry");
                 }
             })
             .await;
@@ -146,11 +146,11 @@ impl Broker {
         }
         let listed = target.members();
         for uid in strangers.iter().filter(|uid| !listed.iter().any(|m| m.uid == **uid)) {
-            tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %uid, "the queue's record lacks a member: it is removed from the group");
+            tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %uid, "removing Raft member that is missing from the queue record");
             self.order(&target, Order::Remove { uid: uid.0 }, REMOVE_TIME).await?;
         }
         if !ghosts.is_empty() {
-            tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?ghosts, "the group lacks members of the queue's record: they are removed from it");
+            tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?ghosts, "removing members from the queue record that are missing from the Raft group");
         }
         self.write_record(&target, |record| {
             // Whoever does not lead any more knows an old membership, and is not the leader.
@@ -190,10 +190,10 @@ impl Broker {
             match outcome {
                 Ok(()) => {
                     changed = true;
-                    tracing::info!(queue = %queue.name, vhost = %queue.vhost, "the queue's members were reconciled");
+                    tracing::info!(queue = %queue.name, vhost = %queue.vhost, "queue membership reconciled");
                 }
                 Err(error) => {
-                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "the queue's members are not reconciled yet");
+                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to reconcile queue membership, will retry");
                 }
             }
         }

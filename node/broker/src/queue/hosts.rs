@@ -49,7 +49,7 @@ impl QueueHosts {
         if me.node_incarnation != Incarnation(self.incarnation) {
             // This node's data was wiped since: a member that starts empty under the old uid could vote for a log that
             // it has lost.
-            tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "this node's member is lost with its old data");
+            tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "skipping replica: it belongs to a previous incarnation of this node");
             return;
         }
         let (me, joined) = (me.uid, me.joined);
@@ -74,7 +74,7 @@ impl QueueHosts {
         if let Err(error) = self.quorum.create_group(spec).await
             && !matches!(error, CreateError::Open(OpenError::Exists))
         {
-            tracing::error!(queue = %queue.name, vhost = %queue.vhost, %error, "a queue's member could not be started");
+            tracing::error!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to start replica");
         }
     }
 
@@ -82,7 +82,7 @@ impl QueueHosts {
     pub async fn remove_member(&self, group: GroupId) {
         match self.quorum.remove_group(group).await {
             Ok(()) | Err(HostError::NoSuchGroup) => {}
-            Err(error) => tracing::warn!(%group, %error, "a deleted queue's data could not be removed yet"),
+            Err(error) => tracing::warn!(%group, %error, "failed to remove data of deleted queue"),
         }
     }
 

@@ -120,7 +120,7 @@ impl Links {
         let frame = match peer::BrokerFrame::decode(frame) {
             Ok(frame) => frame,
             Err(error) => {
-                tracing::warn!(%from, %error, "dropped a frame that does not decode");
+                tracing::warn!(%from, %error, "dropped undecodable frame");
                 return;
             }
         };
@@ -142,7 +142,7 @@ impl Links {
                 None => Ok(()),
             };
             if let Err(error) = result {
-                tracing::warn!(%from, %error, "dropped a message that does not decode");
+                tracing::warn!(%from, %error, "dropped undecodable message");
             }
         }
     }

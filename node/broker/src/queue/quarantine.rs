@@ -94,7 +94,7 @@ impl Quarantine {
             let age = file.metadata()?.modified()?.elapsed().unwrap_or_default();
             if age >= KEPT {
                 std::fs::remove_file(file.path())?;
-                tracing::warn!(file = %file.path().display(), "seven days are over: data is deleted from the quarantine");
+                tracing::warn!(file = %file.path().display(), "quarantined data deleted after seven days");
             }
         }
         Ok(())
@@ -128,7 +128,7 @@ impl Broker {
     pub(crate) async fn set_foreign_aside(&self) {
         let foreign = std::mem::take(&mut *self.quarantine.foreign.lock());
         for group in foreign {
-            if !self.set_aside(group, "it is of a member that was replaced").await {
+            if !self.set_aside(group, "replica was replaced").await {
                 self.quarantine.note_foreign(group);
             } else if let Some(queue) = self.metadata.queue_of_group(group) {
                 self.start_here(&queue).await;
@@ -156,7 +156,7 @@ impl Broker {
         };
         let unknown: Vec<GroupId> = local.into_iter().filter(unknown).collect();
         for group in unknown.iter().filter(|group| self.queues.has_group(**group)) {
-            tracing::warn!(%group, "queue data of this node belongs to no queue: it takes part in nothing");
+            tracing::warn!(%group, "stopping replica that belongs to no queue");
             let _ = self.queues.close_group(*group);
         }
         let long = self.quarantine.unknown_for_long(&unknown);
@@ -168,11 +168,11 @@ impl Broker {
     /// Deletes what has been set aside for long, and sets the data aside that has belonged to no queue for long enough. Takes as long as copying it does.
     pub(crate) async fn set_unknown_aside(&self) {
         if let Err(error) = self.quarantine.expire() {
-            tracing::warn!(%error, "the quarantine's old files cannot be deleted");
+            tracing::warn!(%error, "failed to delete expired quarantine files");
         }
         let due = std::mem::take(&mut *self.quarantine.due.lock());
         for group in due.into_iter().filter(|group| self.metadata.queue_of_group(*group).is_none()) {
-            if self.set_aside(group, "no queue is known that it belongs to").await {
+            if self.set_aside(group, "unknown queue").await {
                 self.quarantine.unknown.lock().remove(&group);
             }
         }
@@ -187,7 +187,7 @@ impl Broker {
         let least = self.alarms.figures().disk_limit.saturating_add(ROOM);
         let has_room = move || disk::free(&[store.path().to_owned()]).is_ok_and(|free| free >= least);
         if !has_room() {
-            tracing::warn!(%group, "there is too little disk space to set a group's data aside; it stays where it is, unused");
+            tracing::warn!(%group, "not enough disk space to quarantine replica data; left in place");
             *self.quarantine.full.lock() = Some(Instant::now());
             return false;
         }
@@ -196,12 +196,12 @@ impl Broker {
         let set = match written {
             Ok(Ok(set)) => set,
             Ok(Err(error)) => {
-                tracing::error!(%group, %error, "a group's data cannot be set aside; it stays where it is, unused");
+                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
                 *self.quarantine.full.lock() = Some(Instant::now());
                 return false;
             }
             Err(error) => {
-                tracing::error!(%group, %error, "a group's data cannot be set aside; it stays where it is, unused");
+                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
                 return false;
             }
         };
@@ -210,12 +210,12 @@ impl Broker {
             let _ = std::fs::remove_file(&set.file);
         } else {
             let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
-            tracing::warn!(%group, why, %file, rows, unreadable, "a group's data is in quarantine");
+            tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");
         }
         match self.queues.remove_group(group).await {
             Ok(()) | Err(HostError::NoSuchGroup) => {}
             Err(error) => {
-                tracing::warn!(%group, %error, "a group's data is in quarantine and not removed yet");
+                tracing::warn!(%group, %error, "failed to remove replica data after quarantining it");
                 return false;
             }
         }
@@ -239,9 +239,9 @@ impl Broker {
             })
             .await?;
         }
-        match self.set_aside(queue.group, "it cannot be read").await {
+        match self.set_aside(queue.group, "corrupt").await {
             true => Ok(()),
-            false => Err(MemberError::Metadata("the old data could not be set aside".into())),
+            false => Err(MemberError::Metadata("failed to quarantine the old data".into())),
         }
     }
 }

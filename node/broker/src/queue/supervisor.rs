@@ -78,7 +78,7 @@ pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedR
             QueueChange::Damaged(group) => {
                 // At once: it neither leads nor votes with what it cannot read.
                 if broker.queues.close_group(group).is_err() {
-                    tracing::error!(%group, "a group with damaged data is not stopped yet");
+                    tracing::error!(%group, "failed to stop corrupt replica, will retry");
                 }
                 complete = Some(NEXT_LEADER);
             }
@@ -124,14 +124,14 @@ impl Broker {
         let own = queue.members.iter().find(|m| m.node == self.me).map(|m| m.uid);
         if Capabilities::of(queue.kind).replicated && local.is_some() && local != own {
             if own.is_some() {
-                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "this node's member was replaced by another one");
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "local replica was replaced");
                 if let Err(error) = self.queues.close_group(queue.group) {
-                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "the old member is not stopped yet");
+                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to stop replaced replica, will retry");
                 }
                 self.quarantine.note_foreign(queue.group);
                 return;
             }
-            tracing::info!(queue = %queue.name, vhost = %queue.vhost, "this node's member was removed from the queue");
+            tracing::info!(queue = %queue.name, vhost = %queue.vhost, "local replica removed from queue");
             self.hosts.remove_member(queue.group).await;
         }
         self.start_here(&queue).await;

@@ -134,7 +134,7 @@ impl QueueRouter {
                 ))),
                 reply => Ok((answer.leader, reply)),
             },
-            other => Err(BrokerError::Internal(format!("the queue answered {other:?}"))),
+            other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
         }
     }
 
@@ -144,7 +144,7 @@ impl QueueRouter {
         let answer = self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation }).await?;
         match answer.event {
             QueueEvent::Stats { stats, .. } => Ok(stats),
-            other => Err(BrokerError::Internal(format!("the queue answered {other:?}"))),
+            other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
         }
     }
 

@@ -27,7 +27,7 @@ pub enum StartError {
     #[error(transparent)]
     Host(#[from] runtime::StartError),
     /// The metadata group's state cannot be rebuilt.
-    #[error("the metadata cannot be rebuilt: {0}")]
+    #[error("failed to recover the metadata: {0}")]
     Metadata(String),
     /// No metadata leader within the time allowed.
     #[error(
@@ -47,6 +47,6 @@ pub enum StartError {
     #[error(transparent)]
     Flags(#[from] FlagsError),
     /// What a new cluster starts with could not be written.
-    #[error("the first virtual host and user could not be created: {0}")]
+    #[error("failed to create the default virtual host and user: {0}")]
     Defaults(#[from] WriteError),
 }

@@ -124,7 +124,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         cluster = format!("{:016x}", cluster.id),
         founders = ?cluster.founders.iter().map(|f| f.name.as_str()).collect::<Vec<_>>(),
         joined,
-        "this node belongs to a cluster"
+        "cluster membership established"
     );
     Ok(cluster)
 }

@@ -104,7 +104,7 @@ impl Broker {
     /// Stops gracefully: closes client connections, transfers leadership and closes the databases.
     pub async fn shutdown(&self) {
         if tokio::time::timeout(FLAG_CHANGE_TIMEOUT, self.flags.controller().idle()).await.is_err() {
-            tracing::warn!("the node stops in the middle of a change of feature flags: the other nodes settle it");
+            tracing::warn!("stopping during a feature flag change; the other nodes will resolve it");
         }
         self.sessions.close_all(&CloseReason::Shutdown);
         let deadline = Instant::now() + CLOSE_TIMEOUT;
@@ -119,7 +119,7 @@ impl Broker {
             }
         });
         if let Err(error) = ended.await {
-            tracing::error!(%error, "the Raft hosts did not stop in order");
+            tracing::error!(%error, "failed to stop Raft hosts cleanly");
         }
         self.tasks.shutdown().await;
         self.transport.shutdown().await;

@@ -79,7 +79,7 @@ fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
     HostHooks {
         on_event: Box::new(move |event| match event {
             Event::Stopped { group, reason } => {
-                tracing::error!(%group, ?reason, "a group stopped on this node; its log is kept");
+                tracing::error!(%group, ?reason, "Raft group stopped on this node; its log is kept");
                 if exit_on_fault && matches!(reason, StopReason::Faulted(_)) {
                     std::process::exit(EXIT_INTERNAL);
                 }
@@ -88,7 +88,7 @@ fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
                 tracing::error!(%group, commit, last_index, "the disk lost synced writes: the member does not vote until it has caught up");
             }
             Event::Undecodable { group, index } => {
-                tracing::error!(%group, index, "an entry cannot be read; it changes nothing on any member");
+                tracing::error!(%group, index, "skipped undecodable log entry");
             }
             Event::Role { .. } | Event::Membership { .. } | Event::Changed { .. } | Event::Read { .. } => {}
         }),

@@ -32,7 +32,7 @@ pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) 
         identity.store(&config.data)?;
         tracing::warn!(
             database = %metadata.display(),
-            "the metadata is missing: this node joins the metadata group again as a new member; its queues' data stays"
+            "metadata database missing, rejoining the metadata group as a new member; queue data is kept"
         );
     }
     Ok(())
@@ -62,16 +62,13 @@ pub(super) fn watch_corruption(
     queues.on_damage(move |group, error| {
         // Every reader hits the same corruption; report it once.
         if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_damage(group)) {
-            tracing::error!(%group, %error, "a group's data on this node is damaged: its member stops and is replaced");
+            tracing::error!(%group, %error, "corrupt replica data, stopping and replacing the replica");
             let _ = changes.send(QueueChange::Damaged(group));
         }
     });
     metadata.on_damage(|_, error| {
         let error = error.clone();
-        abandon(
-            EXIT_NEEDS_OPERATOR,
-            move || tracing::error!(%error, "the metadata on this node is damaged: the node stops"),
-        );
+        abandon(EXIT_NEEDS_OPERATOR, move || tracing::error!(%error, "corrupt metadata, exiting"));
     });
 }
 
@@ -80,7 +77,7 @@ pub(super) fn log_write_failed(database: &'static str, error: StoreError) -> ! {
     abandon(EXIT_LOG_WRITE_FAILED, move || {
         tracing::error!(
             database, %error,
-            "the log cannot be written: the node stops, so that nothing is acknowledged that is not on disk"
+            "log write failed, exiting so that nothing is acknowledged that is not on disk"
         );
     })
 }

@@ -69,7 +69,7 @@ impl<M: StateMachine> Group<M> {
                 }
             }
         }
-        tracing::warn!(group = self.id.0, last_index = next.index, "this member is made the only one of its group");
+        tracing::warn!(group = self.id.0, last_index = next.index, "forcing single-member group");
         self.alone = true;
         self.state.membership = next.clone();
         // There is nobody left from whom it could have what its disk lost.

@@ -144,7 +144,7 @@ impl<M: StateMachine> Driver<M> {
                 group.fault(reason, shared);
                 // Whoever waits is told, as far as the machine still can.
                 if catch_unwind(AssertUnwindSafe(|| group.stop_machine(shared))).is_err() {
-                    tracing::error!(group = group.id.0, "the stopped machine cannot answer who waits");
+                    tracing::error!(group = group.id.0, "stopped state machine failed to reply to pending requests");
                 }
                 None
             }
@@ -179,7 +179,7 @@ impl<M: StateMachine> Driver<M> {
         self.shared.tick += 1;
         let stalled = self.has_stalled(now_ms);
         if stalled != self.shared.stalled {
-            tracing::error!(stalled, "log writes make no progress");
+            tracing::error!(stalled, "log writes stalled");
             self.shared.stalled = stalled;
         }
         if stalled {

@@ -54,7 +54,7 @@ pub enum OpenError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The machine refused its snapshot, or panicked during replay.
-    #[error("the group's state cannot be rebuilt: {0}")]
+    #[error("failed to recover the group's state: {0}")]
     Machine(String),
 }
 
@@ -329,7 +329,7 @@ fn rebuild<M: StateMachine>(
         let (stored, bytes) = store.snapshot(group)?.ok_or_else(|| missing(group, meta.index))?;
         if stored.index != meta.index || crc32c::crc32c(&bytes) != meta.state_crc {
             return Err(StoreError::Corrupt(format!(
-                "snapshot {} of group {group} does not match its checksum; remove this member and add it anew",
+                "snapshot {} of group {group} does not match its checksum; remove this member and add it again",
                 meta.index
             ))
             .into());
@@ -369,5 +369,5 @@ fn replay<M: StateMachine>(
 }
 
 fn missing(group: GroupId, index: u64) -> StoreError {
-    StoreError::Corrupt(format!("group {group} lacks index {index}; remove this member and add it anew"))
+    StoreError::Corrupt(format!("group {group} lacks index {index}; remove this member and add it again"))
 }

@@ -98,7 +98,7 @@ impl<M: StateMachine> Group<M> {
         let meta = match meta_of(offer) {
             Some(meta) if meta.state_len <= shared.config.snapshot_max_state => meta,
             _ => {
-                tracing::error!(group = self.id.0, "snapshot offer cannot be used");
+                tracing::error!(group = self.id.0, "invalid snapshot offer");
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
                 return;
             }
@@ -133,7 +133,7 @@ impl<M: StateMachine> Group<M> {
             receiving.last_seen = false;
             receiving.heard_tick = shared.tick;
             receiving.own = own_entries(&meta, receiving.held);
-            tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer goes on");
+            tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer resumed");
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             self.restage(shared);
             return;
@@ -251,7 +251,7 @@ impl<M: StateMachine> Group<M> {
                 self.complete_receiving(shared);
             }
             WorkDone::Restaged(false) => {
-                tracing::error!(group = self.id.0, "a live entry is missing here; all are asked for");
+                tracing::error!(group = self.id.0, "live entry missing, requesting all live entries");
                 self.lacks_live = true;
                 self.abandon(from, transfer, shared);
             }

@@ -66,7 +66,7 @@ impl<M: StateMachine> Group<M> {
     /// The leader's log or snapshot covers what was lost up to this index.
     pub fn covered_to(&mut self, index: u64) {
         if let Some(lost) = self.amnesia.take_if(|lost| *lost <= index) {
-            tracing::info!(group = self.id.0, lost, "what the disk had lost is here again");
+            tracing::info!(group = self.id.0, lost, "lost writes recovered from the leader");
         }
     }
 

@@ -586,7 +586,7 @@ fn recover<M: StateMachine>(
             replayed += driver.status(group).map_or(0, |status| status.applied.saturating_sub(status.snapshot_index));
         }
         if replayed > 0 {
-            tracing::info!(groups, entries = replayed, took = ?began.elapsed(), "what is in the logs was applied again");
+            tracing::info!(groups, entries = replayed, took = ?began.elapsed(), "log replay finished");
         }
         (driver, failed)
     };
@@ -635,7 +635,7 @@ impl<M: StateMachine> Starting<M> {
         let (watching, stalled) = (progress.clone(), fatal.clone());
         threads.push(named("watch".into()).spawn(move || {
             if watch::stalls(&watching, limit, &watched) {
-                stalled(StoreError::Write(format!("a write has not ended after {limit:?}: the disk does not answer")));
+                stalled(StoreError::Write(format!("disk stalled: a write has not completed after {limit:?}")));
             }
         })?);
         let failed = fatal.clone();

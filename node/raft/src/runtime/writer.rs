@@ -88,7 +88,7 @@ pub(super) fn run(
         let written = store.write(&writes);
         progress.step();
         if let Err(error) = written {
-            tracing::error!(%error, "the log cannot be written; nothing is acknowledged any more");
+            tracing::error!(%error, "log write failed; no further writes are acknowledged");
             fatal(error);
             // Shards must not block on a queue that nobody empties.
             while queue.recv().is_ok() {}

@@ -51,8 +51,8 @@ use wal_room::Room;
 const WIPE: &str = "stop this node, delete its data directory and start it again: it rejoins as a new member and is filled \
                     from its peers";
 /// What an operator does about a damaged store of the metadata.
-const MOVE_AWAY: &str = "stop this node, move that folder away and start the node again: it joins the metadata group as a \
-                         new member and is filled from its peers, and the queues' data stays";
+const MOVE_AWAY: &str = "stop this node, move that directory away and start the node again: it joins the metadata \
+    group as a new member and is filled from its peers, and the queues' data stays";
 
 /// Sizes and times of a store.
 #[derive(Debug, Clone)]
@@ -246,7 +246,7 @@ impl RocksStore {
                     let marked = fs::write(self.path.join(DAMAGED), &damage);
                     why = format!("{why}: {damage}");
                     if let Err(error) = marked {
-                        tracing::error!(%error, "the damage cannot be noted for the next start");
+                        tracing::error!(%error, "failed to record corruption for the next start");
                     }
                 }
                 return Err(fail(writer, why));
@@ -349,7 +349,7 @@ fn open_database(path: &Path, config: &StoreConfig) -> Result<DB, StoreError> {
     }
     let found = wal_tail::check(path).map_err(|e| StoreError::Read(format!("{}: {e}", path.display())))?;
     if let Some(wal_tail::Damage { file, after }) = found {
-        return Err(values::corrupt(format_args!("{} is damaged after {after} bytes", file.display())));
+        return Err(values::corrupt(format_args!("{} is corrupt after {after} bytes", file.display())));
     }
     DB::open_cf_descriptors(&options::database(config)?, path, options::families(config)).map_err(|e| match e.kind() {
         rocksdb::ErrorKind::Corruption => values::corrupt(e),
@@ -379,7 +379,7 @@ impl LogStore for RocksStore {
             && let Err(error) = writer.room.make(&self.path)
         {
             // Whatever it is, the next write meets it too, and says so.
-            tracing::debug!(%error, "no room can be made in the log");
+            tracing::debug!(%error, "failed to preallocate the write-ahead log");
         }
     }
 

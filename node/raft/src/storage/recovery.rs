@@ -37,7 +37,7 @@ pub(super) fn recover(db: &DB) -> Result<Recovered, StoreError> {
     let stored = open_segment(db)?;
     let was_open = stored.unwrap_or(1);
     if was_open == u32::MAX {
-        return Err(corrupt("the open segment's number makes no sense"));
+        return Err(corrupt("invalid open segment number"));
     }
     if let Some((closed, _)) = segments.range(was_open..).next() {
         return Err(corrupt(format_args!("segment {closed} is closed, and {was_open} was open")));
@@ -83,7 +83,7 @@ fn floor_of(db: &DB, group: GroupId) -> Result<Index, StoreError> {
         return Ok(Index::default());
     };
     if stored.index >= MAX_INDEX {
-        return Err(corrupt(format_args!("group {group}: a snapshot at {} makes no sense", stored.index)));
+        return Err(corrupt(format_args!("group {group}: invalid snapshot index {}", stored.index)));
     }
     let live = read_live(db, group, &stored)?;
     if live.last().is_some_and(|r| *r.end() > stored.index) {
@@ -128,7 +128,7 @@ fn rows(
         let stored: StoredRuns = values::parse_message("segment row", value)?;
         for run in stored.runs {
             if run.first == 0 || run.first > run.last || run.last >= MAX_INDEX {
-                return Err(corrupt(format_args!("group {group}: a row of segment {segment} makes no sense")));
+                return Err(corrupt(format_args!("group {group}: invalid row in segment {segment}")));
             }
             let run = Run { first: run.first, last: run.last, term: run.term, segment, staged: run.staged };
             if counts(index, &run) {
@@ -177,7 +177,7 @@ fn scan_open(
             return Err(corrupt(format_args!("segment {segment} was written, and {open} was open")));
         }
         if at == 0 || at >= MAX_INDEX {
-            return Err(corrupt(format_args!("group {group}: an entry at {at} makes no sense")));
+            return Err(corrupt(format_args!("group {group}: invalid entry index {at}")));
         }
         if let Some(index) = groups.get_mut(&group) {
             let run = Run { first: at, last: at, term, segment, staged };
@@ -200,7 +200,7 @@ fn settle(group: GroupId, index: &mut Index) -> Result<(), StoreError> {
     index.forget_dead();
     index.runs.sort_unstable_by_key(|r| r.first);
     if let Some(pair) = index.runs.windows(2).find(|w| w[0].last >= w[1].first) {
-        return Err(corrupt(format_args!("group {group}: entry {} is there twice", pair[1].first)));
+        return Err(corrupt(format_args!("group {group}: duplicate entry {}", pair[1].first)));
     }
     let mut next = index.floor + 1;
     for run in index.runs.iter().filter(|r| r.last > index.floor) {

@@ -41,7 +41,7 @@ pub(super) fn check(database: &Path) -> io::Result<Option<Damage>> {
             // Room, or lost records? All changes are numbered, so that what follows tells.
             Tail::Room(end) if next.is_none_or(|next| next <= batches.end) => cuts.push((file, end)),
             Tail::Torn(end) if newest => {
-                tracing::warn!(file = %file.display(), end, "cutting a torn record off the end of the log");
+                tracing::warn!(file = %file.display(), end, "truncating torn record at the end of the log");
                 cuts.push((file, end));
             }
             // The next file was begun when this one was complete.

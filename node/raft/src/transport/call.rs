@@ -147,7 +147,7 @@ impl CallReplies {
             Ok(Ok(Some(reply))) => reply,
             Ok(Ok(None)) => {
                 self.done = true;
-                return Some(Err(CallError::Unreachable("the call was cut off".into())));
+                return Some(Err(CallError::Unreachable("the call was interrupted".into())));
             }
             Ok(Err(status)) => {
                 self.done = true;

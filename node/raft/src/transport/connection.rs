@@ -104,10 +104,7 @@ impl AsyncRead for Accepted {
             if !this.connection.is_stranger() {
                 this.deadline = None;
             } else if deadline.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Err(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "the peer did not prove itself in time",
-                )));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "peer authentication timed out")));
             }
         }
         match &mut this.socket {

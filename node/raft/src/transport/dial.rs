@@ -112,7 +112,7 @@ pub(crate) async fn tcp(address: &str, secret: &[u8], me: &Identity, keepalive: 
     if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&shaken, &me.introduction) {
         introduction.refused(reason);
     }
-    let listener = shaken.map_err(|_| DialError::Unreachable("no answer to the challenge".into()))??;
+    let listener = shaken.map_err(|_| DialError::Unreachable("no reply to the challenge".into()))??;
     Ok(Dialed { client, listener: Some(listener) })
 }
 
@@ -130,7 +130,7 @@ async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identit
     let step = challenge_request::Step::Hello(hello.clone());
     let reply = client.challenge(ChallengeRequest { step: Some(step) }).await.map_err(refused)?.into_inner();
     let ChallengeReply { step: Some(challenge_reply::Step::Nonce(nonce)) } = reply else {
-        return Err(DialError::Unreachable("the listener did not answer the challenge".into()));
+        return Err(DialError::Unreachable("the listener did not reply to the challenge".into()));
     };
     if nonce.nonce.len() != NONCE_LEN {
         return Err(DialError::AuthenticationFailed("the listener's challenge has the wrong length".into()));

@@ -101,7 +101,7 @@ impl Link {
         answers.at = answers.at.map(|at| (at + stalled).min(now));
         if answers.at.is_some_and(|at| now.saturating_duration_since(at) > limit) {
             answers.at = None;
-            info!(peer = %self.name, "peer does not answer, redialling");
+            info!(peer = %self.name, "peer not responding, reconnecting");
             self.silences.send_modify(|n| *n += 1);
         }
     }
@@ -200,7 +200,7 @@ impl Keeper {
             && listener.name != self.link.name
         {
             return Err(DialError::Unreachable(format!(
-                "node {} answers at the address of {}",
+                "found node {} at the address of {}",
                 listener.name, self.link.name
             )));
         }
@@ -246,7 +246,7 @@ impl Complaint {
                 warn!(peer = %link.name, address = %link.address, reason = %why, "authentication failed");
             }
             DialError::Incompatible(why) => {
-                warn!(peer = %link.name, address = %link.address, reason = %why, "peer does not go together with this node");
+                warn!(peer = %link.name, address = %link.address, reason = %why, "incompatible peer");
             }
             DialError::Unreachable(why) | DialError::Refused(why) if lane == Lane::Control => {
                 info!(peer = %link.name, address = %link.address, reason = %why, "peer unreachable, redialling");

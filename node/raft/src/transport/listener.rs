@@ -180,7 +180,7 @@ impl PeerService {
             && let Err(reason) = self.inner.identity.judge(&hello.name, &hello.version, &hello.introduction)
         {
             if self.inner.may_log_incompatible(NodeId::of_name(&hello.name)) {
-                warn!(peer = %hello.name, remote = %connection.remote(), %reason, "a node was refused");
+                warn!(peer = %hello.name, remote = %connection.remote(), %reason, "peer rejected");
             }
             return Err(Status::out_of_range(reason));
         }
@@ -319,7 +319,7 @@ impl Peer for PeerService {
             }
         };
         let handler: Arc<dyn CallHandler> =
-            self.inner.call_handler().ok_or_else(|| Status::unimplemented("this node does not answer calls yet"))?;
+            self.inner.call_handler().ok_or_else(|| Status::unimplemented("this node does not accept calls yet"))?;
         let permit = self
             .inner
             .calls

@@ -395,7 +395,7 @@ impl Transport {
         if let Some(listener) = &dialed.listener
             && listener.name != link.name
         {
-            let text = format!("node {} answers at the address of {}", listener.name, link.name);
+            let text = format!("found node {} at the address of {}", listener.name, link.name);
             return Err(CallError::Unreachable(text));
         }
         *link.calls.lock().await = Some(dialed.clone());

@@ -97,7 +97,7 @@ async fn serve(inner: Arc<Inner>, incoming: impl Stream<Item = io::Result<Accept
         .serve_with_incoming_shutdown(Gate::new(inner), incoming, stop.cancelled_owned())
         .await;
     if let Err(error) = served {
-        error!(%error, "the peer port is not served any more");
+        error!(%error, "peer listener stopped");
     }
 }
 
@@ -145,7 +145,7 @@ async fn accept_tcp(
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            error!(%error, "the peer port cannot be served");
+            error!(%error, "failed to start peer listener");
             return;
         }
     };
@@ -153,7 +153,7 @@ async fn accept_tcp(
         let accepted = match listener.accept().await {
             Ok((socket, remote)) => {
                 if let Err(error) = socket.set_nodelay(true) {
-                    warn!(%error, "cannot switch Nagle's algorithm off");
+                    warn!(%error, "failed to set TCP_NODELAY");
                 }
                 socket.into_std().map(|socket| Fresh { socket, remote, permit })
             }
