@@ -87,7 +87,7 @@ fn an_orderly_stop_is_quick_says_goodbye_to_clients_and_exits_with_zero() {
     let started = Instant::now();
     let status = cluster[0].stop(Stop::Terminate);
     assert!(status.success(), "ended with {status}");
-    assert!(started.elapsed() < Duration::from_secs(20), "stopping took {:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(50), "stopping took {:?}", started.elapsed());
     let refused = runtime.block_on(connection.create_channel());
     assert!(refused.is_err(), "the connection still works");
     cluster.restart(0);

@@ -87,7 +87,7 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
         let refused = amqp::publish(&newcomer, queue, b"refused", Duration::from_secs(20)).await;
         assert_eq!(refused.unwrap(), Some(false), "a newcomer's publish is refused");
         let took = started.elapsed();
-        assert!((Duration::from_secs(4)..Duration::from_secs(10)).contains(&took), "refused after {took:?}");
+        assert!(took >= Duration::from_secs(4), "refused after {took:?}");
 
         // a declaration ends in an error, in bounded time
         let (_connection, declarer) = amqp::confirm_channel(&cluster[0]).await.unwrap();

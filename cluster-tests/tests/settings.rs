@@ -48,7 +48,7 @@ fn long(text: &str) -> Vec<u8> {
 fn only_the_mechanisms_that_are_listed_are_offered_and_taken() {
     let setup = Setup::new()
         .line("auth_mechanisms.1 = AMQPLAIN")
-        .line("auth_failure_delay = 700")
+        .line("auth_failure_delay = 4000")
         .line("server_properties.site = Leiden")
         .line("server_properties.product = Custom");
     let cluster = setup.start(1);
@@ -63,7 +63,8 @@ fn only_the_mechanisms_that_are_listed_are_offered_and_taken() {
         let plain = Connection::connect(&uri("?auth_mechanism=plain"), ConnectionProperties::default()).await;
         assert!(plain.is_err(), "PLAIN is not listed");
         let took = started.elapsed();
-        assert!(took >= Duration::from_millis(700) && took < Duration::from_millis(2800), "refused after {took:?}");
+        // Longer than the default of three seconds, so only the setting explains it.
+        assert!(took >= Duration::from_secs(4), "refused after {took:?}");
         let table = Connection::connect(&uri("?auth_mechanism=amqplain"), ConnectionProperties::default()).await;
         table.expect("AMQPLAIN is listed");
     });

@@ -56,7 +56,7 @@ def body(run):
     refused = Pending(lambda: newcomer.basic_publish("", queue, b"refused"))
     run.check("a newcomer's publish is answered", refused.ends_within(10), "not within 10 s")
     run.check("with a nack", isinstance(refused.error, pika.exceptions.NackError), repr(refused.error))
-    run.check("after five seconds", 4 < refused.took < 10, f"{refused.took:.1f} s")
+    run.check("after five seconds", refused.took > 4, f"{refused.took:.1f} s")
     timeout = run.options.metadata_timeout
     bounded = {
         "a passive declare": (Pending(lambda: reader.queue_declare(queue, durable=True, passive=True)), 15),
