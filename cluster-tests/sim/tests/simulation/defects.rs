@@ -4,14 +4,16 @@
 use warren_sim::plan::{Defect, Profile};
 use warren_sim::run::{Watch, replay, run};
 
+use super::search::failing_seed;
+
 pub(super) const INSIDE: Watch = Watch { trace: false, inside: true };
 pub(super) const OUTCOMES: Watch = Watch { trace: false, inside: false };
 
 /// Looks for a defect under so many seeds, up to one that shows it and passes without the defect; answers what was
 /// seen.
 pub(super) fn found(defect: Defect, watch: Watch, seeds: u64) -> String {
-    let failing = |seed| Some((seed, run(seed, Profile::Ci, defect, watch).wrong?));
-    let Some((seed, wrong)) = (0..seeds).find_map(failing) else { panic!("{defect:?} passes {seeds} seeds") };
+    let name = format!("{defect:?}/{}", if watch.inside { "inside" } else { "outcomes" });
+    let (seed, wrong) = failing_seed(&name, seeds, |seed| run(seed, Profile::Ci, defect, watch).wrong);
     println!("{wrong}\n  {}", replay(seed, Profile::Ci, defect, watch));
     assert_eq!(run(seed, Profile::Ci, Defect::None, watch).wrong, None);
     wrong

@@ -6,14 +6,14 @@ use warren_sim::plan::{Defect, Profile};
 use warren_sim::run::run;
 
 use super::defects::OUTCOMES;
+use super::search::failing_seed;
 
 /// Looks for a broken rule under so many seeds, up to one that shows it and passes with the rule; answers what was seen.
 fn found(rule: Rule, seeds: u64) -> String {
-    let failing = |seed| {
+    let (seed, wrong) = failing_seed(&format!("{rule:?}/machine"), seeds, |seed| {
         let _broken = break_rule(rule);
-        Some((seed, run(seed, Profile::Ci, Defect::None, OUTCOMES).wrong?))
-    };
-    let Some((seed, wrong)) = (0..seeds).find_map(failing) else { panic!("{rule:?} passes {seeds} seeds") };
+        run(seed, Profile::Ci, Defect::None, OUTCOMES).wrong
+    });
     println!("seed {seed}: {wrong}");
     assert_eq!(run(seed, Profile::Ci, Defect::None, OUTCOMES).wrong, None);
     wrong

@@ -8,5 +8,6 @@ mod history;
 mod machine_defects;
 mod queue_defects;
 mod replays;
+mod search;
 mod seeds;
 mod stores;
