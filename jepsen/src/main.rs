@@ -1,5 +1,8 @@
 //! `warren-jepsen`: breaks clusters of real nodes on purpose, and judges what their clients saw.
 
+mod test_all;
+
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -60,6 +63,18 @@ enum Command {
         /// Prints the runs and makes none
         #[arg(long)]
         list: bool,
+        /// Runs to make at the same time; with more than one, each prints its output when it ends
+        #[arg(long, default_value = "1")]
+        jobs: NonZeroUsize,
+    },
+    /// One run of `test-all`
+    #[command(hide = true)]
+    Job {
+        #[command(flatten)]
+        options: Box<Options>,
+        /// Seed of the second attempt, if the first is inconclusive
+        #[arg(long)]
+        retry_seed: u64,
     },
     /// Judges a stored run again
     Check {
@@ -131,9 +146,8 @@ fn main() -> ExitCode {
 /// The network that a command makes runs with, if it makes any.
 fn network(command: &Command) -> Option<NetKind> {
     match command {
-        Command::Run { options, .. } => Some(options.net),
+        Command::Run { options, .. } | Command::Job { options, .. } => Some(options.net),
         Command::Replay { folder, .. } => run::options_of(folder).ok().map(|options| options.net),
-        Command::TestAll { list: false, .. } => Some(NetKind::Auto),
         _ => None,
     }
 }
@@ -146,7 +160,15 @@ fn fail(code: u8, what: &str) -> ExitCode {
 async fn carry_out(command: Command) -> u8 {
     match command {
         Command::Run { options, test_count } => repeat(*options, test_count).await,
-        Command::TestAll { set, bin, store, seed, list } => test_all(set, bin, store, seed, list).await,
+        Command::TestAll { set, bin, store, seed, list, jobs } => {
+            let runs = sets::runs(set, &bin, &store, seed.unwrap_or_else(rand_seed));
+            if list {
+                runs.iter().for_each(|run| println!("{}", run.command_line()));
+                return EXPECTED;
+            }
+            test_all::run(&runs, jobs).await
+        }
+        Command::Job { options, retry_seed } => test_all::job(*options, retry_seed).await,
         Command::Check { folder, checker } => judge_again(&folder, checker.as_deref()),
         Command::Replay { folder, bin } => replay(folder, bin).await,
         Command::List => {
@@ -217,40 +239,6 @@ fn worse(a: u8, b: u8) -> u8 {
     const ORDER: [u8; 6] = [EXPECTED, LACKING, UNKNOWN, UNEXPECTED, ARGUMENTS, HARNESS];
     let rank = |code: u8| ORDER.iter().position(|known| *known == code).unwrap_or(ORDER.len());
     if rank(b) > rank(a) { b } else { a }
-}
-
-async fn test_all(set: Set, bin: PathBuf, store: PathBuf, seed: Option<u64>, list: bool) -> u8 {
-    let seed = seed.unwrap_or_else(rand_seed);
-    let runs = sets::runs(set, &bin, &store, seed);
-    if list {
-        runs.iter().for_each(|run| println!("{}", run.command_line()));
-        return EXPECTED;
-    }
-    let (mut worst, mut passed, mut skipped) = (EXPECTED, 0, 0);
-    let mut failed: Vec<String> = Vec::new();
-    let count = runs.len();
-    for (number, options) in runs.into_iter().enumerate() {
-        println!("\n== run {} of {count}: {}", number + 1, options.title());
-        let mut again = options.command_line();
-        let mut ended = once(options.clone()).await;
-        if ended.is_open {
-            println!("\n== run {} showed nothing, so it is made again with other faults", number + 1);
-            let other = options.seed.unwrap_or_default().wrapping_add(count as u64);
-            let options = Options { seed: Some(other), ..options };
-            again = options.command_line();
-            ended = once(options).await;
-        }
-        let Ended { code, why, .. } = ended;
-        match code {
-            EXPECTED => passed += 1,
-            LACKING => skipped += 1,
-            _ => failed.push(format!("run {}: {why}\n    {again}", number + 1)),
-        }
-        worst = worse(worst, code);
-    }
-    println!("\njepsen: {passed} passed, {} failed, {skipped} skipped", failed.len());
-    failed.iter().for_each(|run| println!("  {run}"));
-    worst
 }
 
 fn judge_again(folder: &std::path::Path, checker: Option<&str>) -> u8 {

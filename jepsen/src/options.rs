@@ -212,7 +212,12 @@ impl Options {
 
     /// The command that makes this run again: what differs from the defaults.
     pub fn command_line(&self) -> String {
-        let mut words = vec!["warren-jepsen run".to_owned()];
+        format!("warren-jepsen run {}", self.arguments().join(" "))
+    }
+
+    /// The arguments of that command.
+    pub fn arguments(&self) -> Vec<String> {
+        let mut words = Vec::new();
         let mut say = |name: &str, value: String, default: &str| {
             if value != default {
                 words.push(format!("--{name}={value}"));
@@ -244,7 +249,7 @@ impl Options {
         self.node_option.iter().for_each(|option| say("node-option", option.clone(), ""));
         self.failpoint.iter().for_each(|failpoint| say("failpoint", failpoint.clone(), ""));
         say("seed", self.seed.map_or(String::new(), |seed| seed.to_string()), "");
-        words.join(" ")
+        words
     }
 
     /// Processes of each workload. An error says what is wrong with the option.

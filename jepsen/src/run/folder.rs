@@ -27,7 +27,11 @@ fn relink(link: &Path, target: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    symlink(target, link)
+    match symlink(target, link) {
+        // A concurrent run got there first, and is just as recent.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
 }
 
 /// A time as `yyyymmddThhmmss` in UTC.
