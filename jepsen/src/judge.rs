@@ -188,6 +188,8 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
             ("liveness", single_active_rules::liveness(records, faults)),
             ("late-answers", single_active_rules::late_answers(records)),
         ]),
+        // A classic queue is unavailable while its node is down, and may deliver acknowledged or resent messages again after a crash.
+        "classic" | "classic-fsync" => vec![("total-queue", queue_records::total_queue(records, faults))],
         "dead-letter" => vec![("dead-letter", dead_letter::check(records, Strategy::AtLeastOnce))],
         "dead-letter-once" => vec![("dead-letter", dead_letter::check(records, Strategy::AtMostOnce))],
         "register" | "register-local" => registers(records),

@@ -32,50 +32,61 @@ const CI: &[(&str, &str)] = &[
     ("--workload register,meta-append --nemesis partition-meta-leader --rate 10 --time-limit 30 --calm 0", OFTEN),
     ("--workload meta-set,exclusive --nemesis partition-oneway --rate 10 --time-limit 30 --calm 0", OFTEN),
     ("--workload queue,meta-set,members --nemesis partition-random-node --rate 10 --time-limit 50", LONG_CUTS),
+    ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    ("--workload classic-fsync --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
 ];
 
 /// The controls that every change goes through.
-const CI_CONTROLS: &[&str] = &["NC-1", "NC-6"];
+const CI_CONTROLS: &[&str] = &["no-fsync", "local-reads"];
 
-/// Runs that must be judged as they say, by the checkers that they name; with the numbers of the specification.
+/// Runs that must be judged as they say, by the checkers that they name.
 const CONTROLS: &[(&str, &str, &str)] = &[
     (
-        "NC-1",
+        "no-fsync",
         "--workload queue --nemesis power-loss-all --node-option=--unsafe-no-fsync --expect invalid:total-queue --rate 50 \
          --time-limit 20 --calm 0",
         OFTEN,
     ),
     (
-        "NC-5",
+        "confirm-on-append",
         "--workload queue --nemesis partition-leader --node-option=--unsafe-confirm-on-append --expect invalid:total-queue --rate 50 \
          --time-limit 20 --calm 0",
         OFTEN,
     ),
     (
-        "NC-6",
+        "local-reads",
         "--workload register --nemesis partition-meta-leader --node-option=--unsafe-local-reads --expect invalid:linearizable \
          --nodes 5 --time-limit 20 --calm 0",
         OFTEN,
     ),
     // A member that has forgotten its term and is asked for its vote may also panic.
     (
-        "NC-7",
+        "skip-hard-state",
         "--workload queue --nemesis kill-all-outdated --node-option=--unsafe-skip-hardstate \
          --expect invalid:total-queue,recovery,logs --rate 50 --time-limit 40 --calm 0",
         OFTEN,
     ),
     // What is left out once may come to nothing: an object that is deleted later is missing nowhere.
     (
-        "NC-8",
+        "dropped-commands",
         "--workload meta-set --failpoint 2:meta.apply=5*return --expect invalid:set-full,recovery --rate 20 --time-limit 20",
         OFTEN,
     ),
     (
-        "NC-10",
+        "no-effect",
         "--workload queue --nemesis nothing-happens --expect unknown:nemesis-effect --rate 20 --time-limit 30",
         OFTEN,
     ),
-    ("NC-12", "--workload queue --nemesis kill-all --node-option=--unsafe-no-fsync --rate 20 --time-limit 40", OFTEN),
+    (
+        "no-fsync-kill",
+        "--workload queue --nemesis kill-all --node-option=--unsafe-no-fsync --rate 20 --time-limit 40",
+        OFTEN,
+    ),
+    (
+        "classic-no-fsync",
+        "--workload classic --nemesis power-loss-all --expect invalid:total-queue --rate 20 --time-limit 20 --calm 0",
+        OFTEN,
+    ),
 ];
 
 /// What nights are for: workloads, their natural faults, and further options.
@@ -101,6 +112,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("dead-letter", "partition-leader", ""),
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),
+    ("classic-fsync", "kill,power-loss", ""),
     ("sac", "clock", ""),
     ("sac", "kill,partition-random-node", ""),
     ("sac", "packet", "--net tap"),
@@ -151,7 +163,9 @@ pub fn runs(set: Set, bin: &Path, store: &Path, seed: u64) -> Vec<Options> {
         }
         Set::Nightly => {
             for (workload, nemesis, options) in NIGHTLY {
-                for nemesis in [*nemesis, "all"] {
+                // The mix wipes and removes nodes, which an unreplicated queue does not survive.
+                let mix = (!workload.starts_with("classic")).then_some("all");
+                for nemesis in std::iter::once(*nemesis).chain(mix) {
                     let cuts = if options.contains("--partition-duration") { "" } else { NIGHTLY_CUTS };
                     let words = format!("--workload {workload} --nemesis {nemesis} --nodes 5 --rate 8 {options}");
                     runs.push(parse(&format!("{words} {NIGHTLY_TIMES} {cuts}")));
@@ -206,7 +220,7 @@ mod tests {
         }
         let expected = runs(Set::Negative, Path::new("w"), Path::new("s"), 1);
         let controls: Vec<_> = expected.iter().filter(|run| run.expect.verdict != Validity::Valid).collect();
-        assert_eq!(controls.len(), 6);
+        assert_eq!(controls.len(), 7);
         for options in controls {
             let results = judge(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
             assert!(!options.expect.by.is_empty(), "{}", options.title());

@@ -1,6 +1,7 @@
 //! What clients do during a run.
 
 mod caller;
+mod classic;
 mod command;
 mod consumer;
 mod dead_letter;
@@ -104,6 +105,12 @@ const ALL: &[(&str, &str, Make)] = &[
     }),
     ("disk", "the same with one queue, served again within 15 s when a disk stands still or is full", |options| {
         Arc::new(queue::QueueWorkload::disk(options))
+    }),
+    ("classic", "two durable classic queues, one consumed and one with a backlog", |options| {
+        Arc::new(classic::Classic::new(options))
+    }),
+    ("classic-fsync", "the same with classic_queue.fsync = true, for power loss", |options| {
+        Arc::new(classic::Classic::fsync(options))
     }),
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {
         Arc::new(dead_letter::DeadLetter::at_least_once(options))

@@ -1,0 +1,79 @@
+//! Durable classic queues keep confirmed messages across a crash of their node.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use lapin::types::FieldTable;
+
+use super::drain::{How, drain};
+use super::publisher::Publisher;
+use super::queue::QueueWorkload;
+use super::{Broken, Workload, queues};
+use crate::client::amqp::Nack;
+use crate::context::Context;
+use crate::options::Options;
+
+/// Queue 0 is consumed throughout. Queue 1 is only drained at the end: a delivery before the crash would hide a loss.
+const QUEUES: usize = 2;
+
+/// Two classic queues on the first node, with clients on all nodes.
+pub struct Classic {
+    consumers: QueueWorkload,
+    publisher: Publisher,
+    settings: Vec<String>,
+}
+
+impl Classic {
+    /// With default settings, under which confirmed messages survive `kill -9`.
+    pub fn new(options: &Options) -> Self {
+        Self::with_settings("classic", Vec::new(), options)
+    }
+
+    /// With a sync before each confirm, so that they also survive power loss.
+    pub fn fsync(options: &Options) -> Self {
+        Self::with_settings("classic-fsync", vec!["classic_queue.fsync = true".to_owned()], options)
+    }
+
+    fn with_settings(workload: &'static str, settings: Vec<String>, options: &Options) -> Self {
+        let pipeline = options.pipeline.max(1);
+        let publisher = Publisher { workload, queues: (0..QUEUES).collect(), pipeline, nack: Nack::SaysNothing };
+        Classic { consumers: QueueWorkload::with_queues(workload, 1, options), publisher, settings }
+    }
+}
+
+#[async_trait]
+impl Workload for Classic {
+    fn name(&self) -> &'static str {
+        self.consumers.name()
+    }
+
+    fn settings(&self) -> Vec<String> {
+        self.settings.clone()
+    }
+
+    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
+        let mut arguments = FieldTable::default();
+        queues::set_text(&mut arguments, "x-queue-type", "classic");
+        queues::declare(context, self.name(), &vec![arguments; QUEUES]).await
+    }
+
+    fn processes(&self, asked: usize) -> usize {
+        asked.max(2)
+    }
+
+    async fn process(&self, context: Arc<Context>, slot: usize) {
+        match slot % 2 {
+            0 => self.publisher.run(&context, slot).await,
+            _ => self.consumers.process(context, slot).await,
+        }
+    }
+
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+        self.publisher.probe(context, node).await
+    }
+
+    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
+        drain(context, self.name(), QUEUES, How::Get).await;
+        Ok(())
+    }
+}
