@@ -3,18 +3,25 @@
 #   bench.sh PATH/TO/warren
 # BENCH_SECONDS (10) and BENCH_ROUNDS (3) set length and repetitions; BENCH_CASES picks among "small large many priorities", and among
 # the cases about disks: "drained backlog spread1 spread10 spread1000". BENCH_NODES ("1 3") picks the clusters.
-# PEERS_SH=path/to/peers.sh BENCH_PEERS="rabbit1 rabbit3" measures other brokers in the same run, one at a time.
+# "classic-small classic-large" use a durable classic queue, and run on single nodes only.
+# BENCH_PEERS="rabbit1 rabbit3" also starts and measures one RabbitMQ node and three, with rabbitmq.sh or the script in PEERS_SH.
+# BENCH_URL=amqp://... also measures a broker that is already running; give a cluster's URLs with commas between them.
 # Syncs are counted where Linux's perf is installed and may trace system calls.
 set -euo pipefail
 warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-small large many}
+cases=${BENCH_CASES:-small large many classic-small classic-large}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
+peers=${PEERS_SH:-$here/rabbitmq.sh}
+peer=
+export BENCH_RABBITMQ_DATA=$work
 
 clean() {
+  [ -z "$peer" ] || "$peers" wipe "$peer"
+  peer=
   for pid in "${running[@]}"; do kill -TERM "$pid" 2>/dev/null || true; done
   for pid in "${running[@]}"; do wait "$pid" 2>/dev/null || true; done
   running=()
@@ -26,6 +33,7 @@ options_of() {
   case $1 in
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
     large) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
+    classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
     # As small, with ten priorities in turn.
     priorities) echo "--size 12 --producers 1 --consumers 1 --queues 1 --priorities 10" ;;
     # What is written per byte published: 20 and 30 MB/s, with and without a consumer that keeps up.
@@ -44,7 +52,7 @@ options_of() {
 while_counting() {
   local file=$1 pids=$2 began=$EPOCHREALTIME
   shift 2
-  if $counts_syncs; then
+  if $counts_syncs && [ -n "$pids" ]; then
     perf stat -x, -o "$file" -e syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync -p "$pids" -- "$@"
     awk -v now="$EPOCHREALTIME" -v began="$began" 'BEGIN { print "seconds," now - began }' >>"$file"
   else
@@ -58,10 +66,11 @@ perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1 && counts_syncs=tr
 measure() {
   local target=$1 uris=$2 pids=$3 case round
   for case in $cases; do
+    [[ $case = classic-* && $uris = *,* ]] && continue
     for round in $(seq "$rounds"); do
       # shellcheck disable=SC2046 # options are words
       while_counting "$work/$round.syncs" "$pids" "$warren" perf amqp091 --json --quiet --window 1000 --prefetch 1000 --duration "$seconds" --uri "$uris" \
-        --pids "$pids" $(options_of "$case") >"$work/$round.json"
+        ${pids:+--pids "$pids"} $(options_of "$case") >"$work/$round.json"
     done
     python3 - "$target" "$case" "$work"/[0-9]*.json <<'END'
 import json, sys
@@ -87,7 +96,7 @@ published = run["confirmed_per_second"] * run["seconds"] * run["size"]
 written = sum(p.get("written_bytes", 0) for p in run["watched"]) / max(len(run["watched"]), 1)
 ratio = f"{written / published:.2f}" if published and written else "-"
 ms = lambda name: f"{confirm[name] / 1000:.2f}" if name in confirm else "-"
-print(f"{target:<10} {case:<10} {run['consumed_per_second']:>10.0f} {run['confirmed_per_second']:>10.0f} "
+print(f"{target:<10} {case:<13} {run['consumed_per_second']:>10.0f} {run['confirmed_per_second']:>10.0f} "
       f"{ms('p50'):>9} {ms('p99'):>9} {cpu:>8.2f} {syncs:>8} {resident:>9.0f} {ratio:>8}", flush=True)
 END
     rm -f "$work"/[0-9]*
@@ -126,7 +135,7 @@ warren_nodes() {
 }
 
 echo "persistent messages, window 1000, prefetch 1000; $seconds s a run, median of $rounds; times in ms, memory in MB, bytes written by a node per byte of body"
-printf '%-10s %-10s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
+printf '%-10s %-13s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
 for count in ${BENCH_NODES:-1 3}; do
   warren_nodes "$count"
   measure "warren$count" "$uris" "$pids"
@@ -134,8 +143,9 @@ for count in ${BENCH_NODES:-1 3}; do
   rm -rf "$work/warren$count"
 done
 for peer in ${BENCH_PEERS:-}; do
-  "${PEERS_SH:?set PEERS_SH to the script that starts peers}" start "$peer" >/dev/null
-  uris=$("$PEERS_SH" url "$peer" | sed -E 's#([^,]+)#amqp://guest:guest@\1/%2f#g')
-  measure "$peer" "$uris" "$("$PEERS_SH" pids "$peer")"
-  "$PEERS_SH" wipe "$peer"
+  "$peers" start "$peer" >/dev/null
+  uris=$("$peers" url "$peer" | sed -E 's#([^,]+)#amqp://guest:guest@\1/%2f#g')
+  measure "$peer" "$uris" "$("$peers" pids "$peer")"
+  clean
 done
+[ -z "${BENCH_URL:-}" ] || measure external "$BENCH_URL" ""
