@@ -14,20 +14,24 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-lint setup-jepsen build release install run test lint bench jepsen jepsen-full
+.PHONY: help env setup setup-build setup-clients setup-lint setup-jepsen build release install run check test test-full lint bench jepsen jepsen-full
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
 DESTDIR ?=
 TOOLS := rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade rabbitmq-server
 
+# Seed of the Jepsen runs, and how many are made at a time.
+JEPSEN_SEED ?= 1
+JEPSEN_JOBS ?= 2
+
 help: ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 16
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 20
 
 env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1'
 
-setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, cargo-deny)
+setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, linters)
 	@cluster-tests/setup.sh build clients jepsen lint
 	@cluster-tests/rocksdb.sh "$(ROCKSDB_LIB_DIR)"
 
@@ -63,12 +67,20 @@ install: release ## install the binary, RabbitMQ's names for it, and completion 
 run: release ## three nodes on loopback, until Ctrl-C
 	@cluster-tests/local-cluster.sh $(CARGO_TARGET_DIR)/release/warren
 
+check: lint ## lint, unit and property tests: starts no cluster
+	@cluster-tests/run-tests.sh --quick
+
 test: setup-clients setup-jepsen build ## every test, those with real clusters and clients included
 	@cluster-tests/run-tests.sh
 
-lint: setup-lint ## formatting, clippy, licences and sources of dependencies
+test-full: setup-clients setup-jepsen build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
+	@cluster-tests/test-full.sh $(SEED)
+
+lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, licences and sources of dependencies
 	$(CARGO) fmt --all --check
+	@cluster-tests/lint/scripts.sh
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
 
 bench: release ## throughput and latency of one node and of three, printed
@@ -76,10 +88,12 @@ bench: release ## throughput and latency of one node and of three, printed
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen
 JEPSEN_RUN = $(JEPSEN) test-all --bin $(CARGO_TARGET_DIR)/debug/warren-tested --store $(or $(JEPSEN_STORE),store)
+# Status 77 means that runs were skipped and none failed, as is expected without root.
+ALLOW_SKIPS = || [[ $$? = 77 && $$EUID != 0 ]]
 
 jepsen: setup-jepsen build ## break real clusters on purpose for some minutes, and judge what clients saw (results in store/)
 	$(JEPSEN) self-test
-	$(JEPSEN_RUN) --set ci
+	$(JEPSEN_RUN) --set ci --seed $(JEPSEN_SEED) --jobs $(JEPSEN_JOBS) $(ALLOW_SKIPS)
 
 jepsen-full: setup-jepsen build ## every workload with its faults and with all of them, and every negative control: hours
 	$(JEPSEN) self-test

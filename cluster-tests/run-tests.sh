@@ -1,12 +1,20 @@
 #!/bin/bash
-# Runs every test of the workspace; the last thing it prints is the test runner's own summary.
-# `make build` must have built the binaries that the cluster tests start.
+# Runs the workspace's tests; the last thing it prints is the test runner's own summary.
+#   run-tests.sh [ARGS...]           all tests; `make build` must have built the binaries that the cluster tests start
+#   run-tests.sh --quick [ARGS...]   unit and property tests only
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-if cargo nextest --version >/dev/null 2>&1; then
-  # .config/nextest.toml keeps the cluster tests from crowding each other
-  exec cargo nextest run --locked --workspace "$@"
+has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+
+if [ "${1:-}" = --quick ]; then
+  shift
+  has_nextest && exec cargo nextest run --locked --workspace --lib --bins "$@"
+  exec cargo test --locked --workspace --lib --bins "$@"
 fi
+
+[ "$(id -u)" = 0 ] || echo "SKIPPED without root: tests that need loop devices, TAP devices or network namespaces" >&2
+# .config/nextest.toml keeps the cluster tests from crowding each other
+has_nextest && exec cargo nextest run --locked --workspace "$@"
 cargo test --locked --workspace --lib --bins --tests --exclude warren-cluster-tests "$@"
 exec cargo test --locked -p warren-cluster-tests "$@" -- --test-threads=1

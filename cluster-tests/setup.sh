@@ -3,7 +3,8 @@
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
-#   setup.sh lint      cargo-deny, under $WARREN_TOOLS
+#   setup.sh linters   shellcheck, and ruff and eslint under $WARREN_TOOLS
+#   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
@@ -57,7 +58,12 @@ missing_for() {
       missing_for venv
       have node || echo nodejs
       have npm || echo npm ;;
+    lint | linters)
+      missing_for clients
+      have shellcheck || echo shellcheck ;;
     jepsen)
+      # Optional without root: the tests that need them are skipped.
+      [ "$(id -u)" = 0 ] || return 0
       have ip || echo iproute2
       have iptables-restore || echo iptables
       have mkfs.ext4 || echo e2fsprogs
@@ -84,26 +90,38 @@ build() {
   have cargo || die "rustup installed no cargo"
 }
 
+# python_env SOURCE TARGET: a virtual environment with SOURCE/requirements.txt
+python_env() {
+  current "$2/.installed" "$1/requirements.txt" && return 0
+  say "Python packages into $2"
+  python3 -m venv --clear "$2"
+  "$2/bin/pip" install --quiet --disable-pip-version-check -r "$1/requirements.txt"
+  stamp "$2/.installed" "$1/requirements.txt"
+}
+
+# node_env SOURCE TARGET: the packages of SOURCE/package-lock.json
+node_env() {
+  local manifests=("$1/package.json" "$1/package-lock.json")
+  current "$2/.installed" "${manifests[@]}" && return 0
+  say "Node.js packages into $2"
+  mkdir -p "$2"
+  cp "${manifests[@]}" "$2/"
+  (cd "$2" && npm ci --silent --no-audit --no-fund --ignore-scripts </dev/null)
+  stamp "$2/.installed" "${manifests[@]}"
+}
+
 clients() {
-  mkdir -p "$env_dir"
-  local wanted=$here/clients/python/requirements.txt
-  if ! current "$env_dir/python/.installed" "$wanted"; then
-    say "Python clients into $env_dir/python"
-    python3 -m venv --clear "$env_dir/python"
-    "$env_dir/python/bin/pip" install --quiet --disable-pip-version-check -r "$wanted"
-    stamp "$env_dir/python/.installed" "$wanted"
-  fi
-  local node=("$here/clients/node/package.json" "$here/clients/node/package-lock.json")
-  if ! current "$env_dir/node/.installed" "${node[@]}"; then
-    say "Node.js clients into $env_dir/node"
-    mkdir -p "$env_dir/node"
-    cp "${node[@]}" "$env_dir/node/"
-    (cd "$env_dir/node" && npm ci --silent --no-audit --no-fund --ignore-scripts </dev/null)
-    stamp "$env_dir/node/.installed" "${node[@]}"
-  fi
+  python_env "$here/clients/python" "$env_dir/python"
+  node_env "$here/clients/node" "$env_dir/node"
+}
+
+linters() {
+  python_env "$here/lint" "$tools/python"
+  node_env "$here/lint" "$tools/node"
 }
 
 lint() {
+  linters
   cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
   cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
   [ "$(PATH=$tools/bin:$PATH cargo deny --version 2>/dev/null)" = "cargo-deny $deny_version" ] && return 0
@@ -112,12 +130,12 @@ lint() {
   CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,6p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,7p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
-    build | clients | lint) "$part" ;;
+    build | clients | lint | linters) "$part" ;;
     jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac

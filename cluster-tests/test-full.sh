@@ -1,0 +1,15 @@
+#!/bin/bash
+# What is too slow or too random for every change: test-full.sh [SEED]. Run it through `make test-full`.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+seed=${1:-$((RANDOM * 32768 + RANDOM))}
+trap 'echo "repeat with: make test-full SEED=$seed"' EXIT
+
+for profile in ci swarm wild versions; do
+  "$CARGO_TARGET_DIR/debug/warren-sim" run --profile "$profile" --seeds "$seed..$((seed + 2000))"
+done
+make jepsen JEPSEN_SEED="$seed"
+PROPTEST_RNG_SEED=$seed WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 \
+  WARREN_TEST_BACKLOG=5000000 WARREN_TEST_PASSING=5000000 \
+  WARREN_TEST_QUEUES=10000 WARREN_TEST_IMPORT=10000 WARREN_TEST_BINDINGS=100000 \
+  cluster-tests/run-tests.sh
