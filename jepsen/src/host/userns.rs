@@ -23,7 +23,8 @@ pub(super) fn user() -> String {
 
 /// Whether a run with that network needs namespaces that this process does not have yet.
 pub fn is_needed(net: NetKind) -> bool {
-    let possible = || tool::run("unshare", &["-Urnm", "true"]).is_ok();
+    let possible =
+        || tool::run("unshare", &["-Urnm", "sh", "-c", "command -v ip && command -v iptables-restore"]).is_ok();
     !is_within()
         && match net {
             NetKind::Userns => true,
