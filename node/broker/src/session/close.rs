@@ -1,0 +1,93 @@
+//! Ends a session without losing what it has published.
+
+use std::time::{Duration, Instant};
+
+use super::Session;
+use super::registry::{SessionEvent, Sessions};
+use crate::queue::protocol::{QueueEvent, QueueRequest, ToSession};
+
+/// How long an ended session goes on resending what its queues have not applied.
+const LINGER: Duration = Duration::from_secs(60);
+
+/// How often an ended session looks at what is pending.
+const LINGER_TICK: Duration = Duration::from_millis(100);
+
+impl Session {
+    /// Ends the session: what it published is still brought to its queues. Each of them ends its consumers and takes back what was not
+    /// answered as soon as it has everything, whatever the others do. The receiver hears when all of that is applied; whoever waits
+    /// should do so for a bounded time.
+    pub fn close(mut self) -> tokio::sync::oneshot::Receiver<()> {
+        self.tick(&mut Vec::new());
+        self.flush();
+        self.by_tag.clear();
+        self.consumers.clear();
+        let (done, closed) = tokio::sync::oneshot::channel();
+        if self.clients.values().all(|c| c.gone) {
+            self.broker.sessions().unregister(self.me);
+            let _ = done.send(());
+            return closed;
+        }
+        let (events, mut receiver) = Sessions::channel(self.broker.entry_reader());
+        for session in self.identities() {
+            self.broker.sessions().reroute(session, events.clone());
+        }
+        self.events = events;
+        // Answers that were on their way to the connection are lost to the session: ask again soon.
+        let now = Instant::now();
+        for client in self.clients.values_mut() {
+            client.hurry(now);
+        }
+        tokio::spawn(async move {
+            let deadline = tokio::time::Instant::now() + LINGER;
+            let mut tick = tokio::time::interval(LINGER_TICK);
+            let mut discard = Vec::new();
+            loop {
+                self.leave_idle_queues();
+                if self.clients.values().all(|c| c.gone || c.is_idle()) {
+                    break;
+                }
+                tokio::select! {
+                    event = receiver.recv() => match event {
+                        // Goes back with all the rest.
+                        Some(SessionEvent::Queue(ToSession { event: QueueEvent::Deliver { .. }, .. })) => {}
+                        Some(SessionEvent::Queue(to)) => self.handle(to, &mut discard),
+                        Some(SessionEvent::NodeUp(node)) => self.node_up(node),
+                        Some(SessionEvent::Missed { group, .. }) => self.missed(group),
+                        Some(SessionEvent::Close(_)) => {}
+                        None => break,
+                    },
+                    _ = tick.tick() => self.tick(&mut discard),
+                    () = tokio::time::sleep_until(deadline) => break,
+                }
+                discard.clear();
+                self.flush();
+            }
+            for session in self.identities() {
+                self.broker.sessions().unregister(session);
+            }
+            let _ = done.send(());
+        });
+        closed
+    }
+
+    /// Tells queues that have everything that the session ends.
+    fn leave_idle_queues(&mut self) {
+        for (group, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
+            client.leaving = true;
+            for session in [Some(self.me), Some(client.enqueuer).filter(|e| *e != self.me)].into_iter().flatten() {
+                self.next_correlation += 1;
+                client.command(self.next_correlation, QueueRequest::SessionGone { session });
+            }
+            self.dirty.push(*group);
+        }
+        self.flush();
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        for session in self.identities() {
+            self.broker.sessions().unregister(session);
+        }
+    }
+}

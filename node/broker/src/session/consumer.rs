@@ -1,0 +1,81 @@
+//! The state that a session keeps for each consumer.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
+
+use super::queue_client::ConsumerHandle;
+use crate::queue::protocol::{QueueItem, QueueRequest, ToQueue};
+
+/// What a client asks of `basic.consume` and its likes.
+#[derive(Debug, Clone)]
+pub struct ConsumerSpec {
+    /// Unique in the session.
+    pub tag: Bytes,
+    /// Deliveries count as acknowledged when they are sent.
+    pub no_ack: bool,
+    /// Sole consumer of a classic queue.
+    pub exclusive: bool,
+    /// Unanswered deliveries at most; 0 = no limit of the client's.
+    pub prefetch: u16,
+    /// Higher is served first.
+    pub priority: i32,
+    /// The client's arguments as it sent them, for listings.
+    pub arguments: Bytes,
+    /// Who consumes, for listings.
+    pub user: String,
+    /// How long it may hold a message, in ms, if it says so; quorum queues only.
+    pub timeout_ms: Option<u64>,
+}
+
+/// The tag that the client gave to a subscription. Behind it, queues have a number: a tag may be used again while something of its
+/// last subscription is still on its way.
+pub fn client_tag(tag: &[u8]) -> &[u8] {
+    tag.iter().rposition(|byte| *byte == 0).map_or(tag, |end| &tag[..end])
+}
+
+#[derive(Debug)]
+pub(super) struct SessionConsumer {
+    pub group: GroupId,
+    /// The client's tag.
+    pub tag: Bytes,
+    pub handle: ConsumerHandle,
+    pub no_ack: bool,
+    /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
+    pub reports_sent: bool,
+    /// Deliveries that the client has not answered. A cancelled consumer is forgotten once there are none.
+    pub unanswered: usize,
+    /// The next message id that is expected.
+    pub next_msg_id: u64,
+    /// A gap was seen: only an answer to `Redeliver` is taken.
+    pub resync: Option<Resync>,
+    pub cancelled: bool,
+    /// Its deliveries count against a limit of the whole session.
+    pub shares_window: bool,
+    /// How it was subscribed; `None` for what holds a message of `basic.get`.
+    pub attach: Option<Box<QueueRequest>>,
+    /// The command that subscribes it again, which its queue has not answered.
+    pub attaching: Option<u64>,
+}
+
+/// What a consumer waits for that missed deliveries.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Resync {
+    /// When the queue was asked.
+    pub asked: Instant,
+    /// Deliveries were passed over since, which the answer may not have.
+    pub passed_over: bool,
+}
+
+impl SessionConsumer {
+    /// Asks the queue for what it holds from the next expected message on.
+    pub fn ask(&mut self, from: SessionRef, leader: NodeId, outbox: &mut Vec<(NodeId, ToQueue)>) {
+        self.resync = Some(Resync { asked: Instant::now(), passed_over: false });
+        outbox.push((leader, redeliver(self.group, from, self.handle.tag.clone(), self.next_msg_id)));
+    }
+}
+
+pub(super) fn redeliver(group: GroupId, from: SessionRef, tag: Bytes, from_msg_id: u64) -> ToQueue {
+    ToQueue { group, from, items: vec![QueueItem::Redeliver { tag, from_msg_id }] }
+}

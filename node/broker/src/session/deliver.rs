@@ -1,0 +1,192 @@
+//! Turns deliveries from queues into output for the client, in order and without duplicates.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, NodeId, Reference};
+
+use super::Session;
+use super::consumer::{Resync, redeliver};
+use super::queue_client::ConsumerHandle;
+use super::unacked::Unacked;
+use crate::queue::protocol::{Body, Delivery, QueueRequest, Settlement};
+
+/// Something that a session has for its client.
+#[derive(Debug)]
+pub enum Output {
+    /// A message for a consumer.
+    Deliver(Delivered),
+    /// A consumer ended because its queue is gone.
+    Cancelled {
+        /// The consumer's tag.
+        tag: Bytes,
+    },
+    /// Messages were held too long and are the queue's again. Their consumer ended.
+    TimedOut {
+        /// The consumer's tag; `None` if a `basic.get` held one.
+        tag: Option<Bytes>,
+        /// The queue.
+        queue: Arc<QueueTarget>,
+        /// How many.
+        count: u64,
+    },
+}
+
+/// A message for the client.
+#[derive(Debug)]
+pub struct Delivered {
+    /// The consumer's tag; empty for `basic.get`.
+    pub tag: Bytes,
+    /// To be named in the answer.
+    pub delivery_tag: u64,
+    /// Whether it was handed out before.
+    pub redelivered: bool,
+    /// Times it was handed out before, as quorum queues count; 0 for others.
+    pub acquired_count: u32,
+    /// Times it failed before, as quorum queues count; 0 for others.
+    pub delivery_count: u32,
+    /// The stored container.
+    pub container: Bytes,
+}
+
+impl Session {
+    /// Takes the next delivery tag for a message that needs no answer and came from no queue.
+    pub fn deliver_settled(&mut self) -> u64 {
+        self.unacked.deliver(None)
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    pub(super) fn deliver(
+        &mut self,
+        group: GroupId,
+        leader: NodeId,
+        tag: Bytes,
+        key: Reference,
+        messages: Vec<Delivery>,
+        again: bool,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(number) = self.subscription(group, &tag) else {
+            self.unwanted(group, leader, ConsumerHandle { tag, key }, &messages, again);
+            return;
+        };
+        let consumer = &mut self.consumers[number as usize];
+        if consumer.attaching.is_some() {
+            return;
+        }
+        if let Some(resync) = consumer.resync.as_mut().filter(|_| !again) {
+            resync.passed_over = true;
+            return;
+        }
+        if messages.is_empty() {
+            if again && key == Reference::default() {
+                self.attach_again(number);
+            } else if again && consumer.resync.take().is_some_and(|resync| resync.passed_over) {
+                consumer.ask(self.me, leader, &mut self.outbox);
+            }
+            return;
+        }
+        consumer.handle.key = key;
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        client.heard_from(leader);
+        let mut settled = false;
+        let mut sent = 0;
+        let (mut unreadable, mut waits) = (false, false);
+        for message in messages {
+            if message.msg_id < consumer.next_msg_id {
+                continue;
+            }
+            if message.msg_id > consumer.next_msg_id && !again {
+                consumer.ask(self.me, leader, &mut self.outbox);
+                break;
+            }
+            if matches!(message.body, Body::Unreadable) {
+                // This node's member is about to go; the leader, or the next one, has the message.
+                consumer.next_msg_id = message.msg_id;
+                consumer.ask(self.me, leader, &mut self.outbox);
+                unreadable = true;
+                break;
+            }
+            if consumer.shares_window && self.window.is_full() {
+                // It stays assigned to the consumer, and is asked for once there is room.
+                consumer.resync = Some(Resync { asked: Instant::now(), passed_over: false });
+                self.window.wait(number);
+                waits = true;
+                break;
+            }
+            consumer.next_msg_id = message.msg_id + 1;
+            sent += 1;
+            let Body::Here(container) = message.body else {
+                // Settled elsewhere meanwhile; there is nothing to show.
+                continue;
+            };
+            let delivery_tag = if consumer.no_ack {
+                client.settle(&consumer.handle, Settlement::Ack, message.msg_id);
+                settled = true;
+                self.unacked.deliver(None)
+            } else {
+                consumer.unanswered += 1;
+                if consumer.shares_window {
+                    self.window.taken();
+                }
+                self.unacked.deliver(Some(Unacked { group, consumer: number, msg_id: message.msg_id }))
+            };
+            out.push(Output::Deliver(Delivered {
+                tag: consumer.tag.clone(),
+                delivery_tag,
+                redelivered: message.acquired_count > 0,
+                acquired_count: counted(client.target.kind, message.acquired_count),
+                delivery_count: counted(client.target.kind, message.delivery_count),
+                container,
+            }));
+        }
+        if again && sent > 0 && !unreadable && !waits {
+            // One event does not hold everything.
+            consumer.ask(self.me, leader, &mut self.outbox);
+        }
+        if consumer.reports_sent && sent > 0 {
+            self.next_correlation += 1;
+            client.command(self.next_correlation, QueueRequest::Sent { key, count: sent });
+            settled = true;
+        }
+        if settled && !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+    }
+
+    /// Deliveries to a consumer that the session forgot: what the client has not seen goes back.
+    fn unwanted(&mut self, group: GroupId, leader: NodeId, handle: ConsumerHandle, messages: &[Delivery], again: bool) {
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        let Some(last) = messages.last() else { return };
+        let consumer = self.consumers.iter_mut().find(|(_, c)| c.group == group && c.handle == handle);
+        let next = consumer.map(|(_, consumer)| {
+            let next = consumer.next_msg_id;
+            consumer.next_msg_id = next.max(last.msg_id + 1);
+            next
+        });
+        for message in messages.iter().filter(|m| next.is_none_or(|next| m.msg_id >= next)) {
+            client.settle(&handle, Settlement::Requeue { failed: false }, message.msg_id);
+        }
+        if again {
+            self.outbox.push((leader, redeliver(group, self.me, handle.tag, last.msg_id + 1)));
+        } else if !client.is_cancelling(&handle.tag) {
+            // A late copy of its attach came after its cancel.
+            self.next_correlation += 1;
+            client.command(self.next_correlation, QueueRequest::Cancel { tag: handle.tag });
+        }
+        if !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+    }
+}
+
+/// Only quorum queues show counts to clients.
+pub(super) fn counted(kind: QueueKind, count: u32) -> u32 {
+    match kind {
+        QueueKind::Quorum => count,
+        QueueKind::Classic => 0,
+    }
+}

@@ -1,0 +1,100 @@
+//! Dispatches events from queues.
+
+use std::time::Instant;
+
+use warren_proto::ids::GroupId;
+
+use super::Session;
+use super::deliver::Output;
+use super::publish::resolve;
+use super::queue_client::ConsumerHandle;
+use crate::queue::protocol::{QueueEvent, QueueReply, ToSession};
+
+impl Session {
+    /// Takes what a queue said. What it means for the client goes to `out`; confirms wait in
+    /// [`take_confirms`](Self::take_confirms).
+    pub fn handle(&mut self, to: ToSession, out: &mut Vec<Output>) {
+        let now = Instant::now();
+        let group = to.group;
+        let leader = to.leader;
+        match to.event {
+            QueueEvent::Deliver { tag, key, messages, again } => {
+                self.deliver(group, leader, tag, key, messages, again, out)
+            }
+            QueueEvent::Enqueued { first_seq, last_seq, outcome } => {
+                self.enqueued(to.session, group, leader, (first_seq, last_seq), outcome, now);
+            }
+            QueueEvent::Replied { correlation, reply } => {
+                if let Some(client) = self.clients.get_mut(&group) {
+                    client.replied(correlation, leader, now);
+                    let confirms = &mut self.confirms;
+                    if let QueueReply::Registered { reject } = reply
+                        && client.registered(correlation, reject, &mut |tag, taken| resolve(confirms, tag, taken))
+                        && !self.dirty.contains(&group)
+                    {
+                        self.dirty.push(group);
+                    }
+                }
+                if !matches!(reply, QueueReply::Done) {
+                    self.attached_again(correlation, leader, &reply, out);
+                }
+                if let QueueReply::Got { key, message, .. } = reply {
+                    self.got_in_vain(group, key, &message);
+                }
+            }
+            QueueEvent::Status { reject } => {
+                if let Some(client) = self.clients.get_mut(&group) {
+                    client.set_rejecting(reject);
+                }
+            }
+            QueueEvent::Released { tag, key, ids, dequeue } => {
+                self.released(group, ConsumerHandle { tag, key }, &ids, dequeue, out);
+            }
+            QueueEvent::LeaderChanged => {
+                if let Some(client) = self.clients.get_mut(&group) {
+                    client.set_rejecting(false);
+                }
+                self.resend(group, Some(leader), now);
+                self.ask_again(group, leader);
+            }
+            QueueEvent::NotLeader { leader: hint, first_seq, busy, .. } => {
+                let moved = self
+                    .clients
+                    .get_mut(&group)
+                    .is_some_and(|client| client.refused(hint, leader, busy, first_seq, now));
+                if moved {
+                    self.resend(group, hint, now);
+                }
+            }
+            QueueEvent::Eol => self.queue_gone(group, out),
+            QueueEvent::Stats { .. } | QueueEvent::Ping => {}
+        }
+        self.send();
+    }
+
+    pub(super) fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        let confirms = &mut self.confirms;
+        client.end(&mut |tag, taken| resolve(confirms, tag, taken));
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+            consumer.cancelled = true;
+            self.by_tag.remove(&consumer.tag);
+            out.push(Output::Cancelled { tag: consumer.tag.clone() });
+        }
+        self.forget_gone(group);
+    }
+
+    /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of
+    /// queues.
+    fn forget_gone(&mut self, group: GroupId) {
+        if self.consumers.iter().any(|(_, consumer)| consumer.group == group && consumer.unanswered > 0) {
+            return;
+        }
+        self.consumers.retain(|_, consumer| consumer.group != group);
+        if let Some(client) = self.clients.remove(&group)
+            && client.enqueuer != self.me
+        {
+            self.broker.sessions().unregister(client.enqueuer);
+        }
+    }
+}

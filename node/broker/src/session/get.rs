@@ -1,0 +1,88 @@
+//! Fetches single messages (`basic.get`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, Reference};
+
+use super::consumer::SessionConsumer;
+use super::deliver::{Delivered, counted};
+use super::queue_client::ConsumerHandle;
+use super::unacked::Unacked;
+use super::{Session, unexpected};
+use crate::error::BrokerError;
+use crate::queue::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
+
+impl Session {
+    /// Takes one message (`basic.get`). With it, how many are ready behind it.
+    pub async fn get(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        no_ack: bool,
+    ) -> Result<Option<(Delivered, u64)>, BrokerError> {
+        self.flush();
+        self.next_correlation += 1;
+        // A tag of its own for each get, so that asking again after a leader change gives the same message.
+        let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
+        let default_timeout_ms = self.broker.config().consumer_timeout_ms;
+        let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
+        let (key, message, ready) = match self.broker.call_queue(self.me, target, request).await? {
+            QueueReply::Got { key, message, ready } => (key, message, ready),
+            QueueReply::Empty => return Ok(None),
+            QueueReply::SingleActive => {
+                return Err(BrokerError::ResourceLocked(format!(
+                    "cannot obtain access to locked queue '{}' in vhost '{}'. basic.get operations are not supported by \
+                     quorum queues with single active consumer",
+                    target.name, target.vhost
+                )));
+            }
+            other => return Err(unexpected(&other)),
+        };
+        let Body::Here(container) = message.body else {
+            return Err(BrokerError::Internal("the message could not be read".into()));
+        };
+        let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
+        if no_ack {
+            // Answered here and not by the queue, which may be asked twice.
+            client.settle(&ConsumerHandle { tag: tag.clone(), key }, Settlement::Ack, message.msg_id);
+        }
+        let delivery = (!no_ack).then(|| {
+            let consumer = self.consumers.insert(SessionConsumer {
+                group: target.group,
+                tag: Bytes::new(),
+                handle: ConsumerHandle { tag, key },
+                no_ack: false,
+                reports_sent: false,
+                unanswered: 1,
+                next_msg_id: message.msg_id + 1,
+                resync: None,
+                cancelled: true,
+                shares_window: false,
+                attach: None,
+                attaching: None,
+            });
+            Unacked { group: target.group, consumer: consumer as u32, msg_id: message.msg_id }
+        });
+        let delivered = Delivered {
+            tag: Bytes::new(),
+            delivery_tag: self.unacked.deliver(delivery),
+            redelivered: message.acquired_count > 0,
+            acquired_count: counted(target.kind, message.acquired_count),
+            delivery_count: counted(target.kind, message.delivery_count),
+            container,
+        };
+        Ok(Some((delivered, ready)))
+    }
+
+    /// An answer to `basic.get` that came late or twice: unless the client has its message, that goes back.
+    pub(super) fn got_in_vain(&mut self, group: GroupId, key: Reference, message: &Delivery) {
+        let has_it = self.consumers.iter().any(|(_, c)| c.group == group && c.handle.key == key);
+        let Some(client) = self.clients.get_mut(&group).filter(|_| !has_it) else { return };
+        let handle = ConsumerHandle { tag: Bytes::new(), key };
+        client.settle(&handle, Settlement::Requeue { failed: false }, message.msg_id);
+        if !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Recovers from lost requests, lost deliveries and unreachable nodes.
+
+use std::time::{Duration, Instant};
+
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, NodeId};
+
+use super::Session;
+use super::consumer::{Resync, SessionConsumer};
+use super::deliver::Output;
+use super::publish::resolve;
+use super::queue_client::QueueClient;
+
+/// A queue that has not answered for so long is asked again for missed deliveries.
+const ASK_AFTER: Duration = Duration::from_secs(5);
+
+impl Session {
+    /// Deliveries of a queue were dropped before they reached the session.
+    pub fn missed(&mut self, group: GroupId) {
+        if let Some(leader) = self.clients.get(&group).and_then(QueueClient::leader) {
+            self.ask_again(group, leader);
+            self.send();
+            return;
+        }
+        // Asked for once somebody is known to lead.
+        let resync = Resync { asked: Instant::now(), passed_over: true };
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+            consumer.resync.get_or_insert(resync);
+        }
+    }
+
+    /// Asks a new or regained leader for what its predecessor may have sent in vain.
+    pub(super) fn ask_again(&mut self, group: GroupId, leader: NodeId) {
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+            consumer.ask(self.me, leader, &mut self.outbox);
+        }
+    }
+
+    pub(super) fn resend(&mut self, group: GroupId, leader: Option<NodeId>, now: Instant) {
+        let broker = &self.broker;
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        if client.gone {
+            return;
+        }
+        let leader = leader.or_else(|| client.find_leader(&mut |target, member| broker.find_leader(target, member)));
+        match leader {
+            Some(leader) => client.resend(leader, now, &mut self.outbox),
+            None => client.retry_later(now),
+        }
+    }
+
+    /// A node is reachable again.
+    pub fn node_up(&mut self, node: NodeId) {
+        let now = Instant::now();
+        let groups: Vec<GroupId> =
+            self.clients.iter().filter(|(_, c)| c.leader() == Some(node)).map(|(g, _)| *g).collect();
+        for group in groups {
+            if let Some(client) = self.clients.get_mut(&group) {
+                client.set_away(false);
+            }
+            self.recheck(group, now);
+            if self.clients.get(&group).is_some_and(|c| !c.is_idle()) {
+                self.resend(group, Some(node), now);
+            }
+            self.ask_again(group, node);
+        }
+        self.send();
+    }
+
+    /// Asks a queue again whether it takes publishes.
+    fn recheck(&mut self, group: GroupId, now: Instant) {
+        if let Some(client) = self.clients.get_mut(&group) {
+            self.next_correlation += 1;
+            client.recheck(self.next_correlation, now);
+            if !self.dirty.contains(&group) {
+                self.dirty.push(group);
+            }
+        }
+    }
+
+    /// To be called a few times a second while [`needs_tick`](Self::needs_tick). What it means for the client goes to
+    /// `out`, as in [`handle`](Self::handle).
+    pub fn tick(&mut self, out: &mut Vec<Output>) {
+        let now = Instant::now();
+        // The queue may have said that it is gone while nobody could hear it.
+        let gone: Vec<GroupId> = self
+            .clients
+            .iter()
+            .filter(|(group, client)| !client.gone && !self.broker.metadata().has_queue(**group))
+            .map(|(group, _)| *group)
+            .collect();
+        for group in gone {
+            self.queue_gone(group, out);
+        }
+        self.look_for_homes();
+        self.ask_the_silent(now);
+        let doubtful = self.clients.iter().filter(|(_, client)| client.doubts_refusal(now)).map(|(group, _)| *group);
+        for group in doubtful.collect::<Vec<_>>() {
+            self.recheck(group, now);
+        }
+        let mut again = Vec::new();
+        for (group, client) in &mut self.clients {
+            let confirms = &mut self.confirms;
+            if client.tick(now, &mut |tag, taken| resolve(confirms, tag, taken)) {
+                again.push(*group);
+            }
+        }
+        for group in again {
+            let leader = self.clients.get(&group).and_then(QueueClient::leader);
+            self.resend(group, leader.filter(|l| self.broker.links().is_up(*l)), now);
+        }
+        self.send();
+    }
+
+    /// Queues whose only node has been away for a while take no publishes, and those under way are refused: nobody knows when it is
+    /// back.
+    fn look_for_homes(&mut self) {
+        let mut broken = Vec::new();
+        for (group, client) in &mut self.clients {
+            let away = self.broker.home_is_lost(&client.target);
+            let confirms = &mut self.confirms;
+            if client.set_away(away) && client.lose_pending(&mut |tag, taken| resolve(confirms, tag, taken)) {
+                broken.push(*group);
+            }
+        }
+        for group in broken {
+            self.renew(group);
+        }
+    }
+
+    /// Asks queues again that have not said what a consumer missed: the question or its answer may be lost.
+    fn ask_the_silent(&mut self, now: Instant) {
+        // Those that wait for room in the shared window are asked for when there is some.
+        let full = self.window.is_full();
+        let silent = |c: &SessionConsumer| {
+            !(c.shares_window && full) && c.resync.is_some_and(|r| now.duration_since(r.asked) >= ASK_AFTER)
+        };
+        let broker = &self.broker;
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled && silent(c)) {
+            let Some(client) = self.clients.get_mut(&consumer.group) else { continue };
+            let find = &mut |target: &QueueTarget, member: &mut usize| broker.find_leader(target, member);
+            if let Some(leader) = client.leader().or_else(|| client.find_leader(find)) {
+                consumer.ask(self.me, leader, &mut self.outbox);
+            }
+        }
+    }
+
+    /// Whether something waits for an answer.
+    pub fn is_waiting(&self) -> bool {
+        self.clients.values().any(|c| !c.is_idle())
+    }
+
+    /// Whether something waits for an answer, or for messages.
+    pub fn needs_tick(&self) -> bool {
+        !self.by_tag.is_empty() || self.clients.values().any(|c| !c.is_idle() || c.is_rejecting())
+    }
+}

@@ -1,0 +1,237 @@
+//! Starts, cancels and reattaches consumers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, NodeId, Reference};
+use warren_queues::MsgIds;
+
+use super::consumer::{ConsumerSpec, SessionConsumer, client_tag};
+use super::deliver::Output;
+use super::queue_client::ConsumerHandle;
+use super::{Session, unexpected};
+use crate::error::BrokerError;
+use crate::queue::protocol::{QueueReply, QueueRequest};
+
+impl Session {
+    /// Consumers that were not cancelled.
+    pub fn consumer_count(&self) -> usize {
+        self.by_tag.len()
+    }
+
+    /// Whether the tag is in use.
+    pub fn has_consumer(&self, tag: &[u8]) -> bool {
+        self.by_tag.contains_key(tag)
+    }
+
+    /// The tags of consumers that were not cancelled, with their queues.
+    pub fn consumed(&self) -> impl Iterator<Item = (&Bytes, &Arc<QueueTarget>)> {
+        self.by_tag.iter().filter_map(|(tag, number)| {
+            let client = self.clients.get(&self.consumers[*number as usize].group)?;
+            Some((tag, &client.target))
+        })
+    }
+
+    /// Subscribes to a queue. Deliveries follow through [`handle`](Self::handle).
+    pub async fn consume(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
+        let limit = self.window.limit();
+        if limit > 0 && target.kind != QueueKind::Classic {
+            return Err(BrokerError::NotImplemented(format!(
+                "queue '{}' in vhost '{}' does not support global qos",
+                target.name, target.vhost
+            )));
+        }
+        // No consumer may hold more than all together.
+        let prefetch = if limit > 0 && (spec.prefetch == 0 || spec.prefetch > limit) { limit } else { spec.prefetch };
+        self.flush();
+        self.next_correlation += 1;
+        let tag = Bytes::from([&spec.tag, &b"\0"[..], self.next_correlation.to_string().as_bytes()].concat());
+        let request = QueueRequest::Attach {
+            tag: tag.clone(),
+            no_ack: spec.no_ack,
+            exclusive: spec.exclusive,
+            prefetch: u32::from(prefetch),
+            priority: spec.priority,
+            arguments: spec.arguments,
+            user: spec.user,
+            // What counts as acknowledged once it is sent is never answered late.
+            timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
+            default_timeout_ms: self.broker.config().consumer_timeout_ms,
+        };
+        let number = self.consumers.insert(SessionConsumer {
+            group: target.group,
+            tag: spec.tag.clone(),
+            handle: ConsumerHandle { tag, key: Reference::default() },
+            no_ack: spec.no_ack,
+            reports_sent: target.kind == QueueKind::Classic && prefetch == 0 && !spec.no_ack,
+            unanswered: 0,
+            next_msg_id: 0,
+            resync: None,
+            cancelled: false,
+            shares_window: target.kind == QueueKind::Classic && !spec.no_ack,
+            attach: Some(Box::new(request.clone())),
+            attaching: None,
+        }) as u32;
+        self.by_tag.insert(spec.tag.clone(), number);
+        let _ = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
+        let failure = match self.broker.call_queue_at(self.me, target, request).await {
+            Ok((leader, QueueReply::Attached { key, .. })) => {
+                // The one to be asked if the first delivery is missed.
+                if let Some(client) = self.clients.get_mut(&target.group) {
+                    client.heard_from(leader);
+                }
+                // The answer may be the one to a second attempt: what was delivered since the first waits in the connection's
+                // events.
+                self.consumers[number as usize].handle.key = key;
+                return Ok(());
+            }
+            Ok((_, QueueReply::ExclusiveUse)) => BrokerError::AccessRefused(format!(
+                "queue '{}' in vhost '{}' in exclusive use",
+                target.name, target.vhost
+            )),
+            Ok((_, other)) => unexpected(&other),
+            Err(error) => error,
+        };
+        self.by_tag.remove(&spec.tag);
+        self.consumers.remove(number as usize);
+        Err(failure)
+    }
+
+    /// Ends a subscription at its queue; what it delivered stays answerable. Unknown tags are fine. Deliveries that the
+    /// queue made before are still on their way: take them with [`handle`](Self::handle), then call
+    /// [`cancelled`](Self::cancelled).
+    pub async fn cancel(&mut self, tag: &[u8]) -> Result<(), BrokerError> {
+        let Some(&number) = self.by_tag.get(tag) else { return Ok(()) };
+        self.flush();
+        let consumer = &self.consumers[number as usize];
+        let (group, tag) = (consumer.group, consumer.handle.tag.clone());
+        match self.clients.get(&group).filter(|c| !c.gone) {
+            Some(client) => {
+                let target = Arc::clone(&client.target);
+                self.broker.call_queue(self.me, &target, QueueRequest::Cancel { tag }).await.map(|_| ())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Forgets a consumer that was [cancelled](Self::cancel): what still comes for it goes back to its queue.
+    pub fn cancelled(&mut self, tag: &[u8]) {
+        let Some(number) = self.by_tag.remove(tag) else { return };
+        let consumer = &mut self.consumers[number as usize];
+        consumer.cancelled = true;
+        if let Some(client) = self.clients.get_mut(&consumer.group).filter(|client| !client.gone) {
+            // What was dropped on the way is still assigned to it.
+            client.give_back_from(&consumer.handle, consumer.next_msg_id);
+            if consumer.attaching.is_some() {
+                // It is being subscribed again.
+                self.next_correlation += 1;
+                client.command(self.next_correlation, QueueRequest::Cancel { tag: consumer.handle.tag.clone() });
+            }
+            if !self.dirty.contains(&consumer.group) {
+                self.dirty.push(consumer.group);
+            }
+        }
+        if consumer.unanswered == 0 {
+            self.consumers.remove(number as usize);
+        }
+        self.send();
+    }
+
+    /// The subscription that a queue knows by that tag, unless it was cancelled.
+    pub(super) fn subscription(&self, group: GroupId, tag: &Bytes) -> Option<u32> {
+        let number = *self.by_tag.get(client_tag(tag))?;
+        let consumer = &self.consumers[number as usize];
+        (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
+    }
+
+    /// The queue does not know a consumer: it was started anew, or took the session for lost. It is subscribed again. What it was
+    /// given before is the queue's again, so answers to that must not be taken for answers to what comes now.
+    pub(super) fn attach_again(&mut self, number: u32) {
+        let old = &mut self.consumers[number as usize];
+        let group = old.group;
+        let (Some(client), Some(attach)) = (self.clients.get_mut(&group), old.attach.take()) else { return };
+        self.next_correlation += 1;
+        client.command(self.next_correlation, (*attach).clone());
+        if !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+        old.cancelled = true;
+        let new = SessionConsumer {
+            tag: old.tag.clone(),
+            handle: old.handle.clone(),
+            unanswered: 0,
+            resync: None,
+            cancelled: false,
+            attach: Some(attach),
+            attaching: Some(self.next_correlation),
+            ..*old
+        };
+        if old.unanswered == 0 {
+            self.consumers.remove(number as usize);
+        }
+        let tag = new.tag.clone();
+        let number = self.consumers.insert(new) as u32;
+        self.by_tag.insert(tag, number);
+    }
+
+    /// Perhaps the queue's answer to that. A consumer that it does not take ends.
+    pub(super) fn attached_again(
+        &mut self,
+        correlation: u64,
+        leader: NodeId,
+        reply: &QueueReply,
+        out: &mut Vec<Output>,
+    ) {
+        let waits = |c: &SessionConsumer| c.attaching == Some(correlation) && !c.cancelled;
+        let Some((number, consumer)) = self.consumers.iter_mut().find(|(_, c)| waits(c)) else { return };
+        consumer.attaching = None;
+        let QueueReply::Attached { key, .. } = reply else {
+            let consumer = self.consumers.remove(number);
+            self.by_tag.remove(&consumer.tag);
+            out.push(Output::Cancelled { tag: consumer.tag });
+            return;
+        };
+        if consumer.handle.key != *key {
+            consumer.handle.key = *key;
+            consumer.next_msg_id = 0;
+        }
+        // What came before this answer was passed over.
+        consumer.ask(self.me, leader, &mut self.outbox);
+    }
+
+    /// The queue took back what a consumer held too long. It ends here and at the queue; late answers mean nothing.
+    pub(super) fn released(
+        &mut self,
+        group: GroupId,
+        handle: ConsumerHandle,
+        ids: &MsgIds,
+        dequeue: bool,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        let count = ids.runs().iter().map(|run| run.count).sum();
+        let queue = Arc::clone(&client.target);
+        if dequeue {
+            out.push(Output::TimedOut { tag: None, queue, count });
+            return;
+        }
+        // Said again by the next leader.
+        let Some(number) = self.subscription(group, &handle.tag) else { return };
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        self.next_correlation += 1;
+        client.command(self.next_correlation, QueueRequest::Cancel { tag: handle.tag.clone() });
+        if !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+        let consumer = &mut self.consumers[number as usize];
+        let tag = consumer.tag.clone();
+        self.by_tag.remove(&tag);
+        consumer.cancelled = true;
+        if consumer.unanswered == 0 {
+            self.consumers.remove(number as usize);
+        }
+        out.push(Output::TimedOut { tag: Some(tag), queue, count });
+    }
+}
