@@ -196,7 +196,7 @@ def method_frame_of_two_octets(run):
 
 
 def too_small_frame_max(run):
-    for frame_max, opens in ((8192, True),) if run.options.peer else ((4095, False), (4096, False), (8192, True)):
+    for frame_max, opens in ((8192, True),) if run.options.peer else ((4095, False), (4096, True), (8192, True)):
         with Wire(run.ports[0]) as connection:
             connection.start()
             connection.log_in()

@@ -11,7 +11,7 @@ use super::reply::{ProtocolError, ReplyCode};
 pub const FRAME_END: u8 = 0xCE;
 /// Bytes of a frame around its payload.
 pub const FRAME_OVERHEAD: usize = 8;
-/// The smallest frame_max that may be negotiated, and the limit until negotiation is over.
+/// The frame size limit until negotiation is over.
 pub const FRAME_MIN_SIZE: u32 = 8192;
 /// Where no limit was negotiated (frame_max 0), a payload still cannot exceed the largest body.
 const UNLIMITED_PAYLOAD: usize = super::content::MAX_BODY_SIZE as usize;

@@ -1,9 +1,11 @@
 //! What happens before a connection is open: the protocol header, tuning, and SASL responses.
 
 use super::field::TableRef;
-use super::frame::FRAME_MIN_SIZE;
 use super::method::{ConnectionTune, ConnectionTuneOk};
 use super::reply::{ProtocolError, ReplyCode};
+
+/// The standard's `frame-min-size`, and the default of amqplib before 0.10.6.
+const SMALLEST_FRAME_MAX: u32 = 4096;
 
 /// The header that starts an AMQP 0-9-1 connection.
 pub const HEADER_0_9_1: [u8; 8] = *b"AMQP\x00\x00\x09\x01";
@@ -84,7 +86,7 @@ impl Tuning {
     /// is above any limit. The heartbeat is the client's choice.
     pub fn agree(&self, answer: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
         limit("channel_max", answer.channel_max.into(), 1, self.channel_max.into())?;
-        limit("frame_max", answer.frame_max, FRAME_MIN_SIZE, self.frame_max)?;
+        limit("frame_max", answer.frame_max, SMALLEST_FRAME_MAX, self.frame_max)?;
         Ok(Tuning { channel_max: answer.channel_max, frame_max: answer.frame_max, heartbeat: answer.heartbeat })
     }
 }
@@ -171,12 +173,12 @@ mod tests {
     #[test]
     fn tuning_refuses_what_is_below_the_minimum_or_above_the_offer() {
         let offer = Tuning::DEFAULT;
-        for bad in [(2047, 4096), (2047, 0), (2047, 131_073), (0, 131_072), (2048, 131_072)] {
+        for bad in [(2047, 4095), (2047, 0), (2047, 131_073), (0, 131_072), (2048, 131_072)] {
             let error = offer.agree(&tune_ok(bad.0, bad.1, 60)).unwrap_err();
             assert_eq!((error.code, error.class_id, error.method_id), (ReplyCode::NotAllowed, 10, 30));
         }
-        let agreed = offer.agree(&tune_ok(1, 8192, 0)).unwrap();
-        assert_eq!(agreed, Tuning { channel_max: 1, frame_max: 8192, heartbeat: 0 });
+        let agreed = offer.agree(&tune_ok(1, 4096, 0)).unwrap();
+        assert_eq!(agreed, Tuning { channel_max: 1, frame_max: 4096, heartbeat: 0 });
     }
 
     #[test]
