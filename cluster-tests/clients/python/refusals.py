@@ -131,7 +131,7 @@ def exchange_types(run, connection):
 def expiration(run, connection):
     queue = run.name_of("expiring")
     connection.channel().queue_declare(queue, durable=True)
-    for text in ("60000", "0", "+5", "10ms", "-1", ""):
+    for text in ("10ms", "-1", ""):
         def publish(channel, properties=pika.BasicProperties(expiration=text)):
             channel.basic_publish("", queue, b"x", properties)
 

@@ -69,7 +69,7 @@ impl View {
         self.applied
     }
 
-    /// Rises whenever a route may have changed: a route found in a view is good as long as
+    /// Rises whenever a route, a user or a permission may have changed: a route found in a view is good as long as
     /// [`Projections::generation`] says the same.
     pub fn generation(&self) -> u64 {
         self.generation

@@ -35,16 +35,14 @@ struct Rest {
 }
 
 impl View {
-    /// Takes in the changes that led to `tree`. Answers whether a route may have changed.
+    /// Takes in the changes that led to `tree`. Answers whether a route or a permission may have changed.
     pub(super) fn update(&mut self, changes: &Changes, tree: &Tree) -> bool {
         let mut rest = Rest::default();
         let mut routes_changed = false;
         for change in record_changes(changes) {
             routes_changed |= !matches!(
                 change,
-                RecordChange::User(_)
-                    | RecordChange::Node(_)
-                    | RecordChange::Permission(_)
+                RecordChange::Node(_)
                     | RecordChange::OperatorPolicy(_)
                     | RecordChange::Parameter(_)
                     | RecordChange::Maintenance(_)

@@ -4,13 +4,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::ConsumerSpec;
 use warren_broker::access::{Permission, Resource};
+use warren_broker::direct_reply::{NO_QUEUE, REPLY_TO};
 use warren_broker::queue::protocol::{QueueEvent, ToSession};
 use warren_proto::amqp091::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty, FieldTable, Method,
     ProtocolError, ReplyCode, ShortStr,
 };
 
-use super::reply_to::{NO_QUEUE, REPLY_TO};
 use super::{Answer, Channel, Context};
 use crate::errors::from_broker;
 
@@ -101,7 +101,6 @@ impl Channel {
 
     /// Looks at the user's permissions anew. The tag of a consumer whose queue it may not read any more.
     pub fn recheck_permissions(&mut self, context: &Context) -> Option<ShortStr> {
-        self.publisher.forget_permissions();
         let (user, vhost) = (&context.caller.user.name, &context.caller.vhost);
         let mut lost = self.session.consumed().filter(|(_, queue)| {
             context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).is_err()

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use tracing::error;
+use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::{Body, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
@@ -11,7 +12,6 @@ use warren_proto::amqp091::{
 };
 use warren_proto::message::{DeliveryCounts, Message};
 
-use super::reply_to::NO_QUEUE;
 use super::{Channel, Context};
 
 impl Channel {

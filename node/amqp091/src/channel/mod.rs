@@ -5,13 +5,14 @@ mod confirms;
 mod consume;
 mod deliver;
 mod publish;
-pub mod reply_to;
+mod publish_cache;
+mod reply_to;
 mod topology;
 
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use warren_broker::{Broker, ChannelFigures, Connection, Delivered, EventSender, Session};
+use warren_broker::{Broker, ChannelFigures, Connection, Delivered, EventSender, Publisher, Session};
 use warren_proto::amqp091::{
     Assembly, BasicPublish, ChannelOpenOk, ContentHeader, Egress, Frame, FrameKind, FrameSink, Method, ProtocolError,
     ReplyCode, ShortStr, method_ids,
@@ -21,7 +22,8 @@ use warren_proto::ids::SessionRef;
 use crate::errors::from_broker;
 use crate::settings::Settings;
 
-use publish::{Pending, Publisher};
+use publish::Pending;
+use publish_cache::PublishCache;
 use reply_to::ReplyConsumer;
 
 /// What all channels of a connection share.
@@ -87,6 +89,7 @@ pub struct Channel {
     /// The queue that an empty name stands for.
     last_queue: Option<ShortStr>,
     publisher: Publisher,
+    cache: PublishCache,
     /// The consumer of direct replies, if there is one.
     replies: Option<ReplyConsumer>,
     /// What operators see of the channel.
@@ -97,7 +100,8 @@ pub struct Channel {
 
 impl Channel {
     /// Opens the channel of that number on a connection.
-    pub fn open(number: u16, broker: &Arc<Broker>, events: EventSender, connection: &Connection) -> Self {
+    pub fn open(number: u16, context: &Context, events: EventSender, connection: &Connection) -> Self {
+        let Context { broker, caller, .. } = context;
         let session = Session::open(broker, events);
         Channel {
             number,
@@ -107,7 +111,8 @@ impl Channel {
             assembly: Assembly::default(),
             prefetch: 0,
             last_queue: None,
-            publisher: Publisher::default(),
+            publisher: Publisher::new(Arc::clone(broker), Arc::clone(&caller.user.name), Arc::clone(&caller.vhost)),
+            cache: PublishCache::default(),
             replies: None,
         }
     }
@@ -147,20 +152,20 @@ impl Channel {
                     Some(BasicPublish::IDS) => self.begin_publish(frame.payload).map(|()| Step::Done),
                     ids => {
                         let method = Method::decode(&frame.payload)?;
-                        let quick = self.quick(method, egress);
+                        let quick = self.quick(method, context, egress);
                         quick.map_err(|e| e.in_method(ids.unwrap_or_default()))
                     }
                 }
             }
             FrameKind::Header => {
-                let header = ContentHeader::decode_after(frame.payload, |block| self.publisher.knows(block))
+                let header = ContentHeader::decode_after(frame.payload, |block| self.cache.knows(block))
                     .map_err(|e| self.assembly.blame(e))?;
                 let content = self.checked_header(header, context)?;
-                self.complete(content, context, arena, egress)
+                self.complete(content, arena)
             }
             FrameKind::Body => {
                 let content = self.assembly.body(frame.payload)?;
-                self.complete(content, context, arena, egress)
+                self.complete(content, arena)
             }
             FrameKind::Heartbeat => Ok(Step::Done),
         }
@@ -184,18 +189,16 @@ impl Channel {
     fn complete(
         &mut self,
         content: Option<warren_proto::amqp091::Content<Pending>>,
-        context: &Context,
         arena: &mut BytesMut,
-        egress: &mut Egress,
     ) -> Result<Step, ProtocolError> {
         if let Some(content) = content {
-            self.publish(content, context, arena, egress).map_err(|e| e.in_method(BasicPublish::IDS))?;
+            self.publish(content, arena).map_err(|e| e.in_method(BasicPublish::IDS))?;
         }
         Ok(Step::Done)
     }
 
     /// Handles a method at once, or says that it is slow.
-    fn quick(&mut self, method: Method, egress: &mut Egress) -> Result<Step, ProtocolError> {
+    fn quick(&mut self, method: Method, context: &Context, egress: &mut Egress) -> Result<Step, ProtocolError> {
         match method {
             Method::BasicAck(_)
             | Method::BasicNack(_)
@@ -207,6 +210,8 @@ impl Channel {
             | Method::ChannelFlow(_)
             | Method::AccessRequest(_) => {
                 if let Some(answer) = self.basic(method)? {
+                    // Returns of earlier publishes come first.
+                    self.write_outcomes(context, egress);
                     answer.write_frame(self.number, egress.buffer());
                 }
                 Ok(Step::Done)
@@ -256,10 +261,9 @@ impl Channel {
     }
 
     /// Sends the queues what the batch gave them, and writes the confirms that it brought.
-    pub fn end_batch(&mut self, egress: &mut Egress) {
-        self.publisher.age();
+    pub fn end_batch(&mut self, context: &Context, egress: &mut Egress) {
         self.session.flush();
-        self.write_confirms(egress);
+        self.write_outcomes(context, egress);
         self.unlisted = true;
     }
 
@@ -277,13 +281,6 @@ impl Channel {
             unconfirmed: count(self.session.unconfirmed()),
             prefetch: self.prefetch,
         });
-    }
-
-    fn write_confirms(&mut self, egress: &mut Egress) {
-        if let Some(resolved) = self.session.take_confirms() {
-            let (acks, nacks) = (&resolved.acks, &resolved.nacks);
-            confirms::write_confirms(egress.buffer(), self.number, acks, nacks, resolved.lowest_unresolved);
-        }
     }
 
     /// Whether something waits for an answer.

@@ -1,6 +1,7 @@
 //! Exchanges, queues and bindings: translation between methods and the broker's operations.
 
 use warren_broker::BrokerError;
+use warren_broker::direct_reply::{REPLY_TO, ReplyAddress};
 use warren_broker::error::no_queue;
 use warren_broker::operations::{BindingSpec, ExchangeSpec, QueueSpec};
 use warren_metastore::records::DestinationKind;
@@ -10,7 +11,6 @@ use warren_proto::amqp091::{
     QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, QueueUnbind, QueueUnbindOk, ReplyCode, ShortStr,
 };
 
-use super::reply_to::{REPLY_TO, ReplyAddress};
 use super::{Answer, Channel, Context};
 use crate::errors::from_broker;
 
@@ -119,7 +119,7 @@ impl Channel {
 /// pseudo-queue itself to learn whether the server has it.
 fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
     let alive = match ReplyAddress::decode(name.as_bytes()) {
-        Some(address) => address.is_alive(context),
+        Some(address) => address.is_alive(&context.broker),
         None => &*name == REPLY_TO,
     };
     if !alive {

@@ -463,7 +463,7 @@ impl Running {
             let error = ProtocolError::new(ReplyCode::NotAllowed, text).on_connection();
             return Err(error.in_method(ChannelOpen::IDS).into());
         }
-        let channel = Channel::open(number, &self.context.broker, self.sender.clone(), &self.registered);
+        let channel = Channel::open(number, &self.context, self.sender.clone(), &self.registered);
         self.sessions.insert(channel.session_id(), number);
         self.channels.insert(number, Slot::Open(Box::new(channel)));
         if self.context.broker.limits_channels_of(&self.context.caller.user.name) {
@@ -495,7 +495,10 @@ impl Running {
             return Ok(());
         }
         match Method::decode(&frame.payload)? {
-            Method::ConnectionClose(_) => Err(End::ClosedByClient),
+            Method::ConnectionClose(_) => {
+                self.end_batch()?;
+                Err(End::ClosedByClient)
+            }
             Method::ConnectionUpdateSecret(_) => self.update_secret(),
             // Answers a close that is not ours any more.
             Method::ConnectionCloseOk(_) => Ok(()),
@@ -592,7 +595,7 @@ impl Running {
     fn end_batch(&mut self) -> Result<(), End> {
         for number in self.touched.drain(..) {
             if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
-                channel.end_batch(&mut self.link.egress);
+                channel.end_batch(&self.context, &mut self.link.egress);
                 match channel.is_blocked() {
                     true => self.blocking.insert(number),
                     false => self.blocking.remove(&number),

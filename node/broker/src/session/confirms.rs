@@ -1,76 +1,93 @@
-//! Publisher confirms of one session: which publishes are resolved, and how.
+//! The outcomes of one session's publishes: confirmed, rejected or unroutable.
 
 use std::num::NonZeroU32;
 
+use bytes::Bytes;
+
 use super::outstanding::Outstanding;
 
-/// What became of publishes since the last call of [`Confirms::take`].
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Resolved {
-    /// Publishes that every queue has taken, ascending.
-    pub acks: Vec<u64>,
-    /// Publishes that some queue has refused, ascending.
-    pub nacks: Vec<u64>,
-    /// The lowest tag that is not resolved; every lower one is.
-    pub lowest_unresolved: u64,
+/// The caller's name for a publish, such as a confirm sequence number. It comes back with the outcome.
+pub type Token = u64;
+
+/// A mandatory message that had no route.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Unroutable {
+    /// The token of its publish, if it had one.
+    pub token: Option<Token>,
+    /// The encoded message.
+    pub container: Bytes,
 }
 
-/// Numbers publishes from 1 and resolves each exactly once.
+/// Outcomes since the last call of [`Confirms::take`]. Each token has exactly one.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Resolved {
+    /// Publishes that every queue has accepted, ascending.
+    pub acks: Vec<Token>,
+    /// Publishes that some queue has rejected, ascending.
+    pub nacks: Vec<Token>,
+    /// Messages to be returned, in publish order.
+    pub unroutable: Vec<Unroutable>,
+    /// The oldest publish that has no outcome yet.
+    pub oldest_unresolved: Option<Token>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    token: Token,
+    /// Queues that have not replied.
+    queues: NonZeroU32,
+}
+
+/// Tracks publishes until all their queues have replied.
 #[derive(Debug, Default)]
 pub struct Confirms {
-    /// Publishes that are not resolved: how many queues have not answered.
-    waiting: Outstanding<NonZeroU32>,
-    acks: Vec<u64>,
-    nacks: Vec<u64>,
+    waiting: Outstanding<Waiting>,
+    resolved: Resolved,
 }
 
 impl Confirms {
-    /// The next publish goes to `targets` queues; 0 resolves it at once. Answers its tag.
-    pub fn publish(&mut self, targets: u32) -> u64 {
-        if let Some(targets) = NonZeroU32::new(targets) {
-            return self.waiting.push(targets);
+    /// Tracks a publish to so many queues and returns the number that [`resolve`](Self::resolve) takes. Without
+    /// queues it is confirmed at once.
+    pub fn track(&mut self, token: Token, queues: u32) -> Option<u64> {
+        let Some(queues) = NonZeroU32::new(queues) else {
+            self.resolved.acks.push(token);
+            return None;
+        };
+        Some(self.waiting.push(Waiting { token, queues }))
+    }
+
+    /// Records one queue's reply. The first rejection decides, whatever the other queues say.
+    pub fn resolve(&mut self, number: u64, accepted: bool) {
+        let Some(waiting) = self.waiting.get_mut(number) else { return };
+        if accepted && let Some(fewer) = NonZeroU32::new(waiting.queues.get() - 1) {
+            waiting.queues = fewer;
+            return;
         }
-        let tag = self.waiting.skip();
-        self.acks.push(tag);
-        tag
+        let outcomes = if accepted { &mut self.resolved.acks } else { &mut self.resolved.nacks };
+        outcomes.push(waiting.token);
+        self.waiting.take(number);
     }
 
-    /// One queue has taken the publish, or is gone.
-    pub fn accepted(&mut self, tag: u64) {
-        let Some(waiting) = self.waiting.get_mut(tag) else { return };
-        match NonZeroU32::new(waiting.get() - 1) {
-            Some(fewer) => *waiting = fewer,
-            None => {
-                self.waiting.take(tag);
-                self.acks.push(tag);
-            }
-        }
+    /// Records a message that is to be returned.
+    pub fn unroutable(&mut self, message: Unroutable) {
+        self.resolved.unroutable.push(message);
     }
 
-    /// One queue refuses the publish: it is nacked once, whatever the others say.
-    pub fn rejected(&mut self, tag: u64) {
-        if self.waiting.take(tag).is_some() {
-            self.nacks.push(tag);
-        }
-    }
-
-    /// Whether [`take`](Self::take) has something to say.
-    pub fn has_resolved(&self) -> bool {
-        !self.acks.is_empty() || !self.nacks.is_empty()
-    }
-
-    /// Publishes that are not resolved.
+    /// The number of publishes without an outcome.
     pub fn unresolved(&self) -> usize {
         self.waiting.len()
     }
 
-    /// What was resolved since the last call, sorted.
-    pub fn take(&mut self) -> Resolved {
-        let mut acks = std::mem::take(&mut self.acks);
-        let mut nacks = std::mem::take(&mut self.nacks);
+    /// The outcomes since the last call, if there are any.
+    pub fn take(&mut self) -> Option<Resolved> {
+        let Resolved { acks, nacks, unroutable, oldest_unresolved } = &mut self.resolved;
+        if acks.is_empty() && nacks.is_empty() && unroutable.is_empty() {
+            return None;
+        }
         acks.sort_unstable();
         nacks.sort_unstable();
-        Resolved { acks, nacks, lowest_unresolved: self.waiting.lowest() }
+        *oldest_unresolved = self.waiting.get_mut(self.waiting.lowest()).map(|waiting| waiting.token);
+        Some(std::mem::take(&mut self.resolved))
     }
 }
 
@@ -79,33 +96,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publish_is_confirmed_when_every_queue_has_taken_it() {
+    fn a_publish_is_confirmed_by_its_token_when_every_queue_has_accepted_it() {
         let mut c = Confirms::default();
-        assert_eq!(c.publish(2), 1);
-        assert_eq!(c.publish(1), 2);
-        c.accepted(1);
-        c.accepted(2);
-        assert_eq!(c.take(), Resolved { acks: vec![2], nacks: vec![], lowest_unresolved: 1 });
-        c.accepted(1);
-        assert_eq!(c.take(), Resolved { acks: vec![1], nacks: vec![], lowest_unresolved: 3 });
+        let (first, second) = (c.track(70, 2).unwrap(), c.track(30, 1).unwrap());
+        c.resolve(first, true);
+        c.resolve(second, true);
+        assert_eq!(c.take(), Some(Resolved { acks: vec![30], oldest_unresolved: Some(70), ..Resolved::default() }));
+        c.resolve(first, true);
+        assert_eq!(c.take(), Some(Resolved { acks: vec![70], ..Resolved::default() }));
     }
 
     #[test]
     fn one_rejection_makes_one_nack_and_no_ack_follows() {
         let mut c = Confirms::default();
-        c.publish(2);
-        c.rejected(1);
-        c.accepted(1);
-        c.accepted(1);
-        assert_eq!(c.take(), Resolved { acks: vec![], nacks: vec![1], lowest_unresolved: 2 });
-        assert!(!c.has_resolved());
+        let number = c.track(1, 3).unwrap();
+        for accepted in [false, true, true] {
+            c.resolve(number, accepted);
+        }
+        assert_eq!(c.take(), Some(Resolved { nacks: vec![1], ..Resolved::default() }));
+        assert_eq!(c.take(), None);
     }
 
     #[test]
-    fn an_unroutable_publish_is_confirmed_at_once() {
+    fn a_publish_without_queues_is_confirmed_at_once() {
         let mut c = Confirms::default();
-        assert_eq!(c.publish(0), 1);
-        assert_eq!(c.take().acks, [1]);
+        assert_eq!(c.track(1, 0), None);
+        assert_eq!(c.take().unwrap().acks, [1]);
         assert_eq!(c.unresolved(), 0);
     }
 }

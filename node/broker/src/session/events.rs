@@ -6,7 +6,6 @@ use warren_proto::ids::GroupId;
 
 use super::Session;
 use super::deliver::Output;
-use super::publish::resolve;
 use super::queue_client::ConsumerHandle;
 use crate::queue::protocol::{QueueEvent, QueueReply, ToSession};
 
@@ -29,7 +28,7 @@ impl Session {
                     client.replied(correlation, leader, now);
                     let confirms = &mut self.confirms;
                     if let QueueReply::Registered { reject } = reply
-                        && client.registered(correlation, reject, &mut |tag, taken| resolve(confirms, tag, taken))
+                        && client.registered(correlation, reject, &mut |tag, taken| confirms.resolve(tag, taken))
                         && !self.dirty.contains(&group)
                     {
                         self.dirty.push(group);
@@ -75,7 +74,7 @@ impl Session {
     pub(super) fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
         let Some(client) = self.clients.get_mut(&group) else { return };
         let confirms = &mut self.confirms;
-        client.end(&mut |tag, taken| resolve(confirms, tag, taken));
+        client.end(&mut |tag, taken| confirms.resolve(tag, taken));
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
             consumer.cancelled = true;
             self.by_tag.remove(&consumer.tag);

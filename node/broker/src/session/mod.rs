@@ -32,7 +32,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use crate::error::BrokerError;
 use crate::node::Broker;
 use crate::queue::protocol::{QueueReply, ToQueue};
-use confirms::Confirms;
+use confirms::{Confirms, Token};
 use consumer::SessionConsumer;
 use queue_client::QueueClient;
 use registry::EventSender;
@@ -41,6 +41,7 @@ use window::SharedWindow;
 
 pub use consumer::{ConsumerSpec, client_tag};
 pub use deliver::{Delivered, Output};
+pub use publish::PublishOptions;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
@@ -49,7 +50,9 @@ pub struct Session {
     events: EventSender,
     clients: FxHashMap<GroupId, QueueClient>,
     dirty: Vec<GroupId>,
-    confirms: Option<Confirms>,
+    confirms: Confirms,
+    /// The last sequence number given out; `None` outside confirm mode.
+    last_token: Option<Token>,
     unacked: UnackedDeliveries,
     consumers: Slab<SessionConsumer>,
     by_tag: FxHashMap<Bytes, u32>,
@@ -67,7 +70,8 @@ impl Session {
             events,
             clients: FxHashMap::default(),
             dirty: Vec::new(),
-            confirms: None,
+            confirms: Confirms::default(),
+            last_token: None,
             unacked: UnackedDeliveries::default(),
             consumers: Slab::new(),
             by_tag: FxHashMap::default(),

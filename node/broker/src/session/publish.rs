@@ -7,42 +7,75 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::Session;
-use super::confirms::{Confirms, Resolved};
+use super::confirms::{Resolved, Token, Unroutable};
 use super::queue_client::QueueClient;
 use crate::queue::protocol::{EnqueueOutcome, QueuedMessage};
+use crate::route::Route;
+
+/// What a publisher wants to hear about a message.
+#[derive(Debug, Clone, Copy)]
+pub struct PublishOptions {
+    /// Reported with the outcome. Without one, the publish is neither confirmed nor rejected.
+    pub token: Option<Token>,
+    /// A message without a route is reported as unroutable, rather than dropped and confirmed.
+    pub mandatory: bool,
+}
 
 impl Session {
-    /// From now on publishes are confirmed. Repeatable.
+    /// Enters confirm mode, in which [`next_token`](Self::next_token) numbers publishes from 1. Repeatable.
     pub fn select_confirms(&mut self) {
-        self.confirms.get_or_insert_with(Confirms::default);
+        self.last_token.get_or_insert(0);
     }
 
-    /// Whether publishes are confirmed.
+    /// Whether the session is in confirm mode.
     pub fn confirms_selected(&self) -> bool {
-        self.confirms.is_some()
+        self.last_token.is_some()
     }
 
-    /// Gives a message to the queues that it was routed to. The confirm tag, if confirms are selected.
-    pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<u64> {
-        let confirm = self.confirms.as_mut().map(|c| c.publish(targets.len() as u32));
-        let Some((last, others)) = targets.split_last() else { return confirm };
-        for target in others {
-            self.publish_to(target, message.clone(), confirm);
+    /// The sequence number of the next publish in confirm mode, for callers without tokens of their own.
+    #[inline]
+    pub fn next_token(&mut self) -> Option<Token> {
+        let last = self.last_token.as_mut()?;
+        *last += 1;
+        Some(*last)
+    }
+
+    /// Publishes a client's message. Its outcome arrives in [`take_confirms`](Self::take_confirms).
+    pub fn submit(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
+        if options.mandatory && route.is_empty() {
+            let container = [message.head, message.body].concat().into();
+            self.confirms.unroutable(Unroutable { token: options.token, container });
+            return;
         }
-        self.publish_to(last, message, confirm);
-        confirm
+        for address in &route.replies {
+            address.send(&message, &self.broker);
+        }
+        self.enqueue(&route.queues, message, options.token);
     }
 
-    fn publish_to(&mut self, target: &Arc<QueueTarget>, message: QueuedMessage, confirm: Option<u64>) {
+    /// Publishes a message that the broker routed itself. Returns its token in confirm mode.
+    pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
+        let token = self.next_token();
+        self.enqueue(targets, message, token);
+        token
+    }
+
+    fn enqueue(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage, token: Option<Token>) {
+        let confirm = token.and_then(|token| self.confirms.track(token, targets.len() as u32));
+        let Some((last, others)) = targets.split_last() else { return };
+        for target in others {
+            self.enqueue_at(target, message.clone(), confirm);
+        }
+        self.enqueue_at(last, message, confirm);
+    }
+
+    fn enqueue_at(&mut self, target: &Arc<QueueTarget>, message: QueuedMessage, confirm: Option<u64>) {
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
-        if !client.gone && !client.takes_publishes() {
-            if let (Some(confirms), Some(tag)) = (self.confirms.as_mut(), confirm) {
-                confirms.rejected(tag);
-            }
-        } else if !client.gone {
+        if !client.gone && client.takes_publishes() {
             client.publish(message, confirm);
-        } else if let (Some(confirms), Some(tag)) = (self.confirms.as_mut(), confirm) {
-            confirms.accepted(tag);
+        } else if let Some(number) = confirm {
+            // A deleted queue counts as having accepted the message.
+            self.confirms.resolve(number, client.gone);
         }
     }
 
@@ -53,12 +86,12 @@ impl Session {
 
     /// Publishes that were resolved since the last call; `None` if none was.
     pub fn take_confirms(&mut self) -> Option<Resolved> {
-        self.confirms.as_mut().filter(|c| c.has_resolved()).map(Confirms::take)
+        self.confirms.take()
     }
 
     /// Publishes whose confirm is owed.
     pub fn unconfirmed(&self) -> usize {
-        self.confirms.as_ref().map_or(0, Confirms::unresolved)
+        self.confirms.unresolved()
     }
 
     pub(super) fn enqueued(
@@ -75,7 +108,7 @@ impl Session {
             return;
         }
         let confirms = &mut self.confirms;
-        let again = client.enqueued(first, last, outcome, leader, now, &mut |tag, taken| resolve(confirms, tag, taken));
+        let again = client.enqueued(first, last, outcome, leader, now, &mut |tag, taken| confirms.resolve(tag, taken));
         if again && outcome == EnqueueOutcome::UnknownEnqueuer {
             self.renew(group);
         }
@@ -93,16 +126,6 @@ impl Session {
         client.renew(self.broker.sessions().register(self.events.clone()));
         if !self.dirty.contains(&group) {
             self.dirty.push(group);
-        }
-    }
-}
-
-pub(super) fn resolve(confirms: &mut Option<Confirms>, tag: u64, taken: bool) {
-    if let Some(confirms) = confirms {
-        if taken {
-            confirms.accepted(tag);
-        } else {
-            confirms.rejected(tag);
         }
     }
 }

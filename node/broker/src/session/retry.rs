@@ -8,7 +8,6 @@ use warren_proto::ids::{GroupId, NodeId};
 use super::Session;
 use super::consumer::{Resync, SessionConsumer};
 use super::deliver::Output;
-use super::publish::resolve;
 use super::queue_client::QueueClient;
 
 /// A queue that has not answered for so long is asked again for missed deliveries.
@@ -101,7 +100,7 @@ impl Session {
         let mut again = Vec::new();
         for (group, client) in &mut self.clients {
             let confirms = &mut self.confirms;
-            if client.tick(now, &mut |tag, taken| resolve(confirms, tag, taken)) {
+            if client.tick(now, &mut |tag, taken| confirms.resolve(tag, taken)) {
                 again.push(*group);
             }
         }
@@ -119,7 +118,7 @@ impl Session {
         for (group, client) in &mut self.clients {
             let away = self.broker.home_is_lost(&client.target);
             let confirms = &mut self.confirms;
-            if client.set_away(away) && client.lose_pending(&mut |tag, taken| resolve(confirms, tag, taken)) {
+            if client.set_away(away) && client.lose_pending(&mut |tag, taken| confirms.resolve(tag, taken)) {
                 broken.push(*group);
             }
         }

@@ -13,12 +13,12 @@ use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 use warren_broker::SessionEvent;
+use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::ToSession;
 use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, ProtocolError, ShortStr};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
-use crate::channel::reply_to::NO_QUEUE;
 use crate::channel::{Answer, Channel, Task};
 
 /// Bytes of frames that may wait for a connection's busy channels: once they do, the next frame for one of them ends the reading.

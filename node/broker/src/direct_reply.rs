@@ -1,0 +1,96 @@
+//! Direct reply-to: replies that go straight to a session, past every queue.
+//!
+//! An address holds a session's identity and a secret. A publish to it, on any node, becomes an event for that session;
+//! the secret proves that the current reply consumer issued the address. Nothing is stored: a late reply is dropped.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::{BufMut, Bytes, BytesMut};
+use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
+
+use crate::error::BrokerError;
+use crate::node::Broker;
+use crate::queue::protocol::{Body, Delivery, QueueEvent, QueuedMessage, ToSession};
+
+/// The pseudo-queue, and the prefix of every address.
+pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+/// The group of events that carry direct replies. No queue has this id.
+pub const NO_QUEUE: GroupId = GroupId(0);
+const SECRET: usize = 16;
+
+/// Where a direct reply goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplyAddress {
+    session: SessionRef,
+    secret: Bytes,
+}
+
+impl ReplyAddress {
+    /// A new, unguessable address of `session`. Fails if the system has no random numbers.
+    pub fn generate(session: SessionRef) -> Result<Self, BrokerError> {
+        let mut secret = [0; SECRET];
+        getrandom::fill(&mut secret).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
+        Ok(ReplyAddress { session, secret: Bytes::copy_from_slice(&secret) })
+    }
+
+    /// The address as a routing key for the default exchange.
+    pub fn encode(&self) -> String {
+        let mut opaque = BytesMut::with_capacity(24 + SECRET);
+        opaque.put_u64(self.session.node.0);
+        opaque.put_u64(self.session.incarnation);
+        opaque.put_u64(self.session.id);
+        opaque.extend_from_slice(&self.secret);
+        format!("{REPLY_TO}.{}", URL_SAFE_NO_PAD.encode(opaque))
+    }
+
+    /// Reads an address; `None` for every other name.
+    pub fn decode(name: &[u8]) -> Option<Self> {
+        let opaque = name.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
+        let opaque = URL_SAFE_NO_PAD.decode(opaque).ok()?;
+        let number = |at: usize| opaque.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_be_bytes);
+        let session = SessionRef { node: NodeId(number(0)?), incarnation: number(8)?, id: number(16)? };
+        let secret = opaque.get(24..).filter(|secret| secret.len() == SECRET)?;
+        Some(ReplyAddress { session, secret: Bytes::copy_from_slice(secret) })
+    }
+
+    /// Whether a reply that arrived with this consumer tag was sent to this address.
+    pub fn has_secret(&self, tag: &[u8]) -> bool {
+        self.secret == tag
+    }
+
+    /// Whether the session may still exist: certain for this node, a guess for others.
+    pub fn is_alive(&self, broker: &Broker) -> bool {
+        if self.session.node == broker.me() {
+            return broker.sessions().contains(self.session);
+        }
+        broker.links().is_up(self.session.node)
+    }
+
+    /// Sends a reply, at most once.
+    pub(crate) fn send(&self, message: &QueuedMessage, broker: &Broker) {
+        let body = Body::Here([&message.head[..], &message.body].concat().into());
+        let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
+        let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
+        broker.links().to_session(ToSession { session: self.session, group: NO_QUEUE, leader: broker.me(), event });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_reads_back_and_other_names_are_none() {
+        let address = ReplyAddress {
+            session: SessionRef { node: NodeId(u64::MAX), incarnation: 7, id: 9 },
+            secret: Bytes::from_static(&[5; SECRET]),
+        };
+        let name = address.encode();
+        assert!(name.len() <= 255);
+        assert_eq!(ReplyAddress::decode(name.as_bytes()), Some(address));
+        for other in [REPLY_TO, "amq.rabbitmq.reply-to.", "amq.rabbitmq.reply-to.x", "orders", &name[..name.len() - 4]]
+        {
+            assert_eq!(ReplyAddress::decode(other.as_bytes()), None, "{other}");
+        }
+    }
+}

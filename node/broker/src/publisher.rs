@@ -1,0 +1,109 @@
+//! Authorises and routes publishes, whatever protocol they arrive by.
+//!
+//! A frontend asks its [`Publisher`] for a [`Route`] and hands route and message to
+//! [`Session::submit`](crate::Session::submit).
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use warren_metastore::projections::HeaderLookup;
+
+use crate::access::{Permission, Resource, check_topics};
+use crate::direct_reply::ReplyAddress;
+use crate::error::{BrokerError, no_exchange};
+use crate::node::Broker;
+use crate::route::Route;
+
+/// Exchanges in a publisher's permission cache. It is searched linearly.
+const CACHED_EXCHANGES: usize = 12;
+/// The tag of users who may publish in another user's name.
+const IMPERSONATOR: &str = "impersonator";
+
+/// One user publishing in one virtual host. Changes to bindings, permissions and tags apply to the next publish.
+pub struct Publisher {
+    broker: Arc<Broker>,
+    user: Arc<str>,
+    vhost: Arc<str>,
+    /// Exchanges that the user may write to as of `generation`, oldest first.
+    writable: SmallVec<[String; 2]>,
+    generation: u64,
+}
+
+impl Publisher {
+    /// A publisher for an authenticated user.
+    pub fn new(broker: Arc<Broker>, user: Arc<str>, vhost: Arc<str>) -> Self {
+        Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0 }
+    }
+
+    /// Routes a message by its routing keys and headers.
+    ///
+    /// Fails with `NotFound` for a missing exchange, and with `AccessRefused` for an internal exchange or a missing
+    /// write or topic permission.
+    pub fn route(
+        &mut self,
+        exchange: &str,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+    ) -> Result<Route, BrokerError> {
+        let view = self.broker.metadata().projections().peek();
+        let mut route = Route { generation: view.generation(), ..Route::default() };
+        self.check_write(exchange, route.generation)?;
+        let missing = || no_exchange(&self.vhost, exchange);
+        let vhost = view.vhost(&self.vhost).ok_or_else(missing)?;
+        if exchange.is_empty() {
+            for address in keys.iter().filter_map(|key| ReplyAddress::decode(key)) {
+                if !route.replies.contains(&address) {
+                    route.replies.push(address);
+                }
+            }
+        } else {
+            let record = vhost.exchange(exchange).ok_or_else(missing)?.record();
+            if record.internal {
+                return Err(BrokerError::AccessRefused(format!(
+                    "cannot publish to internal exchange '{exchange}' in vhost '{}'",
+                    self.vhost
+                )));
+            }
+            check_topics(vhost, &self.user, record, Permission::Write, keys)?;
+        }
+        vhost.route_into(exchange, keys, headers, &mut route.queues);
+        Ok(route)
+    }
+
+    /// Whether an identical publish may use `route` again without being checked.
+    #[inline]
+    pub fn may_reuse(&self, route: &Route) -> bool {
+        route.generation == self.broker.metadata().projections().generation()
+    }
+
+    /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an
+    /// impersonator.
+    pub fn check_user_id(&self, claimed: &str) -> Result<(), BrokerError> {
+        let impersonates = || {
+            self.broker.metadata().user(&self.user).is_some_and(|user| user.tags.iter().any(|tag| tag == IMPERSONATOR))
+        };
+        if claimed == &*self.user || impersonates() {
+            return Ok(());
+        }
+        Err(BrokerError::PreconditionFailed(format!(
+            "user_id property set to '{claimed}' but authenticated user was '{}'",
+            self.user
+        )))
+    }
+
+    fn check_write(&mut self, exchange: &str, generation: u64) -> Result<(), BrokerError> {
+        if self.generation != generation {
+            self.generation = generation;
+            self.writable.clear();
+        }
+        if self.writable.iter().any(|name| name == exchange) {
+            return Ok(());
+        }
+        self.broker.check(&self.user, &self.vhost, Permission::Write, Resource::Exchange(exchange))?;
+        if self.writable.len() == CACHED_EXCHANGES {
+            self.writable.remove(0);
+        }
+        self.writable.push(exchange.to_owned());
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! The result of routing a message.
+
+use warren_metastore::projections::Routed;
+
+use crate::direct_reply::ReplyAddress;
+
+/// The destinations of an authorised publish.
+#[derive(Debug, Clone, Default)]
+pub struct Route {
+    /// The queues, each once.
+    pub queues: Routed,
+    /// The direct reply addresses, each once.
+    pub replies: Vec<ReplyAddress>,
+    /// The metadata generation that routed and authorised it.
+    pub generation: u64,
+}
+
+impl Route {
+    /// Whether the message is unroutable.
+    pub fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.replies.is_empty()
+    }
+}
