@@ -94,9 +94,15 @@ impl<T> CheckedOut<T> {
 
     /// In ascending order of ids.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        let recent = self.ring.iter().enumerate();
+        self.iter_from(0)
+    }
+
+    /// In ascending order, from the id `from` on.
+    pub fn iter_from(&self, from: u64) -> impl Iterator<Item = (u64, &T)> {
+        let skipped = from.saturating_sub(self.base).min(self.ring.len() as u64) as usize;
+        let recent = (skipped..).zip(self.ring.range(skipped..));
         self.old
-            .iter()
+            .range(from..)
             .map(|(id, message)| (*id, message))
             .chain(recent.filter_map(|(i, slot)| slot.as_ref().map(|message| (self.base + i as u64, message))))
     }

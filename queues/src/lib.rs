@@ -1,7 +1,7 @@
 //! The queue state machines: pure, deterministic, without I/O, clock or randomness.
 //!
 //! [`quorum::Queue`] is replicated: every member of a Raft group applies the same commands and gets the same state;
-//! bodies stay in the log. [`classic::Queue`] lives in the memory of one node and holds its bodies. Both take a
+//! bodies stay in the log. [`classic::Machine`] lives on one node and leaves its bodies to its host. Both take a
 //! command, change their state, answer a [`Reply`] and push what must happen outside into an [`Effects`] buffer.
 
 pub mod classic;
@@ -16,6 +16,7 @@ mod enqueuer;
 mod message;
 mod msg_ids;
 mod reply;
+mod retention;
 mod service;
 mod session;
 mod sessions;

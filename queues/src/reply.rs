@@ -80,3 +80,29 @@ pub enum Reply<M> {
     /// The command's reference is not above the last one applied. Nothing changed. The host never lets this happen.
     AlreadyApplied,
 }
+
+impl<M> Reply<M> {
+    /// The same reply with its message in another form.
+    pub(crate) fn map<N>(self, convert: impl FnOnce(M) -> N) -> Reply<N> {
+        match self {
+            Reply::Got { key, message, ready } => Reply::Got { key, message: convert(message), ready },
+            Reply::Ok => Reply::Ok,
+            Reply::Registered { next_seq, blocked } => Reply::Registered { next_seq, blocked },
+            Reply::OutOfSequence { expected } => Reply::OutOfSequence { expected },
+            Reply::UnknownEnqueuer => Reply::UnknownEnqueuer,
+            Reply::Attached { key, next_msg_id, credit, delivery_count, num_checked_out, active } => {
+                Reply::Attached { key, next_msg_id, credit, delivery_count, num_checked_out, active }
+            }
+            Reply::ExclusiveUse => Reply::ExclusiveUse,
+            Reply::Empty => Reply::Empty,
+            Reply::IdInUse => Reply::IdInUse,
+            Reply::Cancelled { key, num_checked_out } => Reply::Cancelled { key, num_checked_out },
+            Reply::NotFound => Reply::NotFound,
+            Reply::SingleActive => Reply::SingleActive,
+            Reply::Retried { count } => Reply::Retried { count },
+            Reply::Purged { count } => Reply::Purged { count },
+            Reply::Unsupported => Reply::Unsupported,
+            Reply::AlreadyApplied => Reply::AlreadyApplied,
+        }
+    }
+}

@@ -1,7 +1,8 @@
 //! One consumer.
 
-use super::effects::Delivered;
-use super::messages::Taken;
+use super::config::ConsumerTimeout;
+use super::entry::Entry;
+use super::event::Assigned;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerMeta;
 use crate::consumers::{Seat, Seated};
@@ -45,6 +46,13 @@ impl Window {
     }
 }
 
+/// A message that a consumer holds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Held {
+    pub entry: Entry,
+    pub since_ms: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub seat: Seat,
@@ -56,14 +64,17 @@ pub(super) struct Consumer {
     pub base: Base,
     /// Whether its node cannot be reached.
     pub cut_off: bool,
-    pub held: CheckedOut<Taken>,
+    /// Whether it waits behind a single active consumer.
+    pub waiting: bool,
+    pub timeout: ConsumerTimeout,
+    pub held: CheckedOut<Held>,
 }
 
 impl Consumer {
     /// How many messages it may be given now.
     pub fn credit(&self) -> u32 {
         match (self.kind, self.base, self.window) {
-            _ if self.cut_off => 0,
+            _ if self.cut_off || self.waiting => 0,
             (Kind::Dequeue, _, _) | (_, Base::Cancelled, _) => 0,
             (_, _, Window::Held(limit)) => limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX)),
             (_, _, Window::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),
@@ -89,13 +100,11 @@ impl Consumer {
     }
 
     /// Hands it a message.
-    pub fn assign(&mut self, taken: Taken) -> Delivered {
+    pub fn assign(&mut self, entry: Entry, now_ms: u64) -> Assigned {
         if let Window::Unsent(unsent) = &mut self.window {
             *unsent = unsent.saturating_add(1);
         }
-        let mut message = delivered(0, &taken);
-        message.msg_id = self.held.push(taken);
-        message
+        Assigned { msg_id: self.held.push(Held { entry, since_ms: now_ms }), entry }
     }
 }
 
@@ -110,15 +119,5 @@ impl Seated for Consumer {
 
     fn able(&self) -> bool {
         self.credit() > 0
-    }
-}
-
-/// The form in which a message leaves.
-pub(super) fn delivered(msg_id: u64, taken: &Taken) -> Delivered {
-    Delivered {
-        msg_id,
-        message: taken.message.clone(),
-        redelivered: taken.redelivered,
-        delivery_count: taken.delivery_count,
     }
 }

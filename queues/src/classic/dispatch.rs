@@ -1,24 +1,56 @@
 //! Handing ready messages to consumers.
 
-use super::consumer::delivered;
-use super::effects::{Delivered, Effects};
-use super::state::Queue;
-use crate::consumer::ConsumerRef;
-use crate::consumers::Seated;
+use std::cmp::Reverse;
 
-/// Messages that one apply hands out, at most: what is left is [`work_owed`](Queue::work_owed).
+use super::config::Overflow;
+use super::consumer::Consumer;
+use super::event::{Assigned, Events};
+use super::state::Machine;
+use crate::consumer::{ConsumerKey, ConsumerRef};
+use crate::consumers::Seated;
+use crate::quorum::DeadReason;
+
+/// Messages that one call hands out, at most: what is left is [`work_owed`](Machine::work_owed).
 const MAX_DELIVERIES: usize = 16_384;
 
-impl Queue {
+impl Machine {
+    /// Does what follows from the last operation and from the time: timeouts, deliveries, expiry and length limits.
+    pub fn advance(&mut self, now_ms: u64, fx: &mut Events) {
+        if now_ms >= self.next_deadline_ms {
+            self.time_out_consumers(now_ms, fx);
+        }
+        if self.config.single_active {
+            self.choose_active();
+        }
+        self.checkout(now_ms, fx);
+        if self.messages.ready() == 0 || self.work_owed() {
+            return;
+        }
+        self.expire(now_ms, fx);
+        while self.config.overflow == Overflow::DropHead
+            && self.exceeds_limits_with(0, 0)
+            && let Some(entry) = self.messages.pop()
+        {
+            self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
+            self.expire(now_ms, fx);
+        }
+    }
+
     /// Gives messages to consumers that can take one, in turn, until there are no more of either.
-    pub(super) fn checkout(&mut self, fx: &mut Effects) {
+    fn checkout(&mut self, now_ms: u64, fx: &mut Events) {
         for _ in 0..MAX_DELIVERIES {
+            if !self.work_owed() {
+                return;
+            }
+            // A message with a time to live of 0 expires now, and still gets one delivery.
+            self.expire_if(|entry| entry.expires_at_ms < now_ms.saturating_add(u64::from(entry.redelivered)), fx);
             if self.messages.ready() == 0 {
                 return;
             }
             let Some(consumer) = self.consumers.next() else { return };
-            let Some(taken) = self.messages.take() else { return };
-            let message = consumer.assign(taken);
+            let Some(entry) = self.messages.take() else { return };
+            let message = consumer.assign(entry, now_ms);
+            self.next_deadline_ms = self.next_deadline_ms.min(consumer.timeout.deadline(&self.config, now_ms));
             let able = consumer.able();
             let seat = &mut consumer.seat;
             let key = seat.key;
@@ -29,16 +61,41 @@ impl Queue {
         }
     }
 
-    /// Whether an apply stopped at its bound: the host then applies [`Command::Continue`](super::Command::Continue).
-    /// Any other command goes on with the work as well.
+    /// The active consumer stays so while it can be served. Its successor is the oldest of the highest priority.
+    fn choose_active(&mut self) {
+        let eligible = |consumer: &Consumer| consumer.attached() && !consumer.cut_off;
+        if self.active.and_then(|key| self.consumers.get(key)).is_some_and(eligible) {
+            return;
+        }
+        let seats = self.consumers.iter().filter(|consumer| eligible(consumer)).map(|consumer| &consumer.seat);
+        let next = seats.min_by_key(|seat| (Reverse(seat.priority), seat.key)).map(|seat| seat.key);
+        for key in std::mem::replace(&mut self.active, next).into_iter().chain(next) {
+            if let Some(consumer) = self.consumers.get_mut(key) {
+                consumer.waiting = Some(key) != next;
+                self.consumers.reschedule(key);
+            }
+        }
+    }
+
+    /// The single active consumer, if the queue has one.
+    pub fn active_consumer(&self) -> Option<ConsumerKey> {
+        self.active
+    }
+
+    /// Whether [`advance`](Self::advance) stopped at its bound and has to be called again.
     pub fn work_owed(&self) -> bool {
         self.messages.ready() > 0 && !self.consumers.service().is_empty()
     }
 
+    /// The key of a consumer that is attached.
+    pub fn subscription(&self, consumer: &ConsumerRef) -> Option<ConsumerKey> {
+        self.consumers.key_of(consumer).filter(|key| self.consumers.get(*key).is_some_and(Consumer::attached))
+    }
+
     /// What a consumer holds, from message id `from` on, ascending: for a session that missed a delivery.
-    pub fn held(&self, consumer: &ConsumerRef, from: u64) -> impl Iterator<Item = Delivered> {
+    pub fn held(&self, consumer: &ConsumerRef, from: u64) -> impl Iterator<Item = Assigned> {
         let consumer = self.consumers.key_of(consumer).and_then(|key| self.consumers.get(key));
-        let held = consumer.into_iter().flat_map(|c| c.held.iter().map(|(msg_id, taken)| delivered(msg_id, taken)));
-        held.filter(move |message| message.msg_id >= from)
+        let held = consumer.into_iter().flat_map(move |consumer| consumer.held.iter_from(from));
+        held.map(|(msg_id, held)| Assigned { msg_id, entry: held.entry })
     }
 }

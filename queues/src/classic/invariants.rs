@@ -2,26 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use super::state::Queue;
+use super::state::Machine;
 use crate::consumers::Seated;
 
-impl Queue {
+impl Machine {
     /// Recounts everything. For tests: it takes time in proportion to the messages in the queue.
     pub fn check_invariants(&self) -> Result<(), String> {
-        let ready_bytes = self.messages.iter().map(|m| u64::from(m.body_size())).sum();
-        let held = || self.consumers.iter().flat_map(|c| c.held.iter().map(|(_, taken)| taken));
+        let ready_bytes = self.messages.iter().map(|m| u64::from(m.body_size)).sum();
+        let held = || self.consumers.iter().flat_map(|c| c.held.iter().map(|(_, held)| held.entry));
         let totals = self.messages.totals();
         same("ready messages", self.messages.ready(), self.messages.iter().count() as u64)?;
         same("ready bytes", totals.ready_bytes, ready_bytes)?;
         same("held messages", totals.held, held().count() as u64)?;
-        same("held bytes", totals.held_bytes, held().map(|t| u64::from(t.message.body_size())).sum())?;
-        let positions: BTreeSet<_> = held().map(|taken| taken.position).collect();
+        same("held bytes", totals.held_bytes, held().map(|entry| u64::from(entry.body_size)).sum())?;
+        let positions: BTreeSet<_> = held().map(|entry| entry.position).collect();
         same("positions", positions.len() as u64, totals.held)?;
 
         let attached: Vec<_> = self.consumers.iter().filter(|c| c.attached()).collect();
         same("attached consumers", self.attached, attached.len() as u64)?;
         if attached.len() > 1 && attached.iter().any(|c| c.exclusive) {
             return Err("an exclusive consumer is not alone".to_owned());
+        }
+        if self.config.single_active && attached.iter().any(|c| c.waiting == (self.active == Some(c.seat.key))) {
+            return Err("the consumers disagree on which is active".to_owned());
         }
         let mut in_service: Vec<_> = self.consumers.service().iter().collect();
         in_service.sort_unstable();
@@ -36,6 +39,6 @@ impl Queue {
     }
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, counted: T, expected: T) -> Result<(), String> {
+pub(super) fn same<T: PartialEq + std::fmt::Debug>(what: &str, counted: T, expected: T) -> Result<(), String> {
     if counted == expected { Ok(()) } else { Err(format!("{what}: {counted:?}, expected {expected:?}")) }
 }

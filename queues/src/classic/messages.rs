@@ -1,114 +1,114 @@
 //! The messages of a classic queue: which are ready in what order, how many there are, and how many bytes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use crate::message::StoredMessage;
-
-/// Room for this many messages is kept when a queue runs empty; more is given back to the system.
-const MAX_IDLE_CAPACITY: usize = 4096;
-
-/// A message that was handed out.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Taken {
-    /// Its place in the order of publishing.
-    pub position: u64,
-    pub message: StoredMessage,
-    /// Whether it had been handed out before.
-    pub redelivered: bool,
-    /// Failed deliveries.
-    pub delivery_count: u32,
-}
+use super::entry::{Entry, Packed};
 
 /// Numbers of messages and bytes of their bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Totals {
+    pub ready: u64,
     pub held: u64,
     pub ready_bytes: u64,
     pub held_bytes: u64,
 }
 
+/// The ready messages of one priority.
+#[derive(Debug, Default)]
+struct Lane {
+    priority: u8,
+    /// Requeued, by position: all of them before the fresh ones.
+    returned: BTreeMap<u64, Entry>,
+    fresh: Packed,
+}
+
+impl Lane {
+    fn front(&self) -> Option<&Entry> {
+        self.returned.first_key_value().map(|(_, entry)| entry).or(self.fresh.front())
+    }
+
+    fn pop(&mut self) -> Option<Entry> {
+        self.returned.pop_first().map(|(_, entry)| entry).or_else(|| self.fresh.pop())
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Messages {
-    /// Never handed out; their positions are consecutive.
-    fresh: VecDeque<StoredMessage>,
-    /// Position of the first fresh message, whether it is there yet or not.
-    next_fresh: u64,
-    /// Given back, by position: all of them before the fresh ones.
-    returned: BTreeMap<u64, Taken>,
+    /// The priorities that were ever used, descending.
+    lanes: Vec<Lane>,
     totals: Totals,
 }
 
 impl Messages {
     pub fn ready(&self) -> u64 {
-        (self.fresh.len() + self.returned.len()) as u64
+        self.totals.ready
     }
 
     pub fn returned(&self) -> u64 {
-        self.returned.len() as u64
+        self.lanes.iter().map(|lane| lane.returned.len() as u64).sum()
     }
 
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    pub fn enqueue(&mut self, message: StoredMessage) {
-        self.totals.ready_bytes += u64::from(message.body_size());
-        self.fresh.push_back(message);
+    pub fn enqueue(&mut self, entry: Entry) {
+        self.admit(&entry).fresh.push(entry);
+    }
+
+    /// Counts a message as ready, and returns the lane to put it in.
+    fn admit(&mut self, entry: &Entry) -> &mut Lane {
+        self.totals.ready += 1;
+        self.totals.ready_bytes += u64::from(entry.body_size);
+        let at = self.lanes.binary_search_by(|lane| entry.priority.cmp(&lane.priority)).unwrap_or_else(|at| {
+            self.lanes.insert(at, Lane { priority: entry.priority, ..Lane::default() });
+            at
+        });
+        &mut self.lanes[at]
+    }
+
+    /// Removes the head of the highest priority whose head is `wanted`.
+    pub fn pop_if(&mut self, wanted: impl Fn(&Entry) -> bool) -> Option<Entry> {
+        let entry = self.lanes.iter_mut().find(|lane| lane.front().is_some_and(&wanted))?.pop()?;
+        self.totals.ready -= 1;
+        self.totals.ready_bytes -= u64::from(entry.body_size);
+        Some(entry)
+    }
+
+    /// Removes the next message.
+    pub fn pop(&mut self) -> Option<Entry> {
+        self.pop_if(|_| true)
     }
 
     /// Hands out the next message: the caller holds it from here on.
-    pub fn take(&mut self) -> Option<Taken> {
-        let taken = match self.returned.pop_first() {
-            Some((_, taken)) => taken,
-            None => self.take_fresh()?,
-        };
-        let size = u64::from(taken.message.body_size());
-        self.totals.ready_bytes -= size;
-        self.totals.held_bytes += size;
+    pub fn take(&mut self) -> Option<Entry> {
+        let entry = self.pop()?;
+        self.totals.held_bytes += u64::from(entry.body_size);
         self.totals.held += 1;
-        Some(taken)
-    }
-
-    fn take_fresh(&mut self) -> Option<Taken> {
-        let message = self.fresh.pop_front()?;
-        let position = self.next_fresh;
-        self.next_fresh += 1;
-        if self.fresh.is_empty() && self.fresh.capacity() > MAX_IDLE_CAPACITY {
-            self.fresh = VecDeque::new();
-        }
-        Some(Taken { position, message, redelivered: false, delivery_count: 0 })
+        Some(entry)
     }
 
     /// A held message is gone for good.
-    pub fn release(&mut self, taken: &Taken) {
-        self.totals.held_bytes -= u64::from(taken.message.body_size());
+    pub fn release(&mut self, entry: &Entry) {
+        self.totals.held_bytes -= u64::from(entry.body_size);
         self.totals.held -= 1;
     }
 
     /// A held message returns to its position.
-    pub fn give_back(&mut self, mut taken: Taken, failed: bool) {
-        debug_assert!(taken.position < self.next_fresh);
-        self.release(&taken);
-        self.totals.ready_bytes += u64::from(taken.message.body_size());
-        taken.redelivered = true;
-        if failed {
-            taken.delivery_count = taken.delivery_count.saturating_add(1);
-        }
-        self.returned.insert(taken.position, taken);
+    pub fn requeue(&mut self, mut entry: Entry, failed: bool) {
+        self.release(&entry);
+        entry.redelivered = true;
+        entry.delivery_count = entry.delivery_count.saturating_add(u32::from(failed));
+        self.admit(&entry).returned.insert(entry.position, entry);
     }
 
-    /// Drops all that is ready. Answers how many.
-    pub fn purge(&mut self) -> u64 {
-        let count = self.ready();
-        self.next_fresh += self.fresh.len() as u64;
-        self.fresh = VecDeque::new();
-        self.returned.clear();
-        self.totals.ready_bytes = 0;
-        count
+    /// When the first head expires.
+    pub fn next_expiry(&self) -> u64 {
+        self.lanes.iter().filter_map(Lane::front).map(|entry| entry.expires_at_ms).min().unwrap_or(Entry::NEVER)
     }
 
     /// Ready messages in the order in which they will leave.
-    pub fn iter(&self) -> impl Iterator<Item = &StoredMessage> {
-        self.returned.values().map(|taken| &taken.message).chain(&self.fresh)
+    pub fn iter(&self) -> impl Iterator<Item = Entry> {
+        self.lanes.iter().flat_map(|lane| lane.returned.values().copied().chain(lane.fresh.iter()))
     }
 }

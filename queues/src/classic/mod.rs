@@ -1,4 +1,8 @@
-//! The classic queue: one node's memory, with the bodies.
+//! The classic queue: a queue that lives on one node.
+//!
+//! [`Machine`] has the rules: order, priorities, consumers, expiry, length limits and dead-lettering. It knows a message
+//! by an [`Entry`] of a few bytes and leaves the content to its host, which may keep it on disk. [`Queue`] is a machine
+//! with the content in memory.
 //!
 //! It is not replicated and not in a log, so it may change from release to release. Its commands and answers are those
 //! of the quorum queue wherever the meaning is the same. What differs: a message that is given back returns to its
@@ -10,9 +14,14 @@
 //! [`Command::Settle`].
 
 mod command;
+mod config;
 mod consumer;
+mod departures;
 mod dispatch;
 mod effects;
+mod entry;
+mod event;
+mod in_memory;
 mod invariants;
 mod messages;
 mod outcome;
@@ -21,12 +30,21 @@ mod publish;
 mod session_loss;
 mod state;
 mod subscription;
+mod time;
 
 pub use command::{Attach, Command};
+pub use config::{Config, ConsumerTimeout, Overflow};
 pub use consumer::UNSENT_WINDOW;
 pub use effects::{Delivered, Effect, Effects};
+pub use entry::Entry;
+pub use event::{Assigned, Event, Events};
+pub use in_memory::Queue;
 pub use overview::{ConsumerInfo, Overview};
-pub use state::Queue;
+pub use publish::Published;
+pub use state::Machine;
+
+/// The reply to an operation of a [`Machine`].
+pub type Response = crate::reply::Reply<Assigned>;
 
 /// The answer to a command of a classic queue.
 pub type Reply = crate::reply::Reply<Delivered>;

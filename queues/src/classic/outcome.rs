@@ -1,37 +1,37 @@
-//! What consumers answer: settled, given back, rejected for good, written out.
+//! How consumers settle deliveries. Unknown consumers and ids are ignored throughout.
 
-use super::Reply;
 use super::consumer::Window;
-use super::effects::{Effect, Effects};
-use super::messages::{Messages, Taken};
-use super::state::Queue;
+use super::event::Events;
+use super::state::Machine;
 use crate::consumer::ConsumerRef;
 use crate::msg_ids::MsgIds;
+use crate::quorum::DeadReason;
 
-impl Queue {
-    pub(super) fn settle(&mut self, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Effects) -> Reply {
-        self.answered(consumer, ids, fx, |messages, taken| messages.release(&taken));
-        Reply::Ok
+#[derive(Clone, Copy)]
+enum Outcome {
+    Acknowledged,
+    Requeued { failed: bool },
+    Rejected { failed: bool },
+}
+
+impl Machine {
+    /// Messages were acknowledged or, where the client does not acknowledge, written out.
+    pub fn acknowledge(&mut self, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Events) {
+        self.settle(consumer, ids, Outcome::Acknowledged, fx);
     }
 
-    pub(super) fn give_back(&mut self, consumer: &ConsumerRef, ids: &MsgIds, failed: bool, fx: &mut Effects) -> Reply {
-        self.answered(consumer, ids, fx, |messages, taken| messages.give_back(taken, failed));
-        Reply::Ok
+    /// Messages return to their original positions; `failed` counts a failed delivery.
+    pub fn requeue(&mut self, consumer: &ConsumerRef, ids: &MsgIds, failed: bool, fx: &mut Events) {
+        self.settle(consumer, ids, Outcome::Requeued { failed }, fx);
     }
 
-    pub(super) fn discard(&mut self, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Effects) -> Reply {
-        let mut count = 0;
-        self.answered(consumer, ids, fx, |messages, taken| {
-            messages.release(&taken);
-            count += 1;
-        });
-        if count > 0 {
-            fx.push(Effect::Rejected { count });
-        }
-        Reply::Ok
+    /// Messages are dead-lettered; `failed` counts a failed delivery.
+    pub fn reject(&mut self, consumer: &ConsumerRef, ids: &MsgIds, failed: bool, fx: &mut Events) {
+        self.settle(consumer, ids, Outcome::Rejected { failed }, fx);
     }
 
-    pub(super) fn sent(&mut self, consumer: &ConsumerRef, count: u32) -> Reply {
+    /// The session has written `count` messages out to a consumer without a prefetch limit. Ignored for others.
+    pub fn sent(&mut self, consumer: &ConsumerRef, count: u32) {
         if let Some(consumer) = self.consumers.key_of(consumer).and_then(|key| self.consumers.get_mut(key))
             && let Window::Unsent(unsent) = &mut consumer.window
         {
@@ -39,22 +39,37 @@ impl Queue {
             let key = consumer.seat.key;
             self.consumers.reschedule(key);
         }
-        Reply::Ok
     }
 
-    /// Takes messages from a consumer in the order of the ids, and what follows for the consumer.
-    fn answered(
-        &mut self,
-        consumer: &ConsumerRef,
-        ids: &MsgIds,
-        fx: &mut Effects,
-        mut each: impl FnMut(&mut Messages, Taken),
-    ) {
+    /// Takes messages whose content is lost from whoever holds them: no client will settle those.
+    pub fn forget(&mut self, positions: &[u64], fx: &mut Events) {
+        let mut lost = Vec::new();
+        for consumer in self.consumers.iter() {
+            let held = consumer.held.iter().filter(|(_, held)| positions.contains(&held.entry.position));
+            lost.extend(held.map(|(msg_id, _)| (consumer.seat.key, msg_id)));
+        }
+        for (key, msg_id) in lost {
+            self.acknowledge(&key.into(), &msg_id.into(), fx);
+        }
+    }
+
+    fn settle(&mut self, consumer: &ConsumerRef, ids: &MsgIds, outcome: Outcome, fx: &mut Events) {
         let Some(consumer) = self.consumers.key_of(consumer).and_then(|key| self.consumers.get_mut(key)) else {
             return;
         };
         for run in ids.runs() {
-            consumer.held.take_run(run.start, run.count, |taken| each(&mut self.messages, taken));
+            consumer.held.take_run(run.start, run.count, |mut held| match outcome {
+                Outcome::Acknowledged => {
+                    self.messages.release(&held.entry);
+                    self.departures.removed.push(held.entry.position);
+                }
+                Outcome::Requeued { failed } => self.messages.requeue(held.entry, failed),
+                Outcome::Rejected { failed } => {
+                    self.messages.release(&held.entry);
+                    held.entry.delivery_count = held.entry.delivery_count.saturating_add(u32::from(failed));
+                    self.departures.dead_letter(&self.config, DeadReason::Rejected, held.entry, fx);
+                }
+            });
         }
         let key = consumer.seat.key;
         self.consumers.reschedule(key);

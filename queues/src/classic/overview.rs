@@ -1,7 +1,7 @@
 //! What a queue shows of itself.
 
 use super::consumer::Consumer;
-use super::state::Queue;
+use super::state::Machine;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 
 /// A queue's counts.
@@ -50,7 +50,7 @@ pub struct ConsumerInfo {
     pub num_checked_out: usize,
 }
 
-impl Queue {
+impl Machine {
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();

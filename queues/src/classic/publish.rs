@@ -1,32 +1,132 @@
 //! Publishing.
 
+use std::collections::VecDeque;
+use std::ops::Range;
+
 use warren_proto::ids::SessionRef;
 
-use super::Reply;
-use super::effects::Effects;
-use super::state::Queue;
+use super::Response;
+use super::config::Overflow;
+use super::entry::Entry;
+use super::event::Events;
+use super::state::Machine;
 use crate::enqueuer::{Admission, Origin};
-use crate::message::StoredMessage;
+use crate::quorum::{DeadReason, Traits};
+use crate::retention;
 
-impl Queue {
-    pub(super) fn register(&mut self, session: SessionRef, fx: &mut Effects) -> Reply {
-        let enqueuer = self.sessions.enqueuer_or_insert(session, fx);
-        Reply::Registered { next_seq: enqueuer.next_seq, blocked: false }
+/// Runs of rejected publishes that are remembered exactly, per session.
+const MAX_REJECTED_RUNS: usize = 256;
+
+/// What became of a publish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Published {
+    /// It is in the queue: the host stores its content.
+    Enqueued(Entry),
+    /// It was enqueued before.
+    Duplicate,
+    /// The queue is full, or was when it first came.
+    Rejected,
+    /// The queue is full and dead-letters it: the host keeps its content until then.
+    DeadLettered(Entry),
+    /// An earlier publish of the session is missing.
+    OutOfSequence {
+        /// The sequence number expected next.
+        expected: u64,
+    },
+    /// The queue does not know the session.
+    UnknownEnqueuer,
+}
+
+/// The sequence numbers of a session that were rejected, so that a resend is not confirmed as a duplicate.
+#[derive(Debug, Default)]
+pub(super) struct Rejections(VecDeque<Range<u64>>);
+
+impl Rejections {
+    fn add(&mut self, seq: u64) {
+        match self.0.back_mut() {
+            Some(last) if last.end == seq => last.end += 1,
+            _ => self.0.push_back(seq..seq + 1),
+        }
+        // The oldest runs merge: a nack for an enqueued message loses nothing, an ack for a rejected one would.
+        if self.0.len() > MAX_REJECTED_RUNS
+            && let Some(oldest) = self.0.pop_front()
+        {
+            self.0[0].start = oldest.start;
+        }
     }
 
-    pub(super) fn enqueue(&mut self, origin: Option<Origin>, message: StoredMessage, fx: &mut Effects) -> Reply {
-        let admission = match origin {
-            None => Some(Admission::Next),
-            Some(origin) => self.sessions.admit(origin, fx),
-        };
-        match admission {
-            None => Reply::UnknownEnqueuer,
-            Some(Admission::Duplicate) => Reply::Ok,
-            Some(Admission::Ahead { expected }) => Reply::OutOfSequence { expected },
-            Some(Admission::Next) => {
-                self.messages.enqueue(message);
-                Reply::Ok
+    fn contains(&self, seq: u64) -> bool {
+        self.0.get(self.0.partition_point(|run| run.end <= seq)).is_some_and(|run| run.contains(&seq))
+    }
+}
+
+impl Machine {
+    /// Makes a session known before it publishes. Returns `Registered`.
+    pub fn register(&mut self, session: SessionRef, fx: &mut Events) -> Response {
+        let enqueuer = self.sessions.enqueuer_or_insert(session, fx);
+        Response::Registered { next_seq: enqueuer.next_seq, blocked: false }
+    }
+
+    /// Publishes a message with these `sizes` of head and body.
+    /// Without an `origin` it is neither sequenced nor deduplicated.
+    pub fn publish(
+        &mut self,
+        now_ms: u64,
+        origin: Option<Origin>,
+        sizes: (u32, u32),
+        attributes: &Traits,
+        fx: &mut Events,
+    ) -> Published {
+        if let Some(origin) = origin {
+            match self.sessions.admit(origin, fx) {
+                Some(Admission::Next) => {}
+                Some(Admission::Duplicate) => {
+                    let rejected = self.rejections.get(&origin.session).is_some_and(|r| r.contains(origin.seq));
+                    return if rejected { Published::Rejected } else { Published::Duplicate };
+                }
+                Some(Admission::Ahead { expected }) => return Published::OutOfSequence { expected },
+                None => return Published::UnknownEnqueuer,
             }
+        }
+        if self.config.overflow == Overflow::DropHead || !self.exceeds_limits_with(1, sizes.1) {
+            let entry = self.new_entry(now_ms, sizes, attributes);
+            self.messages.enqueue(entry);
+            return Published::Enqueued(entry);
+        }
+        if let Some(origin) = origin {
+            self.rejections.entry(origin.session).or_default().add(origin.seq);
+        }
+        if self.config.overflow == Overflow::RejectPublish {
+            return Published::Rejected;
+        }
+        let entry = self.new_entry(now_ms, sizes, attributes);
+        self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
+        Published::DeadLettered(entry)
+    }
+
+    /// Whether the ready messages, with so many more, are over a length limit.
+    pub(super) fn exceeds_limits_with(&self, messages: u64, bytes: u32) -> bool {
+        let totals = self.messages.totals();
+        let length = (totals.ready + messages, totals.ready_bytes + u64::from(bytes));
+        retention::exceeds(length, self.config.max_length, self.config.max_length_bytes)
+    }
+
+    fn new_entry(&mut self, now_ms: u64, (head_size, body_size): (u32, u32), attributes: &Traits) -> Entry {
+        let position = self.next_position;
+        self.next_position += 1;
+        Entry {
+            position,
+            expires_at_ms: match retention::time_to_live(attributes.ttl_ms, self.config.message_ttl_ms) {
+                None => Entry::NEVER,
+                Some(0) => now_ms,
+                // The clock is rounded down, and no message may expire early.
+                Some(ttl_ms) => now_ms.saturating_add(ttl_ms).saturating_add(1),
+            },
+            head_size,
+            body_size,
+            delivery_count: attributes.delivery_count,
+            priority: attributes.priority.unwrap_or(0).min(self.config.max_priority),
+            redelivered: false,
         }
     }
 }

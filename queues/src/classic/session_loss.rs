@@ -2,49 +2,49 @@
 
 use warren_proto::ids::{NodeId, SessionRef};
 
-use super::Reply;
-use super::effects::Effects;
-use super::state::Queue;
+use super::event::Events;
+use super::state::Machine;
 
-impl Queue {
-    pub(super) fn session_down(&mut self, now_ms: u64, session: SessionRef, fx: &mut Effects) -> Reply {
+impl Machine {
+    /// A session ended or was lost.
+    pub fn session_down(&mut self, now_ms: u64, session: SessionRef, fx: &mut Events) {
         for key in self.consumers.of_session(session) {
             self.drop_consumer(now_ms, key, true, fx);
         }
+        self.rejections.remove(&session);
         self.sessions.drop_enqueuer(session, fx);
-        Reply::Ok
     }
 
-    /// Subscriptions stay, and so does what is known of publishers: whoever is still there goes on when the node is back.
-    pub(super) fn node_down(&mut self, now_ms: u64, node: NodeId, fx: &mut Effects) -> Reply {
+    /// A node cannot be reached: what its sessions hold is requeued. Subscriptions stay, and so does what is known of
+    /// publishers: whoever is still there goes on when the node is back.
+    pub fn node_down(&mut self, now_ms: u64, node: NodeId, fx: &mut Events) {
         for key in self.consumers.of_node(node) {
             match self.consumers.get_mut(key) {
                 Some(consumer) if consumer.attached() => {
                     consumer.cut_off();
-                    consumer.held.take_all(|taken| self.messages.give_back(taken, true));
+                    consumer.held.take_all(|held| self.messages.requeue(held.entry, true));
                     self.consumers.reschedule(key);
                 }
                 _ => self.drop_consumer(now_ms, key, true, fx),
             }
         }
-        Reply::Ok
     }
 
-    pub(super) fn node_up(&mut self, node: NodeId) -> Reply {
+    /// A node can be reached again.
+    pub fn node_up(&mut self, node: NodeId) {
         for key in self.consumers.of_node(node) {
             if let Some(consumer) = self.consumers.get_mut(key) {
                 consumer.cut_off = false;
                 self.consumers.reschedule(key);
             }
         }
-        Reply::Ok
     }
 
-    pub(super) fn node_gone(&mut self, now_ms: u64, node: NodeId, fx: &mut Effects) -> Reply {
+    /// A node left the cluster: its sessions are lost.
+    pub fn node_gone(&mut self, now_ms: u64, node: NodeId, fx: &mut Events) {
         let sessions: Vec<_> = self.sessions.of_node(node).map(|(session, _)| session).collect();
         for session in sessions {
             self.session_down(now_ms, session, fx);
         }
-        Reply::Ok
     }
 }

@@ -1,56 +1,83 @@
-//! The queue's state, and the one way to change it.
+//! The state of a classic queue.
 
-use super::Reply;
-use super::command::Command;
+use std::collections::BTreeMap;
+
+use warren_proto::ids::SessionRef;
+
+use super::config::Config;
 use super::consumer::Consumer;
-use super::effects::Effects;
+use super::departures::Departures;
+use super::entry::Entry;
 use super::messages::Messages;
+use super::publish::Rejections;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::sessions::Sessions;
 
-/// A classic queue on its home node. See the [module](super).
+/// A classic queue without its messages' content, which the host keeps by [position](Entry::position).
+///
+/// Every operation is total, and takes a time in ms that never goes backwards. After each one, and at
+/// [`next_timer`](Self::next_timer), the host calls [`advance`](Self::advance).
 #[derive(Debug, Default)]
-pub struct Queue {
+pub struct Machine {
+    pub(super) config: Config,
     pub(super) messages: Messages,
+    pub(super) next_position: u64,
+    pub(super) departures: Departures,
     pub(super) sessions: Sessions,
+    pub(super) rejections: BTreeMap<SessionRef, Rejections>,
     pub(super) consumers: Consumers<Consumer>,
     pub(super) last_key: u64,
     /// Consumers that are attached and not cancelled.
     pub(super) attached: u64,
+    /// The single active consumer.
+    pub(super) active: Option<ConsumerKey>,
+    /// No consumer is overdue before this time.
+    pub(super) next_deadline_ms: u64,
     pub(super) last_active_ms: u64,
 }
 
-impl Queue {
-    /// An empty queue, created at `now_ms`. Its consumers' keys count up from behind `last_key`: no earlier life of the queue may
-    /// have used them, or a late answer to its deliveries would be taken for one to others.
+impl Machine {
+    /// An empty queue. Its consumers' keys count up from behind `last_key`: no earlier process may have used them, or
+    /// a late acknowledgement would settle another delivery.
     pub fn new(now_ms: u64, last_key: u64) -> Self {
-        Queue { last_active_ms: now_ms, last_key, ..Queue::default() }
+        Machine { last_active_ms: now_ms, last_key, ..Machine::default() }
     }
 
-    /// Carries out one command at a time that never goes backwards. Total: there is an answer in every state, and no
-    /// panic. What must happen outside is added to `fx`; it happens after the answer has been given.
-    pub fn apply(&mut self, now_ms: u64, command: Command, fx: &mut Effects) -> Reply {
-        let reply = match command {
-            Command::RegisterEnqueuer { session } => self.register(session, fx),
-            Command::Enqueue { origin, message } => self.enqueue(origin, message, fx),
-            Command::Attach(attach) => self.attach(now_ms, &attach, fx),
-            Command::Dequeue { consumer, settled } => self.dequeue(now_ms, &consumer, settled, fx),
-            Command::Settle { consumer, ids } => self.settle(&consumer, &ids, fx),
-            Command::Return { consumer, ids, failed } => self.give_back(&consumer, &ids, failed, fx),
-            Command::Discard { consumer, ids } => self.discard(&consumer, &ids, fx),
-            Command::Sent { consumer, count } => self.sent(&consumer, count),
-            Command::Cancel { consumer } => self.cancel(now_ms, &consumer, fx),
-            Command::Remove { consumer } => self.remove(now_ms, &consumer, fx),
-            Command::Purge => Reply::Purged { count: self.messages.purge() },
-            Command::SessionDown { session } => self.session_down(now_ms, session, fx),
-            Command::NodeDown { node } => self.node_down(now_ms, node, fx),
-            Command::NodeUp { node } => self.node_up(node),
-            Command::NodeGone { node } => self.node_gone(now_ms, node, fx),
-            Command::Continue => Reply::Ok,
-        };
-        self.checkout(fx);
-        reply
+    /// Adds stored messages, in ascending order of position. New ones get positions from `next_position` on.
+    pub fn restore(&mut self, entries: impl IntoIterator<Item = Entry>, next_position: u64) {
+        entries.into_iter().for_each(|entry| self.messages.enqueue(entry));
+        self.next_position = next_position;
+    }
+
+    /// The configuration in force.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Changes the configuration. A new queue expiry counts from now.
+    pub fn configure(&mut self, now_ms: u64, config: Config) {
+        if config.expires_ms != self.config.expires_ms {
+            self.renew(now_ms);
+        }
+        self.config = config;
+        self.next_deadline_ms = 0;
+    }
+
+    /// Drops all ready messages, and returns how many.
+    pub fn purge(&mut self) -> u64 {
+        let count = self.messages.ready();
+        while let Some(entry) = self.messages.pop() {
+            self.departures.removed.push(entry.position);
+        }
+        count
+    }
+
+    /// The positions of all messages that a consumer may have seen, in no order.
+    pub fn delivered_positions(&self) -> impl Iterator<Item = u64> {
+        let held = self.consumers.iter().flat_map(|c| c.held.iter()).map(|(_, held)| held.entry);
+        let others = self.messages.iter().filter(|entry| entry.redelivered).chain(self.departures.dead.iter());
+        held.chain(others).map(|entry| entry.position)
     }
 
     pub(super) fn new_key(&mut self) -> ConsumerKey {

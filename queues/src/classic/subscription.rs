@@ -1,19 +1,24 @@
 //! Consumers come and go: attach, dequeue, cancel, remove.
 
-use super::Reply;
+use super::Response;
 use super::command::Attach;
-use super::consumer::{Base, Consumer, Kind, Window, delivered};
-use super::effects::{Effect, Effects};
-use super::state::Queue;
+use super::config::ConsumerTimeout;
+use super::consumer::{Base, Consumer, Kind, Window};
+use super::event::{Assigned, Event, Events};
+use super::state::Machine;
 use crate::checked_out::CheckedOut;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::consumers::Seat;
 use crate::effects::DeliverSlot;
 
-impl Queue {
-    pub(super) fn attach(&mut self, now_ms: u64, attach: &Attach, fx: &mut Effects) -> Reply {
+impl Machine {
+    /// Attaches a consumer, or attaches one again with other properties. Returns `Attached` or `ExclusiveUse`.
+    pub fn attach(&mut self, now_ms: u64, attach: &Attach, timeout: ConsumerTimeout, fx: &mut Events) -> Response {
+        if attach.exclusive && self.config.single_active {
+            return Response::ExclusiveUse;
+        }
         if self.exclusive_conflict(attach) && !self.displace_absent(now_ms, attach, fx) {
-            return Reply::ExclusiveUse;
+            return Response::ExclusiveUse;
         }
         let window = Window::new(attach.prefetch, attach.meta.ack);
         let key = match self.consumers.by_id_mut(&attach.consumer) {
@@ -49,17 +54,21 @@ impl Queue {
                 key
             }
         };
+        if let Some(consumer) = self.consumers.get_mut(key) {
+            consumer.timeout = timeout;
+            consumer.waiting = self.config.single_active && self.active != Some(key);
+        }
         self.consumers.reschedule(key);
         match self.consumers.get(key) {
-            Some(consumer) => Reply::Attached {
+            Some(consumer) => Response::Attached {
                 key,
                 next_msg_id: consumer.held.next_id(),
                 credit: consumer.credit(),
                 delivery_count: 0,
                 num_checked_out: consumer.held.len(),
-                active: true,
+                active: !consumer.waiting || self.active.is_none(),
             },
-            None => Reply::NotFound,
+            None => Response::NotFound,
         }
     }
 
@@ -73,7 +82,7 @@ impl Queue {
     }
 
     /// Ends the other consumers if all of them are cut off: they are told when they are back. False if one is not.
-    fn displace_absent(&mut self, now_ms: u64, attach: &Attach, fx: &mut Effects) -> bool {
+    fn displace_absent(&mut self, now_ms: u64, attach: &Attach, fx: &mut Events) -> bool {
         let others = self.consumers.iter().filter(|c| c.attached() && c.seat.id != attach.consumer);
         let others: Option<Vec<_>> = others.map(|c| c.cut_off.then_some(c.seat.key)).collect();
         let absent = others.is_some();
@@ -83,37 +92,51 @@ impl Queue {
         absent
     }
 
-    pub(super) fn dequeue(&mut self, now_ms: u64, id: &ConsumerId, settled: bool, fx: &mut Effects) -> Reply {
-        self.last_active_ms = now_ms;
+    /// Takes one message (`basic.get`); unless it is `settled` at once, a temporary consumer `id` holds it. Returns
+    /// `Got` or `Empty`, and the same message again for as long as `id` holds it.
+    pub fn dequeue(
+        &mut self,
+        now_ms: u64,
+        id: &ConsumerId,
+        settled: bool,
+        timeout: ConsumerTimeout,
+        fx: &mut Events,
+    ) -> Response {
+        self.renew(now_ms);
+        self.expire(now_ms, fx);
         let ready = self.messages.ready();
         if let Some(consumer) = self.consumers.by_id_mut(id) {
             return match (consumer.kind, consumer.held.first()) {
-                (Kind::Dequeue, Some((msg_id, taken))) => {
-                    Reply::Got { key: consumer.seat.key, message: delivered(msg_id, taken), ready }
+                (Kind::Dequeue, Some((msg_id, held))) => {
+                    Response::Got { key: consumer.seat.key, message: Assigned { msg_id, entry: held.entry }, ready }
                 }
-                (Kind::Dequeue, None) | (Kind::Subscription, _) => Reply::IdInUse,
+                (Kind::Dequeue, None) | (Kind::Subscription, _) => Response::IdInUse,
             };
         }
-        let Some(taken) = self.messages.take() else {
-            return Reply::Empty;
+        let Some(entry) = self.messages.take() else {
+            return Response::Empty;
         };
         let key = self.new_key();
         let message = if settled {
-            self.messages.release(&taken);
-            delivered(0, &taken)
+            self.messages.release(&entry);
+            self.departures.removed.push(entry.position);
+            Assigned { msg_id: 0, entry }
         } else {
             let mut consumer = new_consumer(id, key, Kind::Dequeue, Window::Held(1));
-            let message = consumer.assign(taken);
+            consumer.timeout = timeout;
+            self.next_deadline_ms = self.next_deadline_ms.min(timeout.deadline(&self.config, now_ms));
+            let message = consumer.assign(entry, now_ms);
             self.sessions.consumer_added(id.session, fx);
             self.consumers.insert(consumer);
             message
         };
-        Reply::Got { key, message, ready: self.messages.ready() }
+        Response::Got { key, message, ready: self.messages.ready() }
     }
 
-    pub(super) fn cancel(&mut self, now_ms: u64, consumer: &ConsumerRef, fx: &mut Effects) -> Reply {
+    /// Stops deliveries; what the consumer holds stays with it. Returns `Cancelled` or `NotFound`.
+    pub fn cancel(&mut self, now_ms: u64, consumer: &ConsumerRef, fx: &mut Events) -> Response {
         let Some(consumer) = self.consumers.key_of(consumer).and_then(|key| self.consumers.get_mut(key)) else {
-            return Reply::NotFound;
+            return Response::NotFound;
         };
         let was_attached = consumer.attached();
         consumer.base = Base::Cancelled;
@@ -122,29 +145,30 @@ impl Queue {
         self.consumers.reschedule(key);
         self.detached(now_ms, was_attached, fx);
         self.forget_if_finished(key, fx);
-        Reply::Cancelled { key, num_checked_out }
+        Response::Cancelled { key, num_checked_out }
     }
 
-    pub(super) fn remove(&mut self, now_ms: u64, consumer: &ConsumerRef, fx: &mut Effects) -> Reply {
+    /// Stops deliveries and requeues what the consumer holds. Returns `Cancelled` or `NotFound`.
+    pub fn remove(&mut self, now_ms: u64, consumer: &ConsumerRef, fx: &mut Events) -> Response {
         let Some(consumer) = self.consumers.key_of(consumer).and_then(|key| self.consumers.get(key)) else {
-            return Reply::NotFound;
+            return Response::NotFound;
         };
         let (key, num_checked_out) = (consumer.seat.key, consumer.held.len());
         self.drop_consumer(now_ms, key, false, fx);
-        Reply::Cancelled { key, num_checked_out }
+        Response::Cancelled { key, num_checked_out }
     }
 
     /// Returns what a consumer holds, and forgets it.
-    pub(super) fn drop_consumer(&mut self, now_ms: u64, key: ConsumerKey, failed: bool, fx: &mut Effects) {
+    pub(super) fn drop_consumer(&mut self, now_ms: u64, key: ConsumerKey, failed: bool, fx: &mut Events) {
         let Some(mut consumer) = self.consumers.remove(key) else {
             return;
         };
-        consumer.held.take_all(|taken| self.messages.give_back(taken, failed));
+        consumer.held.take_all(|held| self.messages.requeue(held.entry, failed));
         self.detached(now_ms, consumer.attached(), fx);
         self.sessions.consumer_removed(consumer.seat.id.session, fx);
     }
 
-    pub(super) fn forget_if_finished(&mut self, key: ConsumerKey, fx: &mut Effects) {
+    pub(super) fn forget_if_finished(&mut self, key: ConsumerKey, fx: &mut Events) {
         if self.consumers.get(key).is_some_and(Consumer::finished)
             && let Some(consumer) = self.consumers.remove(key)
         {
@@ -153,12 +177,12 @@ impl Queue {
     }
 
     /// A consumer gets no more messages; it may have been the last.
-    fn detached(&mut self, now_ms: u64, was_attached: bool, fx: &mut Effects) {
+    fn detached(&mut self, now_ms: u64, was_attached: bool, fx: &mut Events) {
         if was_attached {
             self.last_active_ms = now_ms;
             self.attached -= 1;
             if self.attached == 0 {
-                fx.push(Effect::LastConsumerGone);
+                fx.push(Event::LastConsumerGone);
             }
         }
     }
@@ -174,6 +198,8 @@ fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window: Window) -
         meta: ConsumerMeta::default(),
         base: Base::Up,
         cut_off: false,
+        waiting: false,
+        timeout: ConsumerTimeout::default(),
         held: CheckedOut::default(),
     }
 }

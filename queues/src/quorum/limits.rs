@@ -17,9 +17,7 @@ impl Queue {
     }
 
     pub(super) fn over_limit(&self) -> bool {
-        let (messages, bytes) = self.counted();
-        self.config.max_length.is_some_and(|limit| messages > limit)
-            || self.config.max_length_bytes.is_some_and(|limit| bytes > limit)
+        crate::retention::exceeds(self.counted(), self.config.max_length, self.config.max_length_bytes)
     }
 
     /// Whether publishers have to be told to stop.

@@ -12,7 +12,7 @@ use crate::msg_ids::MsgIds;
 impl Queue {
     /// When a message that is published now expires.
     pub(super) fn expiry(&self, meta: &Meta, ttl_ms: Option<u64>) -> When {
-        match ttl_ms.into_iter().chain(self.config.message_ttl_ms).min() {
+        match crate::retention::time_to_live(ttl_ms, self.config.message_ttl_ms) {
             // One that may not wait at all can still be handed out at once.
             Some(ttl) => When::at(meta.ts_ms.saturating_add(ttl.max(1))),
             None => When::NEVER,

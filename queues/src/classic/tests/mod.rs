@@ -1,5 +1,6 @@
 //! A queue with its host, for tests.
 
+mod arguments;
 mod consuming;
 mod property;
 mod publishing;

@@ -1,0 +1,66 @@
+//! Messages that have left the queue, until the host has dealt with them.
+
+use std::collections::VecDeque;
+
+use super::config::Config;
+use super::entry::{Entry, Packed};
+use super::event::{Event, Events};
+use super::state::Machine;
+use crate::msg_ids::MsgIds;
+use crate::quorum::DeadReason;
+
+#[derive(Debug, Default)]
+pub(super) struct Departures {
+    /// Positions whose content is no longer needed.
+    pub removed: MsgIds,
+    /// To be dead-lettered, in order. They wait as cheaply as ready messages, so a slow target loses none.
+    pub dead: Packed,
+    /// The reasons of `dead`, in runs.
+    reasons: VecDeque<(DeadReason, u64)>,
+}
+
+impl Departures {
+    /// A message leaves unconsumed.
+    pub fn dead_letter(&mut self, config: &Config, reason: DeadReason, entry: Entry, fx: &mut Events) {
+        if config.dead_letter.is_none() {
+            self.removed.push(entry.position);
+            match fx.last_mut() {
+                Some(Event::Dropped { reason: last, count }) if *last == reason => *count += 1,
+                _ => fx.push(Event::Dropped { reason, count: 1 }),
+            }
+            return;
+        }
+        self.dead.push(entry);
+        match self.reasons.back_mut() {
+            Some((last, count)) if *last == reason => *count += 1,
+            _ => self.reasons.push_back((reason, 1)),
+        }
+    }
+}
+
+impl Machine {
+    /// The positions that were acknowledged, purged or dropped since the last call.
+    pub fn take_removed(&mut self) -> MsgIds {
+        std::mem::take(&mut self.departures.removed)
+    }
+
+    /// Whether messages wait to be dead-lettered.
+    pub fn has_dead_letters(&self) -> bool {
+        self.departures.dead.front().is_some()
+    }
+
+    /// The next messages to dead-letter: of one reason, for as long as they `fit`. The host removes their content.
+    pub fn take_dead_letters(&mut self, mut fit: impl FnMut(&Entry) -> bool) -> Option<(DeadReason, Vec<Entry>)> {
+        let Departures { dead, reasons, .. } = &mut self.departures;
+        let (reason, mut left) = reasons.pop_front()?;
+        let mut entries = Vec::new();
+        while left > 0 && dead.front().is_some_and(&mut fit) {
+            entries.extend(dead.pop());
+            left -= 1;
+        }
+        if left > 0 {
+            reasons.push_front((reason, left));
+        }
+        Some((reason, entries))
+    }
+}

@@ -1,0 +1,182 @@
+//! What a classic queue knows of a message, and a compact FIFO of that.
+
+use std::collections::VecDeque;
+
+use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
+
+/// Bytes of one chunk of a [`Packed`] list.
+const CHUNK_BYTES: usize = 4096;
+/// Bytes of one packed entry at most.
+const MAX_ENTRY_BYTES: usize = 40;
+
+const NEW_POSITION: u64 = 1;
+const NEW_EXPIRY: u64 = 2;
+const NEW_STATE: u64 = 4;
+const NEW_HEAD: u64 = 8;
+
+/// A message without its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Entry {
+    /// Its place in the order of publishing; the host finds the content by it.
+    pub position: u64,
+    /// When it expires, in ms since 1970; [`Entry::NEVER`] if it does not.
+    pub expires_at_ms: u64,
+    /// Bytes of its head.
+    pub head_size: u32,
+    /// Bytes of its body: what limits and statistics count.
+    pub body_size: u32,
+    /// Failed deliveries.
+    pub delivery_count: u32,
+    /// Its priority, not above the queue's highest.
+    pub priority: u8,
+    /// Whether it was, or may have been, handed out before.
+    pub redelivered: bool,
+}
+
+impl Entry {
+    /// The expiry of a message without a time to live.
+    pub const NEVER: u64 = u64::MAX;
+
+    /// Bytes of its content.
+    pub fn size(&self) -> u32 {
+        self.head_size.saturating_add(self.body_size)
+    }
+
+    fn state(&self) -> u64 {
+        u64::from(self.delivery_count) << 9 | u64::from(self.priority) << 1 | u64::from(self.redelivered)
+    }
+
+    /// Writes the size, and whatever differs from the entry before.
+    fn pack(&self, before: &Entry, out: &mut Vec<u8>) {
+        let gap = self.position.wrapping_sub(before.position).wrapping_sub(1);
+        let later = self.expires_at_ms.wrapping_sub(before.expires_at_ms);
+        let flag = |set: bool, flag: u64| if set { flag } else { 0 };
+        let new_state = self.state() != before.state();
+        let new_head = self.head_size != before.head_size;
+        let flags = flag(gap != 0, NEW_POSITION)
+            | flag(later != 0, NEW_EXPIRY)
+            | flag(new_state, NEW_STATE)
+            | flag(new_head, NEW_HEAD);
+        put_varint(out, u64::from(self.body_size) << 4 | flags);
+        [gap, later].into_iter().filter(|delta| *delta != 0).for_each(|delta| put_zigzag(out, delta as i64));
+        if new_state {
+            put_varint(out, self.state());
+        }
+        if new_head {
+            put_varint(out, self.head_size.into());
+        }
+    }
+
+    fn unpack(before: &Entry, reader: &mut Reader<'_>) -> Result<Entry, DecodeError> {
+        let word = reader.varint()?;
+        let gap = if word & NEW_POSITION != 0 { reader.zigzag()? } else { 0 };
+        let later = if word & NEW_EXPIRY != 0 { reader.zigzag()? } else { 0 };
+        let state = if word & NEW_STATE != 0 { reader.varint()? } else { before.state() };
+        Ok(Entry {
+            position: before.position.wrapping_add(1).wrapping_add_signed(gap),
+            expires_at_ms: before.expires_at_ms.wrapping_add_signed(later),
+            head_size: if word & NEW_HEAD != 0 { reader.varint()? as u32 } else { before.head_size },
+            body_size: (word >> 4) as u32,
+            delivery_count: (state >> 9) as u32,
+            priority: (state >> 1) as u8,
+            redelivered: state & 1 != 0,
+        })
+    }
+}
+
+/// A FIFO of entries, each stored as its difference from the one before: two or three bytes as a rule.
+#[derive(Debug, Default)]
+pub(super) struct Packed {
+    /// The first entry, unpacked: a queue whose consumers keep up allocates nothing.
+    front: Option<Entry>,
+    back: Entry,
+    chunks: VecDeque<Vec<u8>>,
+    /// Bytes of the first chunk that have been read.
+    read: usize,
+}
+
+impl Packed {
+    pub fn front(&self) -> Option<&Entry> {
+        self.front.as_ref()
+    }
+
+    pub fn push(&mut self, entry: Entry) {
+        let before = std::mem::replace(&mut self.back, entry);
+        if self.front.is_none() {
+            self.front = Some(entry);
+            return;
+        }
+        match self.chunks.back_mut().filter(|chunk| chunk.len() + MAX_ENTRY_BYTES <= CHUNK_BYTES) {
+            Some(chunk) => entry.pack(&before, chunk),
+            None => {
+                let mut chunk = Vec::with_capacity(64);
+                entry.pack(&before, &mut chunk);
+                self.chunks.push_back(chunk);
+            }
+        }
+    }
+
+    pub fn pop(&mut self) -> Option<Entry> {
+        let entry = self.front.take()?;
+        if let Some(chunk) = self.chunks.front() {
+            let mut reader = Reader::new(&chunk[self.read..]);
+            self.front = Entry::unpack(&entry, &mut reader).ok();
+            self.read = chunk.len() - reader.remaining();
+            if reader.remaining() == 0 {
+                self.chunks.pop_front();
+                self.read = 0;
+            }
+        }
+        Some(entry)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Entry> {
+        let mut chunks = self.chunks.iter();
+        let mut reader = Reader::new(chunks.next().map_or(&[], |chunk| &chunk[self.read..]));
+        std::iter::successors(self.front, move |before| {
+            if reader.remaining() == 0 {
+                reader = Reader::new(chunks.next()?);
+            }
+            Entry::unpack(before, &mut reader).ok()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn entries_come_out_as_they_went_in(
+            steps in proptest::collection::vec(proptest::option::weighted(0.7, any::<(u64, u64, u32, u32, u8, bool)>()), 0..800)
+        ) {
+            let (mut packed, mut model) = (Packed::default(), VecDeque::new());
+            for step in steps {
+                match step {
+                    Some((position, expires_at_ms, body_size, delivery_count, priority, redelivered)) => {
+                        let head_size = body_size.swap_bytes();
+                        let entry =
+                            Entry { position, expires_at_ms, head_size, body_size, delivery_count, priority, redelivered };
+                        packed.push(entry);
+                        model.push_back(entry);
+                    }
+                    None => prop_assert_eq!(packed.pop(), model.pop_front()),
+                }
+            }
+            prop_assert!(packed.iter().eq(model));
+        }
+    }
+
+    #[test]
+    fn a_plain_message_takes_about_two_bytes() {
+        let mut packed = Packed::default();
+        for position in 0..100_000 {
+            packed.push(Entry { position, expires_at_ms: Entry::NEVER, body_size: 1000, ..Entry::default() });
+        }
+        assert!(packed.chunks.iter().map(Vec::capacity).sum::<usize>() < 210_000);
+    }
+}
