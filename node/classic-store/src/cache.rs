@@ -1,0 +1,130 @@
+//! The records that are in memory: recent ones, and those that have yet to be written.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use crate::record::{BodyId, Key};
+
+/// Bytes of bookkeeping per record, about.
+const OVERHEAD: usize = 192;
+
+/// Length and checksum of a body.
+pub(crate) type Digest = (u32, u32);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Unwritten,
+    Queued,
+    Written,
+}
+
+struct Cached {
+    record: Bytes,
+    stage: Stage,
+    /// Its place in `by_age`; `None` if it is evicted and only waits to be written.
+    age: Option<u64>,
+    digest: Option<Digest>,
+}
+
+impl Cached {
+    fn cost(&self) -> usize {
+        self.record.len() + OVERHEAD
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Cache {
+    records: FxHashMap<Key, Cached>,
+    by_age: BTreeMap<u64, Key>,
+    by_digest: FxHashMap<Digest, BodyId>,
+    next_age: u64,
+    write_queue: Vec<Key>,
+    /// Of the records that are not evicted.
+    pub bytes: usize,
+    /// Of the records that are evicted and not written yet.
+    pub spilling_bytes: usize,
+}
+
+impl Cache {
+    pub fn insert(&mut self, key: Key, record: Bytes, digest: Option<Digest>) {
+        self.next_age += 1;
+        let cached = Cached { record, stage: Stage::Unwritten, age: Some(self.next_age), digest };
+        self.bytes += cached.cost();
+        self.by_age.insert(self.next_age, key);
+        self.records.insert(key, cached);
+        if let (Some(digest), Key::Body(id)) = (digest, key) {
+            self.by_digest.insert(digest, id);
+        }
+    }
+
+    pub fn get(&self, key: Key) -> Option<Bytes> {
+        self.records.get(&key).map(|cached| cached.record.clone())
+    }
+
+    /// A body record with that digest. It counts as new again, since further queues may ask for it.
+    pub fn find_body(&mut self, digest: Digest) -> Option<(BodyId, Bytes)> {
+        let id = *self.by_digest.get(&digest)?;
+        let cached = self.records.get_mut(&Key::Body(id))?;
+        if let Some(age) = &mut cached.age {
+            self.next_age += 1;
+            self.by_age.remove(&std::mem::replace(age, self.next_age));
+            self.by_age.insert(*age, Key::Body(id));
+        }
+        Some((id, cached.record.clone()))
+    }
+
+    pub fn remove(&mut self, key: Key) {
+        let Some(cached) = self.records.remove(&key) else { return };
+        match cached.age {
+            Some(age) => {
+                self.by_age.remove(&age);
+                self.bytes -= cached.cost();
+            }
+            None => self.spilling_bytes -= cached.cost(),
+        }
+        if let Some(digest) = cached.digest
+            && self.by_digest.get(&digest).is_some_and(|id| Key::Body(*id) == key)
+        {
+            self.by_digest.remove(&digest);
+        }
+    }
+
+    /// Has a record written, unless it is.
+    pub fn write(&mut self, key: Key) {
+        if let Some(cached) = self.records.get_mut(&key).filter(|cached| cached.stage == Stage::Unwritten) {
+            cached.stage = Stage::Queued;
+            self.write_queue.push(key);
+        }
+    }
+
+    /// Evicts the oldest records beyond `limit` bytes. Those that are not on disk go once they are.
+    pub fn evict(&mut self, limit: usize) {
+        while self.bytes > limit
+            && let Some((_, key)) = self.by_age.pop_first()
+            && let Some(cached) = self.records.get_mut(&key)
+        {
+            cached.age = None;
+            self.bytes -= cached.cost();
+            self.spilling_bytes += cached.cost();
+            if cached.stage == Stage::Written { self.remove(key) } else { self.write(key) }
+        }
+    }
+
+    pub fn has_writes(&self) -> bool {
+        !self.write_queue.is_empty()
+    }
+
+    /// The records to write, in order. What was removed meanwhile is never written.
+    pub fn take_writes(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.write_queue).into_iter().filter_map(|key| self.get(key)).collect()
+    }
+
+    pub fn written(&mut self, key: Key) {
+        match self.records.get_mut(&key) {
+            Some(cached) if cached.age.is_some() => cached.stage = Stage::Written,
+            _ => self.remove(key),
+        }
+    }
+}

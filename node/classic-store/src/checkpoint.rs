@@ -1,0 +1,91 @@
+//! Files that only make a start quicker or more exact. One that cannot be read counts as absent.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::Path;
+
+use bincode::{Decode, Encode};
+use crc32c::crc32c;
+
+use crate::directory::{self, Directory, Part, SegmentId};
+use crate::error::{Result, at};
+use crate::record::Summary;
+use crate::segment::{self, Location};
+
+/// Changes with these files' types and with the format of segments.
+const VERSION: u8 = 1;
+/// Bytes that decoding one file may allocate.
+const DECODE_LIMIT: usize = 1 << 30;
+
+/// The index of one segment: the summaries of its records, so that a start reads no message content.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct Checkpoint {
+    /// The length of the segment.
+    pub bytes: u32,
+    /// Offset and length of each frame.
+    frames: Vec<(u32, u32)>,
+    /// Their summaries, one after the other.
+    summaries: Vec<u8>,
+}
+
+impl Checkpoint {
+    pub fn new(bytes: u32) -> Self {
+        Checkpoint { bytes, frames: Vec::new(), summaries: Vec::new() }
+    }
+
+    /// The checkpoint of a segment that is no longer written, rebuilt if need be.
+    pub fn of(directory: &Directory, segment: SegmentId) -> Result<Self> {
+        let (records, path) = (directory.path(segment, Part::Records), directory.path(segment, Part::Checkpoint));
+        let bytes = records.metadata().map_err(at(&records))?.len();
+        if let Some(checkpoint) = load::<Checkpoint>(&path).filter(|loaded| u64::from(loaded.bytes) == bytes) {
+            return Ok(checkpoint);
+        }
+        let checkpoint = segment::scan(directory, segment)?;
+        save(&path, &checkpoint)?;
+        Ok(checkpoint)
+    }
+
+    pub fn add(&mut self, location: Location, record: &[u8]) {
+        self.bytes = location.offset + location.len;
+        if let Some(summary) = Summary::parse(record) {
+            self.frames.push((location.offset, location.len));
+            self.summaries.extend_from_slice(&record[..summary.encoded_len()]);
+        }
+    }
+
+    pub fn records(&self, segment: SegmentId) -> impl Iterator<Item = (Location, Summary<'_>)> {
+        let mut rest = &self.summaries[..];
+        self.frames.iter().map_while(move |&(offset, len)| {
+            let summary = Summary::parse(rest)?;
+            rest = &rest[summary.encoded_len()..];
+            Some((Location { segment, offset, len }, summary))
+        })
+    }
+}
+
+/// Written by an orderly stop. Without it, any message may have been delivered.
+#[derive(Debug, Default, Encode, Decode)]
+pub(crate) struct CleanShutdown {
+    /// By queue, the ascending ranges of positions that were delivered.
+    pub delivered: BTreeMap<u64, Vec<Range<u64>>>,
+}
+
+pub(crate) fn save(path: &Path, value: &impl Encode) -> Result<()> {
+    let write = || {
+        let mut data = vec![VERSION];
+        bincode::encode_into_std_write(value, &mut data, bincode::config::standard()).map_err(io::Error::other)?;
+        data.extend(crc32c(&data).to_le_bytes());
+        directory::open(path, File::options().write(true).create(true).truncate(true))?.write_all(&data)
+    };
+    write().map_err(at(path))
+}
+
+pub(crate) fn load<T: Decode<()>>(path: &Path) -> Option<T> {
+    let file = directory::read(path).ok()?;
+    let (data, checksum) = file.split_last_chunk()?;
+    let encoded = data.strip_prefix(&[VERSION]).filter(|_| crc32c(data) == u32::from_le_bytes(*checksum))?;
+    let config = bincode::config::standard().with_limit::<DECODE_LIMIT>();
+    bincode::decode_from_slice(encoded, config).ok().map(|(value, _)| value)
+}

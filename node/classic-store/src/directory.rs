@@ -1,0 +1,155 @@
+//! The store's files by name.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use crate::error::{Result, at};
+
+/// How long a quarantined file is kept.
+const QUARANTINE_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Pause between attempts to open a file while the process has no descriptor left.
+const DESCRIPTOR_WAIT: Duration = Duration::from_millis(100);
+/// Attempts after which that counts as a failure of the disk: a minute.
+const DESCRIPTOR_ATTEMPTS: u32 = 600;
+
+/// Segments are numbered from 1.
+pub(crate) type SegmentId = u32;
+
+/// The files that a segment has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Records,
+    Removals,
+    Checkpoint,
+}
+
+impl Part {
+    /// In the order of deletion: records must not outlive their removals.
+    const ALL: [Part; 3] = [Part::Records, Part::Removals, Part::Checkpoint];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Part::Records => "seg",
+            Part::Removals => "ack",
+            Part::Checkpoint => "idx",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Directory(PathBuf);
+
+impl Directory {
+    pub fn create(path: &Path) -> Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
+        sync(&path.join(".."))?;
+        Ok(Directory(path.to_owned()))
+    }
+
+    pub fn path(&self, segment: SegmentId, part: Part) -> PathBuf {
+        self.0.join(format!("{segment:010}.{}", part.extension()))
+    }
+
+    pub fn clean_shutdown(&self) -> PathBuf {
+        self.0.join("clean")
+    }
+
+    /// The segments, ascending. Finishes deletions that a crash interrupted.
+    pub fn segments(&self) -> Result<Vec<SegmentId>> {
+        let (mut segments, mut others) = (Vec::new(), Vec::new());
+        for entry in fs::read_dir(&self.0).map_err(at(&self.0))? {
+            let path = entry.map_err(at(&self.0))?.path();
+            match path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()) {
+                Some(segment) if path == self.path(segment, Part::Records) => segments.push(segment),
+                other => others.extend(other),
+            }
+        }
+        segments.sort_unstable();
+        others.into_iter().filter(|other| segments.binary_search(other).is_err()).try_for_each(|id| self.delete(id))?;
+        Ok(segments)
+    }
+
+    pub fn delete(&self, segment: SegmentId) -> Result<()> {
+        Part::ALL.into_iter().try_for_each(|part| remove(&self.path(segment, part)))
+    }
+
+    /// Makes the creation and deletion of files durable.
+    pub fn sync(&self) -> Result<()> {
+        sync(&self.0)
+    }
+
+    /// Keeps a segment's records for an operator beyond its deletion, as a hard link.
+    pub fn quarantine(&self, segment: SegmentId) {
+        let (from, directory) = (self.path(segment, Part::Records), self.0.join("quarantine"));
+        let link = || -> io::Result<()> {
+            fs::create_dir_all(&directory)?;
+            // The number alone may be used again after a restart.
+            let to = directory.join(format!("{segment:010}-{}.seg", fs::metadata(&from)?.ino()));
+            if !to.exists() {
+                fs::hard_link(&from, &to)?;
+                File::open(&to)?.set_modified(SystemTime::now())?;
+            }
+            Ok(())
+        };
+        if let Err(error) = link() {
+            tracing::warn!(path = %from.display(), %error, "failed to quarantine a classic queue segment");
+        }
+    }
+
+    /// Deletes what has been in quarantine for long enough.
+    pub fn expire_quarantine(&self) {
+        for file in fs::read_dir(self.0.join("quarantine")).into_iter().flatten().flatten() {
+            let age = file.metadata().and_then(|meta| meta.modified()).ok().and_then(|time| time.elapsed().ok());
+            if age.is_some_and(|age| age > QUARANTINE_TIME)
+                && let Err(error) = remove(&file.path())
+            {
+                tracing::warn!(%error, "failed to delete a quarantined segment");
+            }
+        }
+    }
+}
+
+/// Opens a file, and waits if clients have used up the descriptors.
+pub(crate) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    options.mode(0o600);
+    for attempt in 0..DESCRIPTOR_ATTEMPTS {
+        match options.open(path) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
+                if attempt == 0 {
+                    tracing::warn!(path = %path.display(), %error, "classic queues wait for a file descriptor");
+                }
+                std::thread::sleep(DESCRIPTOR_WAIT);
+            }
+            result => return result,
+        }
+    }
+    options.open(path)
+}
+
+/// A whole file; empty if there is none.
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
+    let mut data = Vec::new();
+    let read = open(path, File::options().read(true)).and_then(|mut file| io::Read::read_to_end(&mut file, &mut data));
+    unless_missing(read.map(drop)).map_err(at(path))?;
+    Ok(data)
+}
+
+/// Syncs a file or directory, if it exists.
+pub(crate) fn sync(path: &Path) -> Result<()> {
+    unless_missing(open(path, File::options().read(true)).and_then(|file| file.sync_all())).map_err(at(path))
+}
+
+pub(crate) fn truncate(path: &Path, len: usize) -> Result<()> {
+    open(path, File::options().write(true)).and_then(|file| file.set_len(len as u64)).map_err(at(path))
+}
+
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    unless_missing(fs::remove_file(path)).map_err(at(path))
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,225 @@
+//! Where each live record is, and how much of each segment is live.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use rustc_hash::FxHashMap;
+use warren_proto::ids::GroupId;
+
+use crate::cache::Cache;
+use crate::directory::SegmentId;
+use crate::record::{BlockHeader, BodyId, Key, Summary, bit, bits_below};
+use crate::removals::Removal;
+use crate::segment::Location;
+
+/// A block in the index: 40 bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Block {
+    pub first: u64,
+    /// The messages that are still in the queue.
+    pub live: u64,
+    pub body: Option<BodyId>,
+    pub location: Location,
+    /// Messages in the record.
+    stored: u8,
+    durable: bool,
+}
+
+impl Block {
+    pub fn new(header: &BlockHeader, location: Location) -> Self {
+        let BlockHeader { first, present, body, durable, .. } = *header;
+        Block { first, live: present, body, location, stored: present.count_ones() as u8, durable }
+    }
+
+    /// The live messages' share of the frame.
+    fn live_bytes(&self) -> u64 {
+        (u64::from(self.location.len) * u64::from(self.live.count_ones())).div_ceil(self.stored.into())
+    }
+}
+
+/// The blocks of one queue, ascending. Dead ones stay until they are at the front or in the majority.
+#[derive(Default)]
+struct Blocks {
+    list: VecDeque<Block>,
+    dead: usize,
+}
+
+impl Blocks {
+    /// The place of the first block that may hold `position` or a later one.
+    fn search(&self, position: u64) -> usize {
+        self.list.partition_point(|block| block.first <= position).saturating_sub(1)
+    }
+
+    fn drop_dead(&mut self) {
+        while self.list.pop_front_if(|block| block.live == 0).is_some() {
+            self.dead -= 1;
+        }
+        if self.dead > self.list.len() / 2 {
+            self.list.retain(|block| block.live != 0);
+            self.dead = 0;
+        }
+        if self.list.capacity() > 64.max(self.list.len() * 4) {
+            self.list.shrink_to(self.list.len() * 2);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Body {
+    location: Location,
+    references: u32,
+}
+
+/// Bytes of a segment.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub total: u64,
+    pub live: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    queues: FxHashMap<GroupId, Blocks>,
+    bodies: FxHashMap<BodyId, Body>,
+    pub cache: Cache,
+    pub segments: BTreeMap<SegmentId, Usage>,
+    /// Not written yet.
+    pub removals: Vec<Removal>,
+    /// Whether something on disk has died since the writer last looked.
+    pub has_garbage: bool,
+}
+
+impl Index {
+    /// Adds a block behind the others of its queue.
+    pub fn add_block(&mut self, queue: GroupId, block: Block) {
+        self.queues.entry(queue).or_default().list.push_back(block);
+    }
+
+    /// Adds the blocks that a queue has on disk, ascending.
+    pub fn restore_blocks(&mut self, queue: GroupId, blocks: Vec<Block>) {
+        blocks.iter().for_each(|block| self.account(block.location, 0, block.live_bytes()));
+        if !blocks.is_empty() {
+            self.queues.insert(queue, Blocks { list: blocks.into(), dead: 0 });
+        }
+    }
+
+    /// Adds a body with one reference.
+    pub fn add_body(&mut self, id: BodyId, location: Location) {
+        self.account(location, 0, location.len.into());
+        self.bodies.insert(id, Body { location, references: 1 });
+    }
+
+    /// Adds a reference to a body; false if there is no such body.
+    pub fn share_body(&mut self, id: BodyId) -> bool {
+        self.bodies.get_mut(&id).map(|body| body.references += 1).is_some()
+    }
+
+    fn release_body(&mut self, id: BodyId) {
+        let Some(body) = self.bodies.get_mut(&id) else { return };
+        body.references -= 1;
+        if let Body { location, references: 0 } = *body {
+            self.bodies.remove(&id);
+            self.cache.remove(Key::Body(id));
+            self.account(location, location.len.into(), 0);
+        }
+    }
+
+    /// The block of a live message.
+    pub fn key_of(&self, queue: GroupId, position: u64) -> Option<Key> {
+        let blocks = self.queues.get(&queue)?;
+        let Block { first, live, .. } = *blocks.list.get(blocks.search(position))?;
+        (live & bit(first, position) != 0).then_some(Key::Block { queue, first })
+    }
+
+    /// A block that is live.
+    pub fn block(&mut self, queue: GroupId, first: u64) -> Option<&mut Block> {
+        let blocks = self.queues.get_mut(&queue)?;
+        let at = blocks.search(first);
+        blocks.list.get_mut(at).filter(|block| block.first == first && block.live != 0)
+    }
+
+    /// Where a live record is.
+    pub fn location(&mut self, key: Key) -> Option<Location> {
+        match key {
+            Key::Block { queue, first } => self.block(queue, first).map(|block| block.location),
+            Key::Body(id) => self.bodies.get(&id).map(|body| body.location),
+        }
+    }
+
+    /// The segments that hold something of a queue.
+    pub fn segments_of(&self, queue: GroupId) -> BTreeSet<SegmentId> {
+        let blocks = self.queues.get(&queue).into_iter().flat_map(|blocks| &blocks.list);
+        let body = |block: &Block| self.bodies.get(&block.body?).map(|body| body.location);
+        let locations = blocks.flat_map(|block| body(block).into_iter().chain([block.location]));
+        locations.filter(|location| location.is_on_disk()).map(|location| location.segment).collect()
+    }
+
+    pub fn remove(&mut self, queue: GroupId, ranges: impl IntoIterator<Item = Range<u64>>) {
+        let Some(mut blocks) = self.queues.remove(&queue) else { return };
+        for Range { start, end } in ranges {
+            let from = blocks.search(start);
+            for block in blocks.list.range_mut(from..).take_while(|block| block.first < end) {
+                let before = *block;
+                block.live &= bits_below(block.first, start) | !bits_below(block.first, end);
+                if block.live == before.live {
+                    continue;
+                }
+                self.account(block.location, before.live_bytes(), block.live_bytes());
+                self.note_removal(block);
+                if block.live == 0 {
+                    blocks.dead += 1;
+                    self.cache.remove(Key::Block { queue, first: block.first });
+                    block.body.into_iter().for_each(|id| self.release_body(id));
+                }
+            }
+        }
+        blocks.drop_dead();
+        if !blocks.list.is_empty() {
+            self.queues.insert(queue, blocks);
+        }
+    }
+
+    /// A record was written, for the first time or by compaction. It may have lost messages meanwhile.
+    pub fn written(&mut self, summary: &Summary<'_>, location: Location) {
+        self.segments.entry(location.segment).or_default().total = u64::from(location.offset + location.len);
+        self.cache.written(summary.key());
+        self.account(location, 0, location.len.into());
+        match summary {
+            Summary::Body(id) => {
+                let old = self.bodies.get_mut(id).map(|body| std::mem::replace(&mut body.location, location));
+                let dead = old.unwrap_or(location);
+                self.account(dead, dead.len.into(), 0);
+            }
+            Summary::Block { header, .. } => {
+                let mut new = Block { live: 0, ..Block::new(header, location) };
+                if let Some(block) = self.block(header.queue, header.first) {
+                    new.live = block.live;
+                    let old = std::mem::replace(block, new);
+                    self.account(old.location, old.live_bytes(), 0);
+                }
+                if new.live != header.present {
+                    self.account(location, location.len.into(), new.live_bytes());
+                    self.note_removal(&new);
+                }
+            }
+        }
+    }
+
+    /// Has the writer record what is left of a block.
+    pub fn note_removal(&mut self, block: &Block) {
+        let Location { segment, offset, .. } = block.location;
+        if block.durable && block.location.is_on_disk() {
+            self.removals.pop_if(|last| (last.segment, last.offset) == (segment, offset));
+            self.removals.push(Removal { segment, offset, live: block.live });
+            self.has_garbage = true;
+        }
+    }
+
+    /// The live bytes of the frame at `location` changed.
+    fn account(&mut self, location: Location, before: u64, after: u64) {
+        if let Some(usage) = self.segments.get_mut(&location.segment) {
+            usage.live = usage.live + after - before;
+            self.has_garbage |= after < before;
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The message store of classic queues: one append-only log per node, in segment files.
+//!
+//! A queue [appends](Store::append) messages, [reads](Reader) them by position and [removes](Store::remove) them.
+//! Up to 64 consecutive messages of a queue form a *block*, the unit of writing, indexing and caching. A large body is
+//! a record of its own, shared by all queues that get it. Durable messages are written at once, by one thread for all
+//! queues; transient ones only when the cache is full. Only [`Store::open`], [`Store::close`] and [`Reader::read`] wait
+//! for the disk.
+//!
+//! This is not the Raft log's store because that one syncs every write, which its recovery relies on, and has no
+//! entries that groups share. `docs/storage-format.md` describes the files.
+
+mod cache;
+mod checkpoint;
+mod compaction;
+mod directory;
+mod error;
+mod index;
+mod reader;
+mod record;
+mod recovery;
+mod removals;
+mod segment;
+mod store;
+mod writer;
+
+pub use error::StoreError;
+pub use reader::Reader;
+pub use record::NewMessage;
+pub use recovery::Recovered;
+pub use store::{Store, StoreConfig, StoreStats};
+
+#[cfg(test)]
+mod tests;

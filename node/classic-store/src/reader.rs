@@ -1,0 +1,77 @@
+//! Reading messages by position.
+
+use bytes::Bytes;
+use warren_proto::ids::GroupId;
+
+use crate::error::{Result, StoreError};
+use crate::record::{BODY_HEADER, Key, OpenBlock};
+use crate::segment::SegmentReader;
+use crate::store::Shared;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Cache,
+    CacheOrDisk,
+}
+
+/// Reads one queue's messages, each as its head followed by its body. Neighbours cost one look-up together.
+pub struct Reader<'a> {
+    shared: &'a Shared,
+    queue: GroupId,
+    block: Option<OpenBlock>,
+    segments: SegmentReader,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(shared: &'a Shared, queue: GroupId) -> Self {
+        Reader { shared, queue, block: None, segments: SegmentReader::default() }
+    }
+
+    /// The message, if it is in memory. Never waits for the disk.
+    pub fn cached(&mut self, position: u64) -> Option<Bytes> {
+        self.message(position, Source::Cache).ok().flatten()
+    }
+
+    /// The message; `None` if it was removed. May wait for the disk.
+    pub fn read(&mut self, position: u64) -> Result<Option<Bytes>> {
+        self.message(position, Source::CacheOrDisk)
+    }
+
+    fn message(&mut self, position: u64, source: Source) -> Result<Option<Bytes>> {
+        let inline = |block: &OpenBlock| Some((block.content(position)?, block.header.body));
+        let mut found = self.block.as_ref().and_then(inline);
+        if found.is_none() {
+            let key = self.shared.state.lock().index.key_of(self.queue, position);
+            let Some(key) = key else { return Ok(None) };
+            self.block = self.record(key, source)?.and_then(OpenBlock::parse);
+            found = self.block.as_ref().and_then(inline);
+        }
+        let Some((head, Some(body))) = found else { return Ok(found.map(|(content, _)| content)) };
+        Ok(self.record(Key::Body(body), source)?.map(|record| [&head[..], &record[BODY_HEADER..]].concat().into()))
+    }
+
+    fn record(&mut self, key: Key, source: Source) -> Result<Option<Bytes>> {
+        let mut location = {
+            let index = &mut self.shared.state.lock().index;
+            match index.cache.get(key) {
+                None if source == Source::CacheOrDisk => index.location(key),
+                cached => return Ok(cached),
+            }
+        };
+        while let Some(tried) = location {
+            let error = match self.segments.read(&self.shared.directory, tried) {
+                Ok(record) => return Ok(Some(record)),
+                Err(error) => error,
+            };
+            // Compaction may have moved the record and deleted the file.
+            location = self.shared.state.lock().index.location(key);
+            if location == Some(tried) {
+                if matches!(error, StoreError::Corrupt { .. }) {
+                    self.shared.directory.quarantine(tried.segment);
+                }
+                return Err(error);
+            }
+        }
+        Ok(None)
+    }
+}

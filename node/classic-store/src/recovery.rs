@@ -1,0 +1,142 @@
+//! Building the index from the files.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+use rustc_hash::FxHashMap;
+use warren_proto::ids::GroupId;
+use warren_queues::classic::Entry;
+
+use crate::checkpoint::{self, Checkpoint, CleanShutdown};
+use crate::directory::{self, Directory, SegmentId};
+use crate::error::Result;
+use crate::index::{Block, Index, Usage};
+use crate::record::{self, BLOCK_SPAN, BodyId, Summary};
+use crate::removals;
+use crate::segment::Location;
+
+/// What the store has of a queue.
+pub struct Recovered<'a> {
+    /// The queue.
+    pub queue: GroupId,
+    /// Its durable messages, in ascending order of position.
+    pub entries: &'a mut dyn Iterator<Item = Entry>,
+    /// No position from here on is in use.
+    pub next_position: u64,
+}
+
+#[derive(Default)]
+struct FoundQueue {
+    /// With the offset of each one's table.
+    blocks: Vec<(Block, usize)>,
+    /// For each block, the bits of its messages and its table.
+    tables: Vec<u8>,
+    next_position: u64,
+}
+
+#[derive(Default)]
+struct Found {
+    index: Index,
+    queues: BTreeMap<GroupId, FoundQueue>,
+    bodies: FxHashMap<BodyId, Location>,
+    last_body: u64,
+}
+
+/// Returns the index and the highest id of a body.
+pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'_>)) -> Result<(Index, u64)> {
+    let mut found = Found::default();
+    for segment in directory.segments()? {
+        found.read_segment(directory, segment)?;
+    }
+    let clean = checkpoint::load::<CleanShutdown>(&directory.clean_shutdown());
+    directory::remove(&directory.clean_shutdown())?;
+    directory.sync()?;
+    for (queue, FoundQueue { mut blocks, tables, next_position }) in std::mem::take(&mut found.queues) {
+        found.drop_copies(&mut blocks);
+        found.link_bodies(queue, &mut blocks);
+        let delivered = clean.as_ref().map(|clean| clean.delivered.get(&queue.0).map_or(&[][..], Vec::as_slice));
+        let redelivered = |position: u64| {
+            delivered.is_none_or(|ranges| {
+                let next = ranges.get(ranges.partition_point(|range| range.end <= position));
+                next.is_some_and(|range| range.contains(&position))
+            })
+        };
+        let live = blocks.iter().flat_map(|(block, offset)| {
+            let mut table = &tables[*offset..];
+            let entries = record::entries(block.first, table.get_u64_le(), table);
+            entries.filter(|entry| block.live & record::bit(block.first, entry.position) != 0)
+        });
+        let marked = |entry: Entry| Entry { redelivered: redelivered(entry.position), ..entry };
+        restore(Recovered { queue, entries: &mut live.map(marked), next_position });
+        let mut blocks: Vec<Block> = blocks.into_iter().map(|(block, _)| block).collect();
+        blocks.shrink_to_fit();
+        found.index.restore_blocks(queue, blocks);
+    }
+    Ok((found.index, found.last_body))
+}
+
+impl Found {
+    fn read_segment(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
+        let checkpoint = Checkpoint::of(directory, segment)?;
+        let left = removals::load(directory, segment)?;
+        self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), live: 0 });
+        for (location, summary) in checkpoint.records(segment) {
+            match summary {
+                Summary::Body(id) => {
+                    self.last_body = self.last_body.max(id.get());
+                    self.bodies.entry(id).or_insert(location);
+                }
+                Summary::Block { header, .. } if !header.durable => {}
+                Summary::Block { header, table } => {
+                    self.last_body = self.last_body.max(header.body.map_or(0, BodyId::get));
+                    let queue = self.queues.entry(header.queue).or_default();
+                    queue.next_position = queue.next_position.max(header.first + BLOCK_SPAN);
+                    let mut block = Block::new(&header, location);
+                    block.live &= left.get(&location.offset).unwrap_or(&u64::MAX);
+                    if block.live != 0 {
+                        queue.blocks.push((block, queue.tables.len()));
+                        queue.tables.put_u64_le(header.present);
+                        queue.tables.extend_from_slice(table);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sorts the blocks. Where a crash interrupted a compaction, the original counts: the copy may not be synced.
+    fn drop_copies(&mut self, blocks: &mut Vec<(Block, usize)>) {
+        blocks.sort_unstable_by_key(|(block, _)| (block.first, block.location.segment));
+        blocks.dedup_by(|(copy, _), (original, _)| {
+            let same = copy.first == original.first;
+            if same {
+                original.live &= std::mem::take(&mut copy.live);
+                self.index.note_removal(original);
+                self.index.note_removal(copy);
+            }
+            same
+        });
+        blocks.retain(|(block, _)| block.live != 0);
+    }
+
+    /// Counts the references to bodies, and drops messages whose body is gone.
+    fn link_bodies(&mut self, queue: GroupId, blocks: &mut Vec<(Block, usize)>) {
+        let before = blocks.len();
+        blocks.retain_mut(|(block, _)| {
+            if let Some(id) = block.body.filter(|id| !self.index.share_body(*id)) {
+                match self.bodies.get(&id) {
+                    Some(location) => self.index.add_body(id, *location),
+                    None => {
+                        block.live = 0;
+                        self.index.note_removal(block);
+                    }
+                }
+            }
+            block.live != 0
+        });
+        let messages = before - blocks.len();
+        if messages > 0 {
+            tracing::warn!(group = %queue, messages, "dropped classic queue messages whose bodies are not on disk");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Segment files: checksummed frames, one record each.
+
+use std::fs::File;
+use std::io::{BufWriter, ErrorKind, Write};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use bytes::{Buf, Bytes};
+use crc32c::crc32c;
+
+use crate::checkpoint::Checkpoint;
+use crate::directory::{self, Directory, Part, SegmentId};
+use crate::error::{Result, StoreError, at};
+
+/// Begins every segment; the last byte is the format version.
+const MAGIC: &[u8; 8] = b"WARRENC1";
+/// Bytes of a frame before its record.
+const FRAME_HEADER: usize = 12;
+/// Small records are gathered into writes of this size.
+const WRITE_BUFFER: usize = 256 << 10;
+
+/// Where a frame is on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Location {
+    /// 0 while the record is in memory only.
+    pub segment: SegmentId,
+    pub offset: u32,
+    pub len: u32,
+}
+
+impl Location {
+    pub fn is_on_disk(self) -> bool {
+        self.segment != 0
+    }
+}
+
+/// The header's checksum covers the frame's location, so that a frame inside a message is not taken for one.
+fn header_checksum(at: Location, checksum: u32) -> u32 {
+    crc32c([at.segment, at.offset, at.len, checksum].map(u32::to_le_bytes).as_flattened())
+}
+
+/// The record of the frame that `data` begins with, if that is intact.
+fn unframe(segment: SegmentId, offset: u32, data: &[u8]) -> Option<(Location, &[u8])> {
+    let mut header = data.get(..FRAME_HEADER)?;
+    let (at, checksum) = (Location { segment, offset, len: header.get_u32_le() }, header.get_u32_le());
+    let record = data.get(FRAME_HEADER..at.len as usize)?;
+    (header.get_u32_le() == header_checksum(at, checksum) && crc32c(record) == checksum).then_some((at, record))
+}
+
+/// The segment that is being appended to.
+pub(crate) struct ActiveSegment {
+    pub id: SegmentId,
+    pub checkpoint: Checkpoint,
+    path: PathBuf,
+    file: BufWriter<File>,
+}
+
+impl ActiveSegment {
+    pub fn create(directory: &Directory, id: SegmentId) -> Result<Self> {
+        let path = directory.path(id, Part::Records);
+        let file = directory::open(&path, File::options().write(true).create_new(true)).map_err(at(&path))?;
+        let mut file = BufWriter::with_capacity(WRITE_BUFFER, file);
+        file.write_all(MAGIC).map_err(at(&path))?;
+        Ok(ActiveSegment { id, checkpoint: Checkpoint::new(MAGIC.len() as u32), path, file })
+    }
+
+    /// Buffers a record; it can be read after [`flush`](Self::flush).
+    pub fn append(&mut self, record: &[u8]) -> Result<Location> {
+        let len = (FRAME_HEADER + record.len()) as u32;
+        let (location, checksum) = (Location { segment: self.id, offset: self.checkpoint.bytes, len }, crc32c(record));
+        let header = [len, checksum, header_checksum(location, checksum)].map(u32::to_le_bytes);
+        self.file
+            .write_all(header.as_flattened())
+            .and_then(|()| self.file.write_all(record))
+            .map_err(at(&self.path))?;
+        self.checkpoint.add(location, record);
+        Ok(location)
+    }
+
+    pub fn flush(&mut self, sync: bool) -> Result<()> {
+        self.file.flush().map_err(at(&self.path))?;
+        if sync { self.file.get_ref().sync_data().map_err(at(&self.path)) } else { Ok(()) }
+    }
+}
+
+/// Reads records, keeping the last segment open.
+#[derive(Default)]
+pub(crate) struct SegmentReader(Option<(SegmentId, File)>);
+
+impl SegmentReader {
+    pub fn read(&mut self, directory: &Directory, location: Location) -> Result<Bytes> {
+        let Location { segment, offset, len } = location;
+        let path = || directory.path(segment, Part::Records);
+        let file = match self.0.take().filter(|(open, _)| *open == segment) {
+            Some((_, file)) => Ok(file),
+            None => directory::open(&path(), File::options().read(true)),
+        };
+        let mut frame = vec![0; len as usize];
+        match file.and_then(|file| self.0.insert((segment, file)).1.read_exact_at(&mut frame, offset.into())) {
+            Ok(()) if unframe(segment, offset, &frame).is_some() => Ok(Bytes::from(frame).slice(FRAME_HEADER..)),
+            Err(source) if !matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound) => {
+                Err(StoreError::Io { path: path(), source })
+            }
+            _ => Err(StoreError::Corrupt { path: path(), offset }),
+        }
+    }
+}
+
+/// Finds a segment's records by reading all of it. Skips what is corrupt, and cuts off a torn tail.
+pub(crate) fn scan(directory: &Directory, segment: SegmentId) -> Result<Checkpoint> {
+    let path = directory.path(segment, Part::Records);
+    let data = directory::read(&path)?;
+    if data.starts_with(&MAGIC[..7]) && data.get(7).is_some_and(|version| (MAGIC[7] + 1..=b'9').contains(version)) {
+        return Err(StoreError::UnknownFormat { path });
+    }
+    let mut offset = MAGIC.len().min(data.len());
+    let mut checkpoint = Checkpoint::new(offset as u32);
+    while offset < data.len() {
+        let Some((location, record)) = unframe(segment, offset as u32, &data[offset..]) else {
+            offset += 1;
+            continue;
+        };
+        if location.offset > checkpoint.bytes {
+            let (offset, bytes) = (checkpoint.bytes, location.offset - checkpoint.bytes);
+            tracing::error!(path = %path.display(), offset, bytes, "skipped corrupt classic queue records");
+            directory.quarantine(segment);
+        }
+        checkpoint.add(location, record);
+        offset += location.len as usize;
+    }
+    let bytes = data.len() - checkpoint.bytes as usize;
+    if bytes > 0 {
+        tracing::warn!(path = %path.display(), bytes, "truncated the torn tail of a classic queue segment");
+        directory::truncate(&path, checkpoint.bytes as usize)?;
+    }
+    Ok(checkpoint)
+}

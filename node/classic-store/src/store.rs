@@ -1,0 +1,267 @@
+//! What queues call.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use warren_proto::ids::GroupId;
+use warren_queues::MsgIds;
+
+use crate::checkpoint::{self, CleanShutdown};
+use crate::directory::Directory;
+use crate::error::{Result, StoreError, at};
+use crate::index::{Block, Index};
+use crate::reader::Reader;
+use crate::record::{self, BLOCK_SPAN, BODY_HEADER, BlockHeader, BodyId, Key, NewMessage};
+use crate::recovery::{self, Recovered};
+use crate::segment::Location;
+use crate::writer::Writer;
+
+/// Content bytes of a block, unless one message has more. Reading a message reads its whole block.
+const BLOCK_BYTES: usize = 32 << 10;
+/// A body of this size is a record of its own, which queues share.
+const SHARED_BODY_BYTES: usize = 4096;
+
+/// How a store works.
+#[derive(Debug, Clone)]
+pub struct StoreConfig {
+    /// Whether a write counts only once it is synced.
+    pub fsync: bool,
+    /// Bytes of messages kept in memory, for all queues together.
+    pub cache_bytes: usize,
+    /// Size at which a segment is closed.
+    pub segment_bytes: u32,
+    /// How long a segment may be less than half live. One that consumers are working through is gone by then.
+    pub compaction_delay: Duration,
+}
+
+impl Default for StoreConfig {
+    fn default() -> Self {
+        StoreConfig {
+            fsync: false,
+            cache_bytes: 32 << 20,
+            segment_bytes: 32 << 20,
+            compaction_delay: Duration::from_secs(10),
+        }
+    }
+}
+
+/// What a store takes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreStats {
+    /// Bytes of segments.
+    pub disk_bytes: u64,
+    /// Those of them that hold messages of queues.
+    pub live_bytes: u64,
+    /// Bytes of messages in memory.
+    pub memory_bytes: u64,
+}
+
+pub(crate) type Callback = Box<dyn FnOnce() + Send>;
+
+/// What callers and the writer thread share.
+pub(crate) struct Shared {
+    pub config: StoreConfig,
+    pub directory: Directory,
+    /// Never held during I/O.
+    pub state: Mutex<State>,
+    pub work: Condvar,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub index: Index,
+    /// Wait for what was appended before them.
+    pub callbacks: Vec<Callback>,
+    /// Wait for what was removed before them.
+    pub after_removals: Vec<Callback>,
+    pub closing: bool,
+}
+
+/// The messages of all classic queues of a node. Appends to one queue must not overlap in time.
+pub struct Store {
+    shared: Arc<Shared>,
+    last_body: AtomicU64,
+    writer: Mutex<Option<JoinHandle<bool>>>,
+}
+
+impl Store {
+    /// Opens or creates the store at `path`, and hands each stored queue to `restore`.
+    ///
+    /// After a failed write `on_failure` is called, and no callback runs any more.
+    pub fn open(
+        path: &Path,
+        config: StoreConfig,
+        restore: impl FnMut(Recovered<'_>),
+        on_failure: impl FnOnce(StoreError) + Send + 'static,
+    ) -> Result<Store> {
+        let directory = Directory::create(path)?;
+        let (index, last_body) = recovery::recover(&directory, restore)?;
+        let state = Mutex::new(State { index, ..State::default() });
+        let shared = Arc::new(Shared { config, directory, state, work: Condvar::new() });
+        let writer = Writer::new(Arc::clone(&shared));
+        let thread = std::thread::Builder::new().name("classic-writer".into());
+        let writer = thread.spawn(move || writer.run().map_err(on_failure).is_ok()).map_err(at(path))?;
+        Ok(Store { shared, last_body: last_body.into(), writer: Mutex::new(Some(writer)) })
+    }
+
+    /// Adds messages, in ascending order of position. They can be read at once.
+    ///
+    /// Returns whether their publisher has to wait for [`after_writes`](Self::after_writes), which starts the write:
+    /// a message is durable, or the disk is behind.
+    #[must_use]
+    pub fn append(&self, queue: GroupId, mut messages: &[NewMessage<'_>]) -> bool {
+        let mut blocks = Vec::new();
+        while let Some(leading) = messages.first() {
+            let (block, rest) = messages.split_at(block_len(messages));
+            let first = leading.entry.position;
+            let present = block.iter().fold(0, |bits, message| bits | record::bit(first, message.entry.position));
+            let body = has_shared_body(leading).then(|| self.add_body(leading.body));
+            let header = BlockHeader { queue, first, present, body, durable: leading.durable };
+            blocks.push((header, record::encode_block(&header, block)));
+            messages = rest;
+        }
+        let durable = blocks.iter().any(|(header, _)| header.durable);
+        let index = &mut self.shared.state.lock().index;
+        for (header, record) in blocks {
+            let key = Key::Block { queue, first: header.first };
+            index.add_block(queue, Block::new(&header, Location::default()));
+            index.cache.insert(key, record, None);
+            if header.durable {
+                header.body.map(Key::Body).into_iter().chain([key]).for_each(|key| index.cache.write(key));
+            }
+        }
+        let limit = self.shared.config.cache_bytes;
+        index.cache.evict(limit);
+        let wait = durable || index.cache.spilling_bytes > limit / 4;
+        if !wait && index.cache.has_writes() {
+            self.shared.work.notify_one();
+        }
+        wait
+    }
+
+    /// Bodies are compared by content: each queue gets its own copy of a message that comes from another node.
+    fn add_body(&self, body: &[u8]) -> BodyId {
+        let digest = (body.len() as u32, crc32c::crc32c(body));
+        let known = self.shared.state.lock().index.cache.find_body(digest);
+        if let Some((id, record)) = known
+            && record[BODY_HEADER..] == *body
+            && self.shared.state.lock().index.share_body(id)
+        {
+            return id;
+        }
+        let id = BodyId::MIN.saturating_add(self.last_body.fetch_add(1, Ordering::Relaxed));
+        let record = record::encode_body(id, body);
+        let index = &mut self.shared.state.lock().index;
+        index.add_body(id, Location::default());
+        index.cache.insert(Key::Body(id), record, Some(digest));
+        id
+    }
+
+    /// Calls `done` on the writer thread once the durable messages appended so far are written. Callbacks run in order.
+    pub fn after_writes(&self, done: impl FnOnce() + Send + 'static) {
+        self.shared.state.lock().callbacks.push(Box::new(done));
+        self.shared.work.notify_one();
+    }
+
+    /// Calls `done` on the writer thread once the appends and removals so far are written.
+    pub fn after_removals(&self, done: impl FnOnce() + Send + 'static) {
+        self.shared.state.lock().after_removals.push(Box::new(done));
+        self.shared.work.notify_one();
+    }
+
+    /// A reader of a queue's messages.
+    pub fn reader(&self, queue: GroupId) -> Reader<'_> {
+        Reader::new(&self.shared, queue)
+    }
+
+    /// Removes messages. That is written a moment later, and never before what was appended earlier.
+    pub fn remove(&self, queue: GroupId, positions: &MsgIds) {
+        self.remove_ranges(queue, ranges(positions));
+    }
+
+    /// Removes all messages of a queue.
+    pub fn delete_queue(&self, queue: GroupId) {
+        self.remove_ranges(queue, std::iter::once(0..u64::MAX));
+    }
+
+    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days.
+    pub fn quarantine_queue(&self, queue: GroupId) {
+        let segments = self.shared.state.lock().index.segments_of(queue);
+        segments.into_iter().for_each(|segment| self.shared.directory.quarantine(segment));
+        self.delete_queue(queue);
+    }
+
+    fn remove_ranges(&self, queue: GroupId, ranges: impl Iterator<Item = Range<u64>>) {
+        let index = &mut self.shared.state.lock().index;
+        let known = index.has_garbage;
+        index.remove(queue, ranges);
+        if index.has_garbage && !known {
+            self.shared.work.notify_one();
+        }
+    }
+
+    /// Disk and memory in use.
+    pub fn stats(&self) -> StoreStats {
+        let index = &self.shared.state.lock().index;
+        StoreStats {
+            disk_bytes: index.segments.values().map(|usage| usage.total).sum(),
+            live_bytes: index.segments.values().map(|usage| usage.live).sum(),
+            memory_bytes: (index.cache.bytes + index.cache.spilling_bytes) as u64,
+        }
+    }
+
+    /// Writes and syncs everything. At the next start only the `delivered` positions count as redelivered.
+    pub fn close(&self, delivered: impl IntoIterator<Item = (GroupId, MsgIds)>) -> Result<()> {
+        if !self.stop_writer() {
+            return Ok(());
+        }
+        let mut clean = CleanShutdown::default();
+        for (queue, positions) in delivered.into_iter().filter(|(_, positions)| !positions.is_empty()) {
+            let mut ranges: Vec<_> = ranges(&positions).collect();
+            ranges.sort_unstable_by_key(|range| range.start);
+            clean.delivered.insert(queue.0, ranges);
+        }
+        checkpoint::save(&self.shared.directory.clean_shutdown(), &clean)
+    }
+
+    /// Whether it was running, and wrote everything.
+    fn stop_writer(&self) -> bool {
+        self.shared.state.lock().closing = true;
+        self.shared.work.notify_one();
+        // A callback may hold the last reference to the store.
+        let writer = self.writer.lock().take().filter(|writer| writer.thread().id() != std::thread::current().id());
+        writer.is_some_and(|writer| writer.join().unwrap_or(false))
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.stop_writer();
+    }
+}
+
+fn ranges(positions: &MsgIds) -> impl Iterator<Item = Range<u64>> {
+    positions.runs().iter().map(|run| run.start..run.start.saturating_add(run.count))
+}
+
+fn has_shared_body(message: &NewMessage<'_>) -> bool {
+    message.body.len() >= SHARED_BODY_BYTES
+}
+
+/// How many of `messages` go into the block of the first.
+fn block_len(messages: &[NewMessage<'_>]) -> usize {
+    let (first, mut bytes) = (&messages[0], 0);
+    let fits = |message: &&NewMessage<'_>| {
+        bytes += message.entry.size() as usize;
+        bytes <= BLOCK_BYTES
+            && !has_shared_body(message)
+            && message.durable == first.durable
+            && message.entry.position - first.entry.position < BLOCK_SPAN
+    };
+    messages.iter().take_while(fits).count().max(1)
+}

@@ -1,0 +1,317 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use tempfile::TempDir;
+use warren_proto::ids::GroupId;
+use warren_queues::classic::Entry;
+
+use super::*;
+
+/// A store, and what it should hold.
+struct Fixture {
+    store: Store,
+    directory: TempDir,
+    config: StoreConfig,
+    /// By queue and position: the message, and whether it is durable.
+    model: BTreeMap<(u64, u64), (Entry, bool)>,
+    next: BTreeMap<u64, u64>,
+}
+
+fn small() -> StoreConfig {
+    StoreConfig { fsync: false, cache_bytes: 20_000, segment_bytes: 40_000, compaction_delay: Duration::ZERO }
+}
+
+/// Never compacted, never cached, and one segment.
+fn plain() -> StoreConfig {
+    StoreConfig { cache_bytes: 0, compaction_delay: Duration::from_secs(3600), ..StoreConfig::default() }
+}
+
+fn content(queue: u64, entry: &Entry) -> Vec<u8> {
+    [&[queue as u8][..], &entry.position.to_le_bytes(), &vec![entry.position as u8; entry.body_size as usize]].concat()
+}
+
+fn copy(from: &Path, to: &Path) {
+    for file in fs::read_dir(from).unwrap().flatten().filter(|file| file.path().is_file()) {
+        fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    }
+}
+
+impl Fixture {
+    fn new(config: StoreConfig) -> Fixture {
+        Fixture::open(TempDir::new().unwrap(), config)
+    }
+
+    fn open(directory: TempDir, config: StoreConfig) -> Fixture {
+        let (mut model, mut next) = (BTreeMap::new(), BTreeMap::new());
+        let restore = |found: Recovered<'_>| {
+            let entries: Vec<Entry> = found.entries.collect();
+            assert!(entries.is_sorted_by(|a, b| a.position < b.position));
+            model.extend(entries.into_iter().map(|entry| ((found.queue.0, entry.position), (entry, true))));
+            next.insert(found.queue.0, found.next_position);
+        };
+        let store = Store::open(directory.path(), config.clone(), restore, |error| panic!("{error}")).unwrap();
+        Fixture { store, directory, config, model, next }
+    }
+
+    fn append(&mut self, queue: u64, count: u64, body_size: u32, durable: bool) {
+        let next = self.next.entry(queue).or_default();
+        let entry = |position| Entry {
+            position,
+            expires_at_ms: if position % 3 == 0 { position } else { Entry::NEVER },
+            head_size: 9,
+            body_size,
+            delivery_count: position as u32 % 5,
+            priority: position as u8,
+            redelivered: false,
+        };
+        let all: Vec<_> = (*next..*next + count).map(entry).map(|entry| (entry, content(queue, &entry))).collect();
+        *next += count;
+        let new =
+            all.iter().map(|(entry, all)| NewMessage { entry: *entry, durable, head: &all[..9], body: &all[9..] });
+        if self.store.append(GroupId(queue), &new.collect::<Vec<_>>()) {
+            self.store.after_writes(|| {});
+        }
+        self.model.extend(all.iter().map(|(entry, _)| ((queue, entry.position), (*entry, durable))));
+    }
+
+    fn remove(&mut self, queue: u64, which: impl Fn(u64) -> bool) {
+        let gone = self.model.extract_if(.., |key, _| key.0 == queue && which(key.1));
+        self.store.remove(GroupId(queue), &gone.map(|(key, _)| key.1).collect());
+    }
+
+    fn flush(&self) {
+        let (done, wait) = mpsc::channel();
+        self.store.after_removals(move || done.send(()).unwrap());
+        wait.recv().unwrap();
+    }
+
+    /// The files as a crash leaves them. Copied on the writer thread, which changes nothing meanwhile.
+    fn crash_image(&self) -> TempDir {
+        let (image, from, (done, wait)) = (TempDir::new().unwrap(), self.directory.path().to_owned(), mpsc::channel());
+        self.store.after_removals(move || {
+            copy(&from, image.path());
+            done.send(image).unwrap();
+        });
+        wait.recv().unwrap()
+    }
+
+    fn restart(self) -> Fixture {
+        self.store.close([]).unwrap();
+        Fixture::open(self.directory, self.config)
+    }
+
+    fn check(&self) {
+        let mut readers = BTreeMap::new();
+        for (&(queue, position), (entry, _)) in &self.model {
+            let reader = readers.entry(queue).or_insert_with(|| self.store.reader(GroupId(queue)));
+            assert_eq!(reader.read(position).unwrap().unwrap(), content(queue, entry));
+        }
+    }
+
+    fn positions(&self) -> Vec<u64> {
+        self.model.keys().map(|key| key.1).collect()
+    }
+
+    fn wait_for_disk_below(&self, bytes: u64) {
+        self.flush();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let files = || fs::read_dir(self.directory.path()).unwrap().filter_map(|file| file.ok()?.metadata().ok());
+        while files().map(|file| file.len()).sum::<u64>() >= bytes {
+            assert!(Instant::now() < deadline, "{:?}", self.store.stats());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+fn first(directory: &TempDir, extension: &str) -> PathBuf {
+    directory.path().join(format!("0000000001.{extension}"))
+}
+
+fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut data = fs::read(path).unwrap();
+    change(&mut data);
+    fs::write(path, data).unwrap();
+}
+
+/// Three blocks of one message each, with the length of one frame.
+fn three_blocks() -> (Fixture, usize) {
+    let mut f = Fixture::new(plain());
+    (0..3).for_each(|_| f.append(1, 1, 4, true));
+    f.flush();
+    let frame = f.store.stats().live_bytes as usize / 3;
+    (f, frame)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+    #[test]
+    fn the_store_holds_what_a_map_would_through_compaction_restarts_and_crashes(
+        steps in proptest::collection::vec((0..14u8, 1..4u64, 1..100u64, any::<bool>()), 0..50)
+    ) {
+        let mut f = Fixture::new(small());
+        for (step, queue, n, durable) in steps {
+            let mut survivors = f.model.clone();
+            survivors.retain(|_, (_, durable)| *durable);
+            survivors.values_mut().for_each(|(entry, _)| entry.redelivered = step == 1);
+            match step {
+                0 => {
+                    f = f.restart();
+                    prop_assert_eq!(&f.model, &survivors);
+                }
+                1 => {
+                    f = Fixture::open(f.crash_image(), small());
+                    prop_assert!(survivors.iter().all(|(key, message)| f.model.get(key) == Some(message)));
+                }
+                2 => f.flush(),
+                3..=5 => f.remove(queue, |position| position % (n % 7 + 2) != 0),
+                6 => f.remove(queue, |position| position < n * 4),
+                7..=9 => (1..=queue).for_each(|to| f.append(to, n % 4, 5000, durable || to == 2)),
+                _ => f.append(queue, n, n as u32 * 7 % 500, durable),
+            }
+            f.check();
+        }
+        (1..4).for_each(|queue| f.store.delete_queue(GroupId(queue)));
+        f.store.close([]).unwrap();
+        prop_assert_eq!(f.store.stats(), StoreStats::default());
+    }
+
+    #[test]
+    fn a_mangled_block_is_refused_or_read_without_a_panic(changes in proptest::collection::vec((0..60usize, any::<u8>()), 1..4)) {
+        let entry = Entry { head_size: 1, body_size: 20, ..Entry::default() };
+        let header = record::BlockHeader { queue: GroupId(1), first: 0, present: 1, body: None, durable: true };
+        let message = NewMessage { entry, durable: true, head: b"h", body: &[0; 20] };
+        let mut data = record::encode_block(&header, &[message]).to_vec();
+        changes.into_iter().for_each(|(at, byte)| data[at] = byte);
+        if let Some(block) = record::OpenBlock::parse(data.into()) {
+            prop_assert!(record::OpenBlock::parse(block.retain(u64::MAX)).is_some());
+        }
+    }
+}
+
+#[test]
+fn transient_messages_reach_the_disk_only_beyond_the_cache_and_go_with_a_restart() {
+    let mut f = Fixture::new(small());
+    f.append(1, 10, 100, false);
+    f.flush();
+    assert_eq!(f.store.stats().disk_bytes, 0);
+    f.append(1, 5000, 100, false);
+    f.flush();
+    assert!(f.store.stats().memory_bytes <= 20_000 && f.store.reader(GroupId(1)).cached(0).is_none());
+    f.check();
+    let f = f.restart();
+    assert_eq!(f.positions(), []);
+    f.wait_for_disk_below(1);
+}
+
+#[test]
+fn a_large_body_is_stored_once_and_lives_as_long_as_one_queue_has_it() {
+    let mut f = Fixture::new(StoreConfig { cache_bytes: 1 << 20, ..small() });
+    (1..=10).for_each(|queue| f.append(queue, 5, 100_000, queue > 1));
+    f.wait_for_disk_below(520_000);
+    let mut f = f.restart();
+    (1..10).for_each(|queue| f.remove(queue, |_| true));
+    let mut f = f.restart();
+    assert_eq!(f.positions(), [0, 1, 2, 3, 4]);
+    f.check();
+    f.remove(10, |_| true);
+    f.wait_for_disk_below(2000);
+}
+
+#[test]
+fn a_few_old_messages_do_not_keep_their_segments() {
+    let mut f = Fixture::new(small());
+    f.append(1, 5000, 200, true);
+    f.flush();
+    f.remove(1, |position| position % 50 != 0);
+    f.wait_for_disk_below(70_000);
+    let f = f.restart();
+    assert_eq!(f.model.len(), 100);
+    f.check();
+}
+
+#[test]
+fn a_crash_between_copying_and_deleting_a_segment_leaves_each_message_once() {
+    let mut f = Fixture::new(StoreConfig { compaction_delay: Duration::ZERO, segment_bytes: 100_000, ..plain() });
+    f.append(1, 64, 400, true);
+    let image = f.crash_image();
+    f.remove(1, |position| position > 2);
+    f.wait_for_disk_below(5000);
+    copy(f.crash_image().path(), image.path());
+    let mut f = Fixture::open(image, plain());
+    assert_eq!(f.positions(), [0, 1, 2]);
+    f.remove(1, |position| position == 1);
+    let f = f.restart();
+    assert_eq!(f.positions(), [0, 2]);
+    f.check();
+}
+
+#[test]
+fn a_tail_torn_anywhere_costs_the_last_record_alone() {
+    let (f, frame) = three_blocks();
+    for lost in 1..frame {
+        let image = f.crash_image();
+        edit(&first(&image, "seg"), |data| data.truncate(data.len() - lost));
+        let mut torn = Fixture::open(image, plain());
+        assert_eq!(torn.positions(), [0, 1]);
+        torn.append(1, 1, 4, true);
+        assert_eq!(torn.restart().model.len(), 3);
+    }
+}
+
+#[test]
+fn any_corrupt_byte_of_a_record_costs_that_record_alone() {
+    let (f, frame) = three_blocks();
+    for at in 8 + frame..8 + 2 * frame {
+        let image = f.crash_image();
+        edit(&first(&image, "seg"), |data| data[at] ^= 0x10);
+        let corrupt = Fixture::open(image, plain());
+        assert_eq!(corrupt.positions(), [0, 2]);
+        assert_eq!(fs::read_dir(corrupt.directory.path().join("quarantine")).unwrap().count(), 1);
+        corrupt.check();
+    }
+}
+
+#[test]
+fn corruption_behind_a_checkpoint_is_found_on_reading_and_never_served() {
+    let (f, frame) = three_blocks();
+    let f = f.restart();
+    edit(&first(&f.directory, "seg"), |data| data[8 + 2 * frame - 1] ^= 1);
+    let mut reader = f.store.reader(GroupId(1));
+    assert!(matches!(reader.read(1), Err(StoreError::Corrupt { .. })));
+    assert!(reader.read(2).unwrap().is_some());
+}
+
+#[test]
+fn a_torn_checkpoint_is_rebuilt_and_a_torn_removal_brings_its_message_back() {
+    let (mut f, _) = three_blocks();
+    f.remove(1, |position| position < 2);
+    f.store.close([]).unwrap();
+    for extension in ["idx", "ack"] {
+        edit(&first(&f.directory, extension), |data| data.truncate(data.len() - 3));
+    }
+    let mut f = Fixture::open(f.directory, plain());
+    assert_eq!(f.positions(), [1, 2]);
+    f.remove(1, |position| position == 2);
+    assert_eq!(f.restart().positions(), [1]);
+}
+
+#[test]
+fn redelivered_flags_are_exact_after_an_orderly_stop_only() {
+    let flags = |f: &Fixture| f.model.values().map(|(entry, _)| entry.redelivered).collect::<Vec<_>>();
+    let (f, _) = three_blocks();
+    f.store.close([(GroupId(1), [2, 0].into_iter().collect())]).unwrap();
+    let f = Fixture::open(f.directory, plain());
+    assert_eq!(flags(&f), [true, false, true]);
+    assert_eq!(flags(&Fixture::open(f.crash_image(), plain())), [true; 3]);
+}
+
+#[test]
+fn a_segment_of_a_newer_format_is_refused() {
+    let image = three_blocks().0.crash_image();
+    edit(&first(&image, "seg"), |data| data[7] = b'2');
+    assert!(matches!(Store::open(image.path(), plain(), |_| {}, drop), Err(StoreError::UnknownFormat { .. })));
+}

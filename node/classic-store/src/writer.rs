@@ -1,0 +1,215 @@
+//! The thread that changes the files: group commit of records, then removals, deletion and compaction.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::checkpoint;
+use crate::compaction::Compaction;
+use crate::directory::{self, Part, SegmentId};
+use crate::error::Result;
+use crate::index::Index;
+use crate::record::Summary;
+use crate::removals::{self, Removal};
+use crate::segment::ActiveSegment;
+use crate::store::{Callback, Shared};
+
+/// How long removals are gathered. Those that a crash loses cause redeliveries.
+const REMOVAL_DELAY: Duration = Duration::from_millis(20);
+/// Interval between looks at the quarantine.
+const QUARANTINE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The active segment is not compacted below this fraction of its full size.
+const SMALL_SEGMENT: u32 = 32;
+
+/// What one round does. It is taken under one lock, so that no removal overtakes an earlier append.
+struct Round {
+    records: Vec<Bytes>,
+    callbacks: Vec<Callback>,
+    garbage: Garbage,
+    after_removals: Vec<Callback>,
+    closing: bool,
+}
+
+#[derive(Default)]
+struct Garbage {
+    removals: Vec<Removal>,
+    segments: Vec<SegmentId>,
+}
+
+pub(crate) struct Writer {
+    shared: Arc<Shared>,
+    active: Option<ActiveSegment>,
+    last_segment: SegmentId,
+    compaction: Compaction,
+    /// Segments with copies that have to be synced before the originals are deleted.
+    copies: BTreeSet<SegmentId>,
+    after_removals: Vec<Callback>,
+    collect_at: Option<Instant>,
+    expire_at: Instant,
+}
+
+impl Writer {
+    pub fn new(shared: Arc<Shared>) -> Self {
+        let last_segment = shared.state.lock().index.segments.keys().next_back().copied().unwrap_or(0);
+        let (compaction, copies, now) = (Compaction::default(), BTreeSet::new(), Instant::now());
+        Writer {
+            shared,
+            active: None,
+            last_segment,
+            compaction,
+            copies,
+            after_removals: Vec::new(),
+            collect_at: Some(now),
+            expire_at: now,
+        }
+    }
+
+    /// Runs until the store is closed or a write fails.
+    pub fn run(mut self) -> Result<()> {
+        let fsync = self.shared.config.fsync;
+        loop {
+            let Round { records, callbacks, garbage, after_removals, closing } = self.next_round();
+            self.write(&records, fsync)?;
+            callbacks.into_iter().for_each(|done| done());
+            self.collect(garbage, fsync && !after_removals.is_empty())?;
+            after_removals.into_iter().for_each(|done| done());
+            if closing {
+                return self.close();
+            }
+            self.compact()?;
+            if Instant::now() >= self.expire_at {
+                self.expire_at = Instant::now() + QUARANTINE_INTERVAL;
+                self.shared.directory.expire_quarantine();
+            }
+        }
+    }
+
+    fn next_round(&mut self) -> Round {
+        let shared = Arc::clone(&self.shared);
+        let mut state = shared.state.lock();
+        loop {
+            if state.index.has_garbage {
+                self.collect_at.get_or_insert_with(|| Instant::now() + REMOVAL_DELAY);
+            }
+            let asked = state.index.cache.has_writes() || !state.callbacks.is_empty() || state.closing;
+            let flushing = !state.after_removals.is_empty() || !self.after_removals.is_empty();
+            if asked || flushing || self.compaction.is_running() {
+                break;
+            }
+            let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
+            if shared.work.wait_until(&mut state, timers.fold(self.expire_at, Instant::min)).timed_out() {
+                break;
+            }
+        }
+        // Writing a block that has lost messages makes a removal, so those who wait for removals wait one round more.
+        let after_removals = std::mem::replace(&mut self.after_removals, std::mem::take(&mut state.after_removals));
+        let records = state.index.cache.take_writes();
+        let collect = !after_removals.is_empty() || self.collect_at.is_some_and(|at| Instant::now() >= at);
+        let garbage = if collect { self.take_garbage(&mut state.index) } else { Garbage::default() };
+        let callbacks = std::mem::take(&mut state.callbacks);
+        Round { records, callbacks, garbage, after_removals, closing: state.closing }
+    }
+
+    fn take_garbage(&mut self, index: &mut Index) -> Garbage {
+        (self.collect_at, index.has_garbage) = (None, false);
+        let (active, config) = (self.active.as_ref().map(|active| active.id), &self.shared.config);
+        let dead = index.segments.extract_if(.., |segment, usage| usage.live == 0 && Some(*segment) != active);
+        let segments = dead.map(|(segment, _)| segment).collect();
+        let mut removals = std::mem::take(&mut index.removals);
+        removals.retain(|removal| index.segments.contains_key(&removal.segment));
+        let small = u64::from(config.segment_bytes / SMALL_SEGMENT);
+        let worthwhile = index.segments.iter().filter(|(id, usage)| Some(**id) != active || usage.total > small);
+        self.compaction.observe(worthwhile.map(|(id, usage)| (*id, *usage)), config.compaction_delay);
+        Garbage { removals, segments }
+    }
+
+    fn collect(&mut self, garbage: Garbage, sync: bool) -> Result<()> {
+        let directory = &self.shared.directory;
+        removals::append(directory, garbage.removals, sync)?;
+        if !garbage.segments.is_empty() && !self.copies.is_empty() {
+            for segment in std::mem::take(&mut self.copies) {
+                directory::sync(&directory.path(segment, Part::Records))?;
+            }
+            directory.sync()?;
+        }
+        garbage.segments.into_iter().try_for_each(|segment| directory.delete(segment))?;
+        if sync { directory.sync() } else { Ok(()) }
+    }
+
+    /// Appends records and enters them in the index.
+    fn write(&mut self, records: &[Bytes], sync: bool) -> Result<()> {
+        let mut locations = Vec::with_capacity(records.len());
+        for record in records {
+            locations.push(self.segment_with_room()?.append(record)?);
+        }
+        let Some(active) = self.active.as_mut().filter(|_| !records.is_empty()) else { return Ok(()) };
+        active.flush(sync)?;
+        let index = &mut self.shared.state.lock().index;
+        for (record, location) in records.iter().zip(locations) {
+            Summary::parse(record).into_iter().for_each(|summary| index.written(&summary, location));
+        }
+        Ok(())
+    }
+
+    fn segment_with_room(&mut self) -> Result<&mut ActiveSegment> {
+        if self.active.as_ref().is_some_and(|active| active.checkpoint.bytes >= self.shared.config.segment_bytes) {
+            self.seal()?;
+        }
+        match &mut self.active {
+            Some(active) => Ok(active),
+            vacant => {
+                self.last_segment += 1;
+                let active = ActiveSegment::create(&self.shared.directory, self.last_segment)?;
+                if self.shared.config.fsync {
+                    self.shared.directory.sync()?;
+                }
+                Ok(vacant.insert(active))
+            }
+        }
+    }
+
+    /// Ends the active segment and writes its checkpoint.
+    fn seal(&mut self) -> Result<()> {
+        let Some(mut active) = self.active.take() else { return Ok(()) };
+        active.flush(self.shared.config.fsync)?;
+        self.collect_at = Some(Instant::now());
+        checkpoint::save(&self.shared.directory.path(active.id, Part::Checkpoint), &active.checkpoint)
+    }
+
+    /// Does one step of compaction, if one is due.
+    fn compact(&mut self) -> Result<()> {
+        if !self.compaction.is_running() {
+            let Some((_, segment)) = self.compaction.next().filter(|(due, _)| *due <= Instant::now()) else {
+                return Ok(());
+            };
+            if segment == self.last_segment {
+                self.seal()?;
+            }
+            self.compaction.begin(&self.shared, segment);
+        }
+        let (records, from) = (self.compaction.step(&self.shared), self.last_segment);
+        if !records.is_empty() {
+            self.write(&records, false)?;
+            self.copies.extend(from..=self.last_segment);
+        }
+        Ok(())
+    }
+
+    fn close(mut self) -> Result<()> {
+        // Removals of a copied block are noted at the copy alone, so the original must not stay.
+        while self.compaction.is_running() {
+            self.compact()?;
+        }
+        self.seal()?;
+        let shared = Arc::clone(&self.shared);
+        let garbage = self.take_garbage(&mut shared.state.lock().index);
+        self.collect(garbage, false)?;
+        for segment in shared.directory.segments()? {
+            directory::sync(&shared.directory.path(segment, Part::Records))?;
+            directory::sync(&shared.directory.path(segment, Part::Removals))?;
+        }
+        shared.directory.sync()
+    }
+}
