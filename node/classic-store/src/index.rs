@@ -146,6 +146,17 @@ impl Index {
         }
     }
 
+    /// A queue's cached messages and bytes. Eviction goes by age, so they are its newest.
+    pub fn in_memory(&self, queue: GroupId) -> (u64, u64) {
+        let blocks = self.queues.get(&queue).into_iter().flat_map(|blocks| blocks.list.iter().rev());
+        let cached = blocks.filter(|block| block.live != 0).map_while(|block| {
+            let keys = block.body.map(Key::Body).into_iter().chain([Key::Block { queue, first: block.first }]);
+            let bytes: Option<usize> = keys.map(|key| self.cache.get(key).map(|record| record.len())).sum();
+            Some((u64::from(block.live.count_ones()), bytes? as u64))
+        });
+        cached.fold((0, 0), |sum, block| (sum.0 + block.0, sum.1 + block.1))
+    }
+
     /// The segments that hold something of a queue.
     pub fn segments_of(&self, queue: GroupId) -> BTreeSet<SegmentId> {
         let blocks = self.queues.get(&queue).into_iter().flat_map(|blocks| &blocks.list);

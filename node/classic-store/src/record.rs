@@ -24,8 +24,6 @@ pub(crate) type BodyId = std::num::NonZeroU64;
 pub struct NewMessage<'a> {
     /// What its queue knows of it; the sizes are those of `head` and `body`.
     pub entry: Entry,
-    /// Whether it survives a restart.
-    pub durable: bool,
     /// Its encoded head.
     pub head: &'a [u8],
     /// Its body.
@@ -123,7 +121,7 @@ pub(crate) fn encode_block(header: &BlockHeader, messages: &[NewMessage<'_>]) ->
 }
 
 /// The entries of a block's table, ascending.
-pub(crate) fn entries(first: u64, mut present: u64, mut table: &[u8]) -> impl Iterator<Item = Entry> {
+pub(crate) fn entries(first: u64, mut present: u64, durable: bool, mut table: &[u8]) -> impl Iterator<Item = Entry> {
     std::iter::from_fn(move || {
         let position = first + u64::from(present.trailing_zeros());
         present &= present.checked_sub(1)?;
@@ -136,6 +134,7 @@ pub(crate) fn entries(first: u64, mut present: u64, mut table: &[u8]) -> impl It
             body_size: body_size.try_into().ok()?,
             delivery_count: (state >> 8) as u32,
             priority: state as u8,
+            durable,
             redelivered: false,
         })
     })
@@ -161,7 +160,7 @@ impl OpenBlock {
         let summary @ Summary::Block { header, table } = Summary::parse(&record)? else { return None };
         let (mut offset, count) = (summary.encoded_len(), header.present.count_ones() as usize);
         let mut messages = Vec::with_capacity(count);
-        for entry in entries(header.first, header.present, table) {
+        for entry in entries(header.first, header.present, header.durable, table) {
             messages.push((entry, offset));
             offset += header.inline_len(&entry);
         }
@@ -181,7 +180,7 @@ impl OpenBlock {
         let kept = self.messages.iter().filter(|(entry, _)| live & bit(header.first, entry.position) != 0);
         let messages = kept.map(|&(entry, offset)| {
             let (head, body) = self.record[offset..][..header.inline_len(&entry)].split_at(entry.head_size as usize);
-            NewMessage { entry, durable: header.durable, head, body }
+            NewMessage { entry, head, body }
         });
         encode_block(&header, &messages.collect::<Vec<_>>())
     }

@@ -63,7 +63,7 @@ pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'
         };
         let live = blocks.iter().flat_map(|(block, offset)| {
             let mut table = &tables[*offset..];
-            let entries = record::entries(block.first, table.get_u64_le(), table);
+            let entries = record::entries(block.first, table.get_u64_le(), true, table);
             entries.filter(|entry| block.live & record::bit(block.first, entry.position) != 0)
         });
         let marked = |entry: Entry| Entry { redelivered: redelivered(entry.position), ..entry };

@@ -121,7 +121,7 @@ impl Store {
             let first = leading.entry.position;
             let present = block.iter().fold(0, |bits, message| bits | record::bit(first, message.entry.position));
             let body = has_shared_body(leading).then(|| self.add_body(leading.body));
-            let header = BlockHeader { queue, first, present, body, durable: leading.durable };
+            let header = BlockHeader { queue, first, present, body, durable: leading.entry.durable };
             blocks.push((header, record::encode_block(&header, block)));
             messages = rest;
         }
@@ -189,11 +189,12 @@ impl Store {
         self.remove_ranges(queue, std::iter::once(0..u64::MAX));
     }
 
-    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days.
-    pub fn quarantine_queue(&self, queue: GroupId) {
+    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days. Returns how many.
+    pub fn quarantine_queue(&self, queue: GroupId) -> usize {
         let segments = self.shared.state.lock().index.segments_of(queue);
-        segments.into_iter().for_each(|segment| self.shared.directory.quarantine(segment));
+        segments.iter().for_each(|segment| self.shared.directory.quarantine(*segment));
         self.delete_queue(queue);
+        segments.len()
     }
 
     fn remove_ranges(&self, queue: GroupId, ranges: impl Iterator<Item = Range<u64>>) {
@@ -203,6 +204,11 @@ impl Store {
         if index.has_garbage && !known {
             self.shared.work.notify_one();
         }
+    }
+
+    /// How many of a queue's messages are in memory, and the bytes of their records.
+    pub fn in_memory(&self, queue: GroupId) -> (u64, u64) {
+        self.shared.state.lock().index.in_memory(queue)
     }
 
     /// Disk and memory in use.
@@ -260,7 +266,7 @@ fn block_len(messages: &[NewMessage<'_>]) -> usize {
         bytes += message.entry.size() as usize;
         bytes <= BLOCK_BYTES
             && !has_shared_body(message)
-            && message.durable == first.durable
+            && message.entry.durable == first.entry.durable
             && message.entry.position - first.entry.position < BLOCK_SPAN
     };
     messages.iter().take_while(fits).count().max(1)

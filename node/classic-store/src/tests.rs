@@ -66,12 +66,12 @@ impl Fixture {
             body_size,
             delivery_count: position as u32 % 5,
             priority: position as u8,
+            durable,
             redelivered: false,
         };
         let all: Vec<_> = (*next..*next + count).map(entry).map(|entry| (entry, content(queue, &entry))).collect();
         *next += count;
-        let new =
-            all.iter().map(|(entry, all)| NewMessage { entry: *entry, durable, head: &all[..9], body: &all[9..] });
+        let new = all.iter().map(|(entry, all)| NewMessage { entry: *entry, head: &all[..9], body: &all[9..] });
         if self.store.append(GroupId(queue), &new.collect::<Vec<_>>()) {
             self.store.after_writes(|| {});
         }
@@ -183,7 +183,7 @@ proptest! {
     fn a_mangled_block_is_refused_or_read_without_a_panic(changes in proptest::collection::vec((0..60usize, any::<u8>()), 1..4)) {
         let entry = Entry { head_size: 1, body_size: 20, ..Entry::default() };
         let header = record::BlockHeader { queue: GroupId(1), first: 0, present: 1, body: None, durable: true };
-        let message = NewMessage { entry, durable: true, head: b"h", body: &[0; 20] };
+        let message = NewMessage { entry, head: b"h", body: &[0; 20] };
         let mut data = record::encode_block(&header, &[message]).to_vec();
         changes.into_iter().for_each(|(at, byte)| data[at] = byte);
         if let Some(block) = record::OpenBlock::parse(data.into()) {
@@ -197,7 +197,7 @@ fn transient_messages_reach_the_disk_only_beyond_the_cache_and_go_with_a_restart
     let mut f = Fixture::new(small());
     f.append(1, 10, 100, false);
     f.flush();
-    assert_eq!(f.store.stats().disk_bytes, 0);
+    assert_eq!((f.store.stats().disk_bytes, f.store.in_memory(GroupId(1)).0), (0, 10));
     f.append(1, 5000, 100, false);
     f.flush();
     assert!(f.store.stats().memory_bytes <= 20_000 && f.store.reader(GroupId(1)).cached(0).is_none());

@@ -29,6 +29,8 @@ pub struct Entry {
     pub delivery_count: u32,
     /// Its priority, not above the queue's highest.
     pub priority: u8,
+    /// Whether it survives a restart.
+    pub durable: bool,
     /// Whether it was, or may have been, handed out before.
     pub redelivered: bool,
 }
@@ -43,7 +45,10 @@ impl Entry {
     }
 
     fn state(&self) -> u64 {
-        u64::from(self.delivery_count) << 9 | u64::from(self.priority) << 1 | u64::from(self.redelivered)
+        u64::from(self.delivery_count) << 10
+            | u64::from(self.priority) << 2
+            | u64::from(self.durable) << 1
+            | u64::from(self.redelivered)
     }
 
     /// Writes the size, and whatever differs from the entry before.
@@ -77,8 +82,9 @@ impl Entry {
             expires_at_ms: before.expires_at_ms.wrapping_add_signed(later),
             head_size: if word & NEW_HEAD != 0 { reader.varint()? as u32 } else { before.head_size },
             body_size: (word >> 4) as u32,
-            delivery_count: (state >> 9) as u32,
-            priority: (state >> 1) as u8,
+            delivery_count: (state >> 10) as u32,
+            priority: (state >> 2) as u8,
+            durable: state & 2 != 0,
             redelivered: state & 1 != 0,
         })
     }
@@ -158,9 +164,9 @@ mod tests {
             for step in steps {
                 match step {
                     Some((position, expires_at_ms, body_size, delivery_count, priority, redelivered)) => {
-                        let head_size = body_size.swap_bytes();
+                        let (head_size, durable) = (body_size.swap_bytes(), position % 2 == 0);
                         let entry =
-                            Entry { position, expires_at_ms, head_size, body_size, delivery_count, priority, redelivered };
+                            Entry { position, expires_at_ms, head_size, body_size, delivery_count, priority, durable, redelivered };
                         packed.push(entry);
                         model.push_back(entry);
                     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Assigned, Command, ConsumerInfo, ConsumerTimeout, Delivered, Effect, Effects, Event, Events, Machine, Overview,
-    Published, Reply, Response,
+    Assigned, Command, ConsumerInfo, ConsumerTimeout, Content, Delivered, Effect, Effects, Event, Events, Machine,
+    Overview, Published, Reply, Response,
 };
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::effects::DeliverSlot;
@@ -65,13 +65,9 @@ impl Queue {
         match command {
             Command::RegisterEnqueuer { session } => return machine.register(session, fx),
             Command::Enqueue { origin, message } => {
-                match machine.publish(
-                    now_ms,
-                    origin,
-                    (message.meta_size(), message.body_size()),
-                    &Traits::default(),
-                    fx,
-                ) {
+                let content =
+                    Content { head_size: message.meta_size(), body_size: message.body_size(), durable: false };
+                match machine.publish(now_ms, origin, content, &Traits::default(), fx) {
                     Published::Enqueued(entry) => drop(self.content.insert(entry.position, message)),
                     Published::Duplicate => {}
                     Published::OutOfSequence { expected } => return Response::OutOfSequence { expected },

@@ -2,21 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use super::messages::Totals;
 use super::state::Machine;
 use crate::consumers::Seated;
 
 impl Machine {
     /// Recounts everything. For tests: it takes time in proportion to the messages in the queue.
     pub fn check_invariants(&self) -> Result<(), String> {
-        let ready_bytes = self.messages.iter().map(|m| u64::from(m.body_size)).sum();
         let held = || self.consumers.iter().flat_map(|c| c.held.iter().map(|(_, held)| held.entry));
-        let totals = self.messages.totals();
-        same("ready messages", self.messages.ready(), self.messages.iter().count() as u64)?;
-        same("ready bytes", totals.ready_bytes, ready_bytes)?;
-        same("held messages", totals.held, held().count() as u64)?;
-        same("held bytes", totals.held_bytes, held().map(|entry| u64::from(entry.body_size)).sum())?;
+        let mut totals = Totals::default();
+        self.messages.iter().for_each(|entry| totals.ready.count(1, &entry));
+        held().for_each(|entry| totals.held.count(1, &entry));
+        same("totals", self.messages.totals(), &totals)?;
         let positions: BTreeSet<_> = held().map(|entry| entry.position).collect();
-        same("positions", positions.len() as u64, totals.held)?;
+        same("positions", positions.len() as u64, totals.held.messages)?;
 
         let attached: Vec<_> = self.consumers.iter().filter(|c| c.attached()).collect();
         same("attached consumers", self.attached, attached.len() as u64)?;

@@ -4,13 +4,33 @@ use std::collections::BTreeMap;
 
 use super::entry::{Entry, Packed};
 
-/// Numbers of messages and bytes of their bodies.
+/// A number of messages, and the bytes of their bodies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Tally {
+    pub messages: u64,
+    pub bytes: u64,
+    /// The same of those that are not durable.
+    pub transient: u64,
+    pub transient_bytes: u64,
+}
+
+impl Tally {
+    /// Counts a message in (`sign` 1) or out (-1).
+    pub fn count(&mut self, sign: i64, entry: &Entry) {
+        let bytes = sign * i64::from(entry.body_size);
+        self.messages = self.messages.wrapping_add_signed(sign);
+        self.bytes = self.bytes.wrapping_add_signed(bytes);
+        if !entry.durable {
+            self.transient = self.transient.wrapping_add_signed(sign);
+            self.transient_bytes = self.transient_bytes.wrapping_add_signed(bytes);
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Totals {
-    pub ready: u64,
-    pub held: u64,
-    pub ready_bytes: u64,
-    pub held_bytes: u64,
+    pub ready: Tally,
+    pub held: Tally,
 }
 
 /// The ready messages of one priority.
@@ -41,7 +61,7 @@ pub(super) struct Messages {
 
 impl Messages {
     pub fn ready(&self) -> u64 {
-        self.totals.ready
+        self.totals.ready.messages
     }
 
     pub fn returned(&self) -> u64 {
@@ -58,8 +78,7 @@ impl Messages {
 
     /// Counts a message as ready, and returns the lane to put it in.
     fn admit(&mut self, entry: &Entry) -> &mut Lane {
-        self.totals.ready += 1;
-        self.totals.ready_bytes += u64::from(entry.body_size);
+        self.totals.ready.count(1, entry);
         let at = self.lanes.binary_search_by(|lane| entry.priority.cmp(&lane.priority)).unwrap_or_else(|at| {
             self.lanes.insert(at, Lane { priority: entry.priority, ..Lane::default() });
             at
@@ -70,8 +89,7 @@ impl Messages {
     /// Removes the head of the highest priority whose head is `wanted`.
     pub fn pop_if(&mut self, wanted: impl Fn(&Entry) -> bool) -> Option<Entry> {
         let entry = self.lanes.iter_mut().find(|lane| lane.front().is_some_and(&wanted))?.pop()?;
-        self.totals.ready -= 1;
-        self.totals.ready_bytes -= u64::from(entry.body_size);
+        self.totals.ready.count(-1, &entry);
         Some(entry)
     }
 
@@ -83,15 +101,13 @@ impl Messages {
     /// Hands out the next message: the caller holds it from here on.
     pub fn take(&mut self) -> Option<Entry> {
         let entry = self.pop()?;
-        self.totals.held_bytes += u64::from(entry.body_size);
-        self.totals.held += 1;
+        self.totals.held.count(1, &entry);
         Some(entry)
     }
 
     /// A held message is gone for good.
     pub fn release(&mut self, entry: &Entry) {
-        self.totals.held_bytes -= u64::from(entry.body_size);
-        self.totals.held -= 1;
+        self.totals.held.count(-1, entry);
     }
 
     /// A held message returns to its position.

@@ -40,7 +40,7 @@ pub use entry::Entry;
 pub use event::{Assigned, Event, Events};
 pub use in_memory::Queue;
 pub use overview::{ConsumerInfo, Overview};
-pub use publish::Published;
+pub use publish::{Content, Published};
 pub use state::Machine;
 
 /// The reply to an operation of a [`Machine`].

@@ -1,6 +1,7 @@
 //! What a queue shows of itself.
 
 use super::consumer::Consumer;
+use super::messages::Totals;
 use super::state::Machine;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 
@@ -56,17 +57,23 @@ impl Machine {
         let totals = self.messages.totals();
         let ready = self.messages.ready();
         Overview {
-            messages: ready + totals.held,
+            messages: ready + totals.held.messages,
             ready,
             ready_returned: self.messages.returned(),
-            unacked: totals.held,
-            bytes: totals.ready_bytes + totals.held_bytes,
-            bytes_ready: totals.ready_bytes,
-            bytes_unacked: totals.held_bytes,
+            unacked: totals.held.messages,
+            bytes: totals.ready.bytes + totals.held.bytes,
+            bytes_ready: totals.ready.bytes,
+            bytes_unacked: totals.held.bytes,
             consumers: self.attached,
             publishers: self.sessions.iter().filter(|(_, s)| s.enqueuer.is_some()).count() as u64,
             last_active_ms: self.last_active_ms,
         }
+    }
+
+    /// The messages that would not survive a restart, and the bytes of their bodies.
+    pub fn transient(&self) -> (u64, u64) {
+        let Totals { ready, held } = self.messages.totals();
+        (ready.transient + held.transient, ready.transient_bytes + held.transient_bytes)
     }
 
     /// The attached consumers in the order in which they came.

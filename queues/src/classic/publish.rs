@@ -17,6 +17,17 @@ use crate::retention;
 /// Runs of rejected publishes that are remembered exactly, per session.
 const MAX_REJECTED_RUNS: usize = 256;
 
+/// What the machine has to know of the content that its host keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Content {
+    /// Bytes of the head.
+    pub head_size: u32,
+    /// Bytes of the body.
+    pub body_size: u32,
+    /// Whether it survives a restart.
+    pub durable: bool,
+}
+
 /// What became of a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Published {
@@ -67,13 +78,12 @@ impl Machine {
         Response::Registered { next_seq: enqueuer.next_seq, blocked: false }
     }
 
-    /// Publishes a message with these `sizes` of head and body.
-    /// Without an `origin` it is neither sequenced nor deduplicated.
+    /// Publishes a message. Without an `origin` it is neither sequenced nor deduplicated.
     pub fn publish(
         &mut self,
         now_ms: u64,
         origin: Option<Origin>,
-        sizes: (u32, u32),
+        content: Content,
         attributes: &Traits,
         fx: &mut Events,
     ) -> Published {
@@ -88,8 +98,8 @@ impl Machine {
                 None => return Published::UnknownEnqueuer,
             }
         }
-        if self.config.overflow == Overflow::DropHead || !self.exceeds_limits_with(1, sizes.1) {
-            let entry = self.new_entry(now_ms, sizes, attributes);
+        if self.config.overflow == Overflow::DropHead || !self.exceeds_limits_with(1, content.body_size) {
+            let entry = self.new_entry(now_ms, content, attributes);
             self.messages.enqueue(entry);
             return Published::Enqueued(entry);
         }
@@ -99,7 +109,7 @@ impl Machine {
         if self.config.overflow == Overflow::RejectPublish {
             return Published::Rejected;
         }
-        let entry = self.new_entry(now_ms, sizes, attributes);
+        let entry = self.new_entry(now_ms, Content { durable: false, ..content }, attributes);
         self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
         Published::DeadLettered(entry)
     }
@@ -107,11 +117,16 @@ impl Machine {
     /// Whether the ready messages, with so many more, are over a length limit.
     pub(super) fn exceeds_limits_with(&self, messages: u64, bytes: u32) -> bool {
         let totals = self.messages.totals();
-        let length = (totals.ready + messages, totals.ready_bytes + u64::from(bytes));
+        let length = (totals.ready.messages + messages, totals.ready.bytes + u64::from(bytes));
         retention::exceeds(length, self.config.max_length, self.config.max_length_bytes)
     }
 
-    fn new_entry(&mut self, now_ms: u64, (head_size, body_size): (u32, u32), attributes: &Traits) -> Entry {
+    fn new_entry(
+        &mut self,
+        now_ms: u64,
+        Content { head_size, body_size, durable }: Content,
+        attributes: &Traits,
+    ) -> Entry {
         let position = self.next_position;
         self.next_position += 1;
         Entry {
@@ -126,6 +141,7 @@ impl Machine {
             body_size,
             delivery_count: attributes.delivery_count,
             priority: attributes.priority.unwrap_or(0).min(self.config.max_priority),
+            durable,
             redelivered: false,
         }
     }

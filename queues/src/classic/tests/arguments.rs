@@ -33,7 +33,15 @@ impl Host {
     }
 
     fn publish(&mut self, size: u32, priority: Option<u8>, ttl_ms: Option<u64>) -> Published {
-        self.act(|m, now, fx| m.publish(now, None, (9, size), &Traits { priority, ttl_ms, delivery_count: 0 }, fx))
+        self.act(|m, now, fx| {
+            m.publish(
+                now,
+                None,
+                Content { head_size: 9, body_size: size, durable: size > 5 },
+                &Traits { priority, ttl_ms, delivery_count: 0 },
+                fx,
+            )
+        })
     }
 
     fn attach(&mut self, attach: Attach) -> ConsumerKey {
@@ -105,7 +113,9 @@ fn drop_head_counts_ready_bytes_and_takes_an_oversized_message_too() {
 fn a_resend_of_a_rejected_publish_is_never_confirmed() {
     let mut h = Host::new(Config { max_length: Some(1), overflow: Overflow::RejectPublish, ..Config::default() });
     let send = |h: &mut Host, seq| {
-        h.act(|m, now, fx| m.publish(now, Some(Origin { session: session(1, 1), seq }), (9, 1), &Traits::default(), fx))
+        h.act(|m, now, fx| {
+            m.publish(now, Some(Origin { session: session(1, 1), seq }), Content::default(), &Traits::default(), fx)
+        })
     };
     for seq in (1..2000).step_by(2) {
         assert!(matches!(send(&mut h, seq), Published::Enqueued(_)));
