@@ -4,11 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::ConsumerSpec;
 use warren_broker::access::{Permission, Resource};
-use warren_broker::direct_reply::{NO_QUEUE, REPLY_TO};
-use warren_broker::queue::protocol::{QueueEvent, ToSession};
+use warren_broker::direct_reply::REPLY_TO;
 use warren_proto::amqp091::{
-    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty, FieldTable, Method,
-    ProtocolError, ReplyCode, ShortStr,
+    BasicCancel, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty, Egress, FieldTable, ProtocolError, ReplyCode,
+    ShortStr,
 };
 
 use super::{Answer, Channel, Context};
@@ -17,24 +16,12 @@ use crate::errors::from_broker;
 /// Arguments that only streams take.
 const STREAM_ARGUMENTS: [&str; 3] = ["x-stream-offset", "x-stream-filter", "x-stream-match-unfiltered"];
 
-/// How long a quorum queue's consumer may hold a message, in ms.
+/// How long a consumer may hold a message, in ms.
 const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
 impl Channel {
-    /// Runs `basic.consume`, `basic.cancel` or `basic.get`.
-    pub(super) async fn consume_class(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
-        match method {
-            Method::BasicConsume(consume) => self.consume(consume, context).await,
-            Method::BasicCancel(cancel) => self.cancel(cancel).await,
-            Method::BasicGet(get) => self.get(get, context).await,
-            other => {
-                debug_assert!(false, "neither consume, cancel nor get: {other:?}");
-                Err(ProtocolError::new(ReplyCode::CommandInvalid, "unexpected method"))
-            }
-        }
-    }
-
-    async fn consume(&mut self, consume: BasicConsume, context: &Context) -> Result<Answer, ProtocolError> {
+    /// Runs `basic.consume`.
+    pub(super) async fn consume(&mut self, consume: BasicConsume, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&consume.queue)?;
         if let Some(limit) = context.settings.consumer_max_per_channel
             && self.session.consumer_count() >= limit as usize
@@ -74,57 +61,28 @@ impl Channel {
         Ok(started)
     }
 
-    async fn cancel(&mut self, cancel: BasicCancel) -> Result<Answer, ProtocolError> {
-        self.end_consumer(&cancel.consumer_tag).await?;
-        match cancel.nowait {
-            true => Ok(Answer::Silence),
-            false => Ok(Answer::Method(BasicCancelOk { consumer_tag: cancel.consumer_tag }.into())),
-        }
-    }
-
-    /// Ends a consumer, and tells the client if it wants to hear of that.
-    pub(super) async fn revoke(&mut self, consumer_tag: ShortStr, context: &Context) -> Result<Answer, ProtocolError> {
-        self.end_consumer(&consumer_tag).await?;
-        match context.cancel_notify {
-            true => Ok(Answer::Method(BasicCancel { consumer_tag, nowait: true }.into())),
-            false => Ok(Answer::Silence),
-        }
-    }
-
-    async fn end_consumer(&mut self, tag: &ShortStr) -> Result<(), ProtocolError> {
-        if self.is_reply_consumer(tag.as_bytes()) {
-            self.replies = None;
-            return Ok(());
-        }
-        self.session.cancel(tag.as_bytes()).await.map_err(from_broker)
-    }
-
-    /// Looks at the user's permissions anew. The tag of a consumer whose queue it may not read any more.
-    pub fn recheck_permissions(&mut self, context: &Context) -> Option<ShortStr> {
+    /// Cancels the consumers whose queues the user may no longer read. A client that does not understand `basic.cancel`
+    /// gets a channel error instead.
+    pub fn revoke_consumers(&mut self, context: &Context, egress: &mut Egress) -> Result<(), ProtocolError> {
         let (user, vhost) = (&context.caller.user.name, &context.caller.vhost);
-        let mut lost = self.session.consumed().filter(|(_, queue)| {
-            context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).is_err()
+        let refused = self.session.consumed().filter_map(|(tag, queue)| {
+            let error = context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            Some((ShortStr::from_bytes(tag.clone()).ok()?, error))
         });
-        lost.find_map(|(tag, _)| ShortStr::from_bytes(tag.clone()).ok())
+        for (consumer_tag, error) in refused.collect::<Vec<_>>() {
+            if !context.cancel_notify {
+                return Err(from_broker(error));
+            }
+            tracing::warn!(consumer = consumer_tag.as_str(), reason = error.to_string(), "consumer cancelled");
+            self.session.cancel(consumer_tag.as_bytes());
+            self.session.cancelled(consumer_tag.as_bytes());
+            self.reply(BasicCancel { consumer_tag, nowait: true }.into(), context, egress);
+        }
+        Ok(())
     }
 
-    /// Forgets a consumer once all that its queue delivered was taken.
-    pub fn cancelled(&mut self, tag: &ShortStr) {
-        self.session.cancelled(tag.as_bytes());
-    }
-
-    /// An event that marks a place among the session's events.
-    pub fn marker(&self, context: &Context) -> ToSession {
-        let (session, leader) = (self.session.id(), context.broker.me());
-        ToSession { session, group: NO_QUEUE, leader, event: QueueEvent::Eol }
-    }
-
-    /// Whether an event is such a mark: no group has that id, so no queue says it.
-    pub fn is_marker(to: &ToSession) -> bool {
-        to.group == NO_QUEUE && matches!(to.event, QueueEvent::Eol)
-    }
-
-    async fn get(&mut self, get: BasicGet, context: &Context) -> Result<Answer, ProtocolError> {
+    /// Runs `basic.get`.
+    pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&get.queue)?;
         let target = context.broker.queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
         match self.session.get(&target, get.no_ack).await.map_err(from_broker)? {

@@ -8,6 +8,7 @@ mod publish;
 mod publish_cache;
 mod reply_to;
 mod topology;
+mod wait;
 
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ use crate::settings::Settings;
 use publish::Pending;
 use publish_cache::PublishCache;
 use reply_to::ReplyConsumer;
+pub use wait::TEARDOWN_TIMEOUT;
+use wait::Wait;
 
 /// What all channels of a connection share.
 pub struct Context {
@@ -46,30 +49,13 @@ pub enum Step {
     Done,
     /// This method waits for the metadata or for a queue.
     Slow(Method),
+    /// Later frames wait until [`Channel::poll_wait`] returns another step.
+    Park,
     /// The client closes the channel.
     Close,
 }
 
-/// Something that waits for the metadata or for a queue: see [`Channel::carry_out`].
-pub enum Task {
-    /// A method of the client's.
-    Method(Method),
-    /// The end of a consumer whose queue the user may not read any more.
-    Revoke(ShortStr),
-}
-
-impl Task {
-    /// The tag of the consumer that it ends.
-    pub fn cancels(&self) -> Option<ShortStr> {
-        match self {
-            Task::Method(Method::BasicCancel(cancel)) => Some(cancel.consumer_tag.clone()),
-            Task::Method(_) => None,
-            Task::Revoke(tag) => Some(tag.clone()),
-        }
-    }
-}
-
-/// What a task is answered with.
+/// What a slow method is answered with.
 pub enum Answer {
     /// Nothing: the client asked for no answer.
     Silence,
@@ -92,6 +78,8 @@ pub struct Channel {
     cache: PublishCache,
     /// The consumer of direct replies, if there is one.
     replies: Option<ReplyConsumer>,
+    /// Set while the channel is parked.
+    wait: Option<Box<Wait>>,
     /// What operators see of the channel.
     listed: Arc<warren_broker::Channel>,
     /// Something happened since that was told.
@@ -114,6 +102,7 @@ impl Channel {
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&caller.user.name), Arc::clone(&caller.vhost)),
             cache: PublishCache::default(),
             replies: None,
+            wait: None,
         }
     }
 
@@ -134,7 +123,8 @@ impl Channel {
 
     /// Whether a queue wants no more publishes for now.
     pub fn is_blocked(&self) -> bool {
-        self.session.is_blocked()
+        // A parked channel's publishes wait anyway, and those of other channels need not.
+        self.wait.is_none() && self.session.is_blocked()
     }
 
     /// Takes a frame.
@@ -210,9 +200,7 @@ impl Channel {
             | Method::ChannelFlow(_)
             | Method::AccessRequest(_) => {
                 if let Some(answer) = self.basic(method)? {
-                    // Returns of earlier publishes come first.
-                    self.write_outcomes(context, egress);
-                    answer.write_frame(self.number, egress.buffer());
+                    self.reply(answer, context, egress);
                 }
                 Ok(Step::Done)
             }
@@ -226,8 +214,8 @@ impl Channel {
             | Method::QueuePurge(_)
             | Method::QueueDelete(_)
             | Method::BasicConsume(_)
-            | Method::BasicCancel(_)
-            | Method::BasicGet(_) => Ok(Step::Slow(method)),
+            | Method::BasicGet(_) => Ok(self.in_order(method, context)),
+            Method::BasicCancel(cancel) => Ok(self.cancel(cancel, context, egress)),
             Method::ChannelClose(_) => Ok(Step::Close),
             // The client's answers to what the server sent on its own.
             Method::BasicCancelOk(_) | Method::ChannelFlowOk(_) => Ok(Step::Done),
@@ -243,18 +231,19 @@ impl Channel {
         }
     }
 
-    /// Carries out a task.
-    pub async fn carry_out(&mut self, task: Task, context: &Context) -> Result<Answer, ProtocolError> {
-        let method = match task {
-            Task::Method(method) => method,
-            Task::Revoke(tag) => return self.revoke(tag, context).await,
-        };
+    /// Writes a reply, after the returns of earlier publishes.
+    fn reply(&mut self, method: Method, context: &Context, egress: &mut Egress) {
+        self.write_outcomes(context, egress);
+        method.write_frame(self.number, egress.buffer());
+    }
+
+    /// Runs a method that waits for the metadata or for a queue.
+    pub async fn carry_out(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
         let ids = method.ids();
         let answer = match method {
             Method::ChannelOpen(_) => admit(context).await,
-            Method::BasicConsume(_) | Method::BasicCancel(_) | Method::BasicGet(_) => {
-                self.consume_class(method, context).await
-            }
+            Method::BasicConsume(consume) => self.consume(consume, context).await,
+            Method::BasicGet(get) => self.get(get, context).await,
             method => self.topology(method, context).await,
         };
         answer.map_err(|e| e.in_method(ids))
@@ -285,12 +274,12 @@ impl Channel {
 
     /// Whether something waits for an answer.
     pub fn is_waiting(&self) -> bool {
-        self.session.is_waiting()
+        self.wait.is_some() || self.session.is_waiting()
     }
 
     /// Whether [`Channel::tick`] is to be called.
     pub fn needs_tick(&self) -> bool {
-        self.session.needs_tick()
+        self.wait.is_some() || self.session.needs_tick()
     }
 
     /// A node is reachable again.

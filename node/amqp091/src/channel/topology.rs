@@ -106,11 +106,12 @@ impl Channel {
 
     async fn queue_delete(&mut self, delete: QueueDelete, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&delete.queue)?;
-        let deleted = context
-            .broker
-            .queue_delete(&context.caller, &queue, delete.if_unused, delete.if_empty)
-            .await
-            .map_err(from_broker)?;
+        let Context { broker, caller, .. } = context;
+        let deleted = match broker.queue_delete(caller, &queue, delete.if_unused, delete.if_empty).await {
+            // Somebody else deleted it meanwhile.
+            Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, &queue).is_none() => 0,
+            outcome => outcome.map_err(from_broker)?,
+        };
         Ok(answer(delete.nowait, QueueDeleteOk { message_count: count(deleted) }))
     }
 }

@@ -1,6 +1,7 @@
 //! A connection after its handshake: the loop that everything happens in, and the goodbye.
 
 mod busy;
+mod parked;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -27,9 +28,9 @@ use super::blocked::{self, Blocked};
 use super::handshake::Opened;
 use super::link::{FLUSH_AT, Link, LinkError, Wake};
 use super::{Ends, close_method};
-use crate::channel::{Channel, Context, Step, Task};
+use crate::channel::{Channel, Context, Step, TEARDOWN_TIMEOUT};
 use crate::settings::Settings;
-use busy::{Busy, Late, Operation, SESSION_END};
+use busy::{Busy, Late, Operation};
 
 /// How often channels are looked at while something of theirs waits for an answer.
 const TICK: Duration = Duration::from_millis(100);
@@ -87,7 +88,9 @@ pub struct Running {
     channels: FxHashMap<u16, Slot>,
     /// What busy channels are at.
     operations: FuturesUnordered<Operation>,
-    /// Bytes of frames that wait for busy channels.
+    /// Parked channels, with the frames that wait for them.
+    parked: FxHashMap<u16, VecDeque<Frame>>,
+    /// Bytes of frames that wait for busy and parked channels.
     backlog: usize,
     /// Bytes of message bodies that do.
     bodies: usize,
@@ -164,6 +167,7 @@ impl Running {
             sender,
             channels: FxHashMap::default(),
             operations: FuturesUnordered::new(),
+            parked: FxHashMap::default(),
             backlog: 0,
             bodies: 0,
             left: None,
@@ -211,7 +215,7 @@ impl Running {
         // What came behind `connection.open` in one packet.
         self.received()?;
         loop {
-            if self.operations.is_empty()
+            if !self.has_unfinished_methods()
                 && let Some(error) = self.left.take()
             {
                 return Err(error.into());
@@ -222,7 +226,7 @@ impl Running {
                     Ok(Wake::Received) => self.received()?,
                     Ok(Wake::Wrote) => self.resume()?,
                     // What it sent before counts, also what waits for busy channels.
-                    Err(error) if !self.operations.is_empty() => {
+                    Err(error) if self.has_unfinished_methods() => {
                         self.link.end();
                         self.left = Some(error);
                     }
@@ -286,6 +290,7 @@ impl Running {
 
     /// Goes on with frames that came late or were held, if nothing holds them any more.
     fn resume(&mut self) -> Result<(), End> {
+        self.poll_parked()?;
         if self.held.is_none() && self.late.is_empty() {
             return Ok(());
         }
@@ -314,7 +319,7 @@ impl Running {
     fn must_hold(&self, frame: &Frame) -> bool {
         self.link.is_clogged()
             || (self.holding && is_publish(frame))
-            || (!self.operations.is_empty() && self.must_wait(frame))
+            || (self.has_unfinished_methods() && self.must_wait(frame))
     }
 
     fn keep(&mut self, first: Frame, rest: Frames) {
@@ -377,6 +382,12 @@ impl Running {
             return self.connection_frame(frame);
         }
         let number = frame.channel;
+        if !self.parked.is_empty()
+            && let Some(frames) = self.parked.get_mut(&number)
+        {
+            frames.push_back(busy::detach(frame, &mut self.backlog));
+            return Ok(());
+        }
         let channel = match self.channels.get_mut(&number) {
             Some(Slot::Open(channel)) => channel,
             Some(Slot::Busy(busy)) => {
@@ -395,7 +406,18 @@ impl Running {
         }
         match channel.frame(frame, &self.context, &mut self.arena, &mut self.link.egress) {
             Ok(Step::Done) => Ok(()),
-            Ok(Step::Slow(method)) => self.begin(number, Task::Method(method)),
+            step => self.step(number, step),
+        }
+    }
+
+    fn step(&mut self, number: u16, step: Result<Step, ProtocolError>) -> Result<(), End> {
+        match step {
+            Ok(Step::Done) => Ok(()),
+            Ok(Step::Park) => {
+                self.parked.entry(number).or_default();
+                Ok(())
+            }
+            Ok(Step::Slow(method)) => self.begin(number, method),
             Ok(Step::Close) => self.close_channel(number, None),
             Err(error) => self.fault(number, error),
         }
@@ -467,7 +489,7 @@ impl Running {
         self.sessions.insert(channel.session_id(), number);
         self.channels.insert(number, Slot::Open(Box::new(channel)));
         if self.context.broker.limits_channels_of(&self.context.caller.user.name) {
-            return self.begin(number, Task::Method(open.into()));
+            return self.begin(number, open.into());
         }
         ChannelOpenOk::default().write_frame(number, self.link.egress.buffer());
         Ok(())
@@ -517,6 +539,22 @@ impl Running {
             self.revoke(number)?;
         }
         self.link.send(0, &ConnectionUpdateSecretOk::default().into());
+        Ok(())
+    }
+
+    /// Cancels a channel's consumers that have lost their read permission.
+    fn revoke(&mut self, number: u16) -> Result<(), End> {
+        match self.channels.get_mut(&number) {
+            Some(Slot::Open(channel)) => {
+                self.active = true;
+                self.touched.push(number);
+                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.link.egress) {
+                    return self.fault(number, error);
+                }
+            }
+            Some(Slot::Busy(busy)) => busy.recheck = true,
+            Some(Slot::Closing) | None => {}
+        }
         Ok(())
     }
 
@@ -710,7 +748,7 @@ impl Running {
                     let _ = session.await;
                 }
             };
-            let _ = tokio::time::timeout(SESSION_END, all).await;
+            let _ = tokio::time::timeout(TEARDOWN_TIMEOUT, all).await;
             broker.delete_exclusive_queues(id).await;
         }
     }

@@ -35,16 +35,23 @@ impl Session {
         // Answers that were on their way to the connection are lost to the session: ask again soon.
         let now = Instant::now();
         for client in self.clients.values_mut() {
-            client.hurry(now);
+            client.hurry(now, &mut self.outbox);
         }
         tokio::spawn(async move {
             let deadline = tokio::time::Instant::now() + LINGER;
             let mut tick = tokio::time::interval(LINGER_TICK);
             let mut discard = Vec::new();
+            let mut done = Some(done);
             loop {
                 self.leave_idle_queues();
                 if self.clients.values().all(|c| c.gone || c.is_idle()) {
                     break;
+                }
+                // Nobody is kept waiting for a node that is down.
+                if self.clients.values().all(|c| c.gone || c.is_idle() || c.is_away())
+                    && let Some(done) = done.take()
+                {
+                    let _ = done.send(());
                 }
                 tokio::select! {
                     event = receiver.recv() => match event {
@@ -65,7 +72,9 @@ impl Session {
             for session in self.identities() {
                 self.broker.sessions().unregister(session);
             }
-            let _ = done.send(());
+            if let Some(done) = done {
+                let _ = done.send(());
+            }
         });
         closed
     }

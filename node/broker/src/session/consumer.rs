@@ -50,6 +50,8 @@ pub(super) struct SessionConsumer {
     pub next_msg_id: u64,
     /// A gap was seen: only an answer to `Redeliver` is taken.
     pub resync: Option<Resync>,
+    /// Its cancel is on the way to the queue. It still takes deliveries.
+    pub cancelling: bool,
     pub cancelled: bool,
     /// Its deliveries count against a limit of the whole session.
     pub shares_window: bool,

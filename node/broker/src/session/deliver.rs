@@ -177,9 +177,7 @@ impl Session {
             self.next_correlation += 1;
             client.command(self.next_correlation, QueueRequest::Cancel { tag: handle.tag });
         }
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
-        }
+        self.mark_dirty(group);
     }
 }
 

@@ -78,7 +78,9 @@ impl Session {
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
             consumer.cancelled = true;
             self.by_tag.remove(&consumer.tag);
-            out.push(Output::Cancelled { tag: consumer.tag.clone() });
+            if !consumer.cancelling {
+                out.push(Output::Cancelled { tag: consumer.tag.clone() });
+            }
         }
         self.forget_gone(group);
     }

@@ -11,7 +11,7 @@ use super::deliver::{Delivered, counted};
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, no_queue};
 use crate::queue::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 
 impl Session {
@@ -29,6 +29,7 @@ impl Session {
         let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
         let (key, message, ready) = match self.broker.call_queue(self.me, target, request).await? {
             QueueReply::Got { key, message, ready } => (key, message, ready),
+            QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),
             QueueReply::Empty => return Ok(None),
             QueueReply::SingleActive => {
                 return Err(BrokerError::ResourceLocked(format!(
@@ -57,6 +58,7 @@ impl Session {
                 unanswered: 1,
                 next_msg_id: message.msg_id + 1,
                 resync: None,
+                cancelling: false,
                 cancelled: true,
                 shares_window: false,
                 attach: None,
@@ -81,8 +83,6 @@ impl Session {
         let Some(client) = self.clients.get_mut(&group).filter(|_| !has_it) else { return };
         let handle = ConsumerHandle { tag: Bytes::new(), key };
         client.settle(&handle, Settlement::Requeue { failed: false }, message.msg_id);
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
-        }
+        self.mark_dirty(group);
     }
 }

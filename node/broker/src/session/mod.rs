@@ -4,6 +4,7 @@
 //! each queue what it got since the last flush as one request. What queues answer arrives through the connection's
 //! [`EventReceiver`](registry::EventReceiver) and is given to [`Session::handle`].
 
+mod barrier;
 mod close;
 pub mod confirms;
 mod consumer;
@@ -31,7 +32,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use crate::error::BrokerError;
 use crate::node::Broker;
-use crate::queue::protocol::{QueueReply, ToQueue};
+use crate::queue::protocol::{QueueReply, QueueRequest, ToQueue};
 use confirms::{Confirms, Token};
 use consumer::SessionConsumer;
 use queue_client::QueueClient;
@@ -39,6 +40,7 @@ use registry::EventSender;
 use unacked::UnackedDeliveries;
 use window::SharedWindow;
 
+pub use barrier::Barrier;
 pub use consumer::{ConsumerSpec, client_tag};
 pub use deliver::{Delivered, Output};
 pub use publish::PublishOptions;
@@ -117,9 +119,28 @@ impl Session {
         })
     }
 
+    /// Adds an idempotent command to the next flush and returns its correlation. `None` if the queue is gone.
+    fn command(&mut self, group: GroupId, request: QueueRequest) -> Option<u64> {
+        let client = self.clients.get_mut(&group).filter(|client| !client.gone)?;
+        if let QueueRequest::Attach { tag, .. } | QueueRequest::Cancel { tag } = &request {
+            client.withdraw_attach(tag);
+        }
+        self.next_correlation += 1;
+        client.command(self.next_correlation, request);
+        self.mark_dirty(group);
+        Some(self.next_correlation)
+    }
+
+    /// Includes a queue in the next flush.
+    fn mark_dirty(&mut self, group: GroupId) {
+        if !self.dirty.contains(&group) {
+            self.dirty.push(group);
+        }
+    }
+
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
-        if self.dirty.is_empty() {
+        if self.dirty.is_empty() && self.outbox.is_empty() {
             return;
         }
         let now = Instant::now();

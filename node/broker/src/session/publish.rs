@@ -124,8 +124,6 @@ impl Session {
             self.broker.sessions().unregister(client.enqueuer);
         }
         client.renew(self.broker.sessions().register(self.events.clone()));
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
-        }
+        self.mark_dirty(group);
     }
 }

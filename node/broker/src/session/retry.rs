@@ -71,9 +71,7 @@ impl Session {
         if let Some(client) = self.clients.get_mut(&group) {
             self.next_correlation += 1;
             client.recheck(self.next_correlation, now);
-            if !self.dirty.contains(&group) {
-                self.dirty.push(group);
-            }
+            self.mark_dirty(group);
         }
     }
 

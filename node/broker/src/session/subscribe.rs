@@ -8,11 +8,12 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queues::MsgIds;
 
+use super::barrier::Barrier;
 use super::consumer::{ConsumerSpec, SessionConsumer, client_tag};
 use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
 use super::{Session, unexpected};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, no_queue};
 use crate::queue::protocol::{QueueReply, QueueRequest};
 
 impl Session {
@@ -69,6 +70,7 @@ impl Session {
             unanswered: 0,
             next_msg_id: 0,
             resync: None,
+            cancelling: false,
             cancelled: false,
             shares_window: target.kind == QueueKind::Classic && !spec.no_ack,
             attach: Some(Box::new(request.clone())),
@@ -91,6 +93,7 @@ impl Session {
                 "queue '{}' in vhost '{}' in exclusive use",
                 target.name, target.vhost
             )),
+            Ok((_, QueueReply::NotFound)) => no_queue(&target.vhost, &target.name),
             Ok((_, other)) => unexpected(&other),
             Err(error) => error,
         };
@@ -99,44 +102,39 @@ impl Session {
         Err(failure)
     }
 
-    /// Ends a subscription at its queue; what it delivered stays answerable. Unknown tags are fine. Deliveries that the
-    /// queue made before are still on their way: take them with [`handle`](Self::handle), then call
-    /// [`cancelled`](Self::cancelled).
-    pub async fn cancel(&mut self, tag: &[u8]) -> Result<(), BrokerError> {
-        let Some(&number) = self.by_tag.get(tag) else { return Ok(()) };
+    /// Cancels a consumer; its deliveries can still be settled. `None` for an unknown tag.
+    ///
+    /// This cannot fail: the cancel is resent until the queue has applied it or is gone. Deliveries keep arriving until
+    /// [`cancelled`](Self::cancelled) is called, normally once the barrier has passed.
+    pub fn cancel(&mut self, tag: &[u8]) -> Option<Barrier> {
+        let number = *self.by_tag.get(tag)?;
         self.flush();
-        let consumer = &self.consumers[number as usize];
+        let consumer = &mut self.consumers[number as usize];
+        consumer.cancelling = true;
         let (group, tag) = (consumer.group, consumer.handle.tag.clone());
-        match self.clients.get(&group).filter(|c| !c.gone) {
-            Some(client) => {
-                let target = Arc::clone(&client.target);
-                self.broker.call_queue(self.me, &target, QueueRequest::Cancel { tag }).await.map(|_| ())
-            }
-            None => Ok(()),
-        }
+        self.command(group, QueueRequest::Cancel { tag });
+        Some(self.barrier(group))
     }
 
-    /// Forgets a consumer that was [cancelled](Self::cancel): what still comes for it goes back to its queue.
+    /// Forgets a consumer that was [cancelled](Self::cancel), and requeues what has not reached the client.
     pub fn cancelled(&mut self, tag: &[u8]) {
         let Some(number) = self.by_tag.remove(tag) else { return };
+        let consumer = &self.consumers[number as usize];
+        if let Some(client) = self.clients.get_mut(&consumer.group).filter(|client| !client.gone) {
+            client.give_back_from(&consumer.handle, consumer.next_msg_id);
+            self.mark_dirty(consumer.group);
+        }
+        self.retire(number);
+        self.serve_waiting();
+    }
+
+    /// Keeps a consumer only for as long as it has unacknowledged deliveries.
+    fn retire(&mut self, number: u32) {
         let consumer = &mut self.consumers[number as usize];
         consumer.cancelled = true;
-        if let Some(client) = self.clients.get_mut(&consumer.group).filter(|client| !client.gone) {
-            // What was dropped on the way is still assigned to it.
-            client.give_back_from(&consumer.handle, consumer.next_msg_id);
-            if consumer.attaching.is_some() {
-                // It is being subscribed again.
-                self.next_correlation += 1;
-                client.command(self.next_correlation, QueueRequest::Cancel { tag: consumer.handle.tag.clone() });
-            }
-            if !self.dirty.contains(&consumer.group) {
-                self.dirty.push(consumer.group);
-            }
-        }
         if consumer.unanswered == 0 {
             self.consumers.remove(number as usize);
         }
-        self.send();
     }
 
     /// The subscription that a queue knows by that tag, unless it was cancelled.
@@ -146,34 +144,32 @@ impl Session {
         (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
     }
 
-    /// The queue does not know a consumer: it was started anew, or took the session for lost. It is subscribed again. What it was
-    /// given before is the queue's again, so answers to that must not be taken for answers to what comes now.
+    /// Reattaches a consumer that its queue has forgotten: the queue restarted, or took the session for lost.
     pub(super) fn attach_again(&mut self, number: u32) {
+        let consumer = &self.consumers[number as usize];
+        let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
+        let Some(correlation) = self.command(consumer.group, *attach) else { return };
+        let number = self.replace_consumer(number);
+        self.consumers[number as usize].attaching = Some(correlation);
+    }
+
+    /// Continues a subscription under a new number. Earlier deliveries stay with the old one and its key, so that a late
+    /// acknowledgement cannot settle a new delivery with the same message id.
+    pub(super) fn replace_consumer(&mut self, number: u32) -> u32 {
         let old = &mut self.consumers[number as usize];
-        let group = old.group;
-        let (Some(client), Some(attach)) = (self.clients.get_mut(&group), old.attach.take()) else { return };
-        self.next_correlation += 1;
-        client.command(self.next_correlation, (*attach).clone());
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
-        }
-        old.cancelled = true;
         let new = SessionConsumer {
             tag: old.tag.clone(),
             handle: old.handle.clone(),
             unanswered: 0,
             resync: None,
-            cancelled: false,
-            attach: Some(attach),
-            attaching: Some(self.next_correlation),
+            attach: old.attach.take(),
             ..*old
         };
-        if old.unanswered == 0 {
-            self.consumers.remove(number as usize);
-        }
+        self.retire(number);
         let tag = new.tag.clone();
         let number = self.consumers.insert(new) as u32;
         self.by_tag.insert(tag, number);
+        number
     }
 
     /// Perhaps the queue's answer to that. A consumer that it does not take ends.
@@ -219,19 +215,9 @@ impl Session {
         }
         // Said again by the next leader.
         let Some(number) = self.subscription(group, &handle.tag) else { return };
-        let Some(client) = self.clients.get_mut(&group) else { return };
-        self.next_correlation += 1;
-        client.command(self.next_correlation, QueueRequest::Cancel { tag: handle.tag.clone() });
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
-        }
-        let consumer = &mut self.consumers[number as usize];
-        let tag = consumer.tag.clone();
-        self.by_tag.remove(&tag);
-        consumer.cancelled = true;
-        if consumer.unanswered == 0 {
-            self.consumers.remove(number as usize);
-        }
+        let tag = self.consumers[number as usize].tag.clone();
+        self.cancel(&tag);
+        self.cancelled(&tag);
         out.push(Output::TimedOut { tag: Some(tag), queue, count });
     }
 }

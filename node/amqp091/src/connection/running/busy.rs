@@ -6,28 +6,24 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
-use warren_broker::SessionEvent;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::ToSession;
-use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, ProtocolError, ShortStr};
+use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
-use crate::channel::{Answer, Channel, Task};
+use crate::channel::{Answer, Channel, TEARDOWN_TIMEOUT};
 
 /// Bytes of frames that may wait for a connection's busy channels: once they do, the next frame for one of them ends the reading.
 /// And as many of message bodies: then deliveries are dropped, to be asked for again by their channel.
 const ROOM: usize = 8 << 20;
 /// Late frames handled as one batch.
 const BATCH: usize = 256 << 10;
-/// How long the end of a session may take before the client is answered nevertheless.
-pub const SESSION_END: Duration = Duration::from_secs(5);
 
 /// Something slow that a channel is at.
 pub type Operation = Pin<Box<dyn Future<Output = Done> + Send>>;
@@ -40,12 +36,7 @@ pub struct Done {
 
 enum Outcome {
     /// The channel is back.
-    Back {
-        channel: Box<Channel>,
-        /// The consumer that was to be ended.
-        cancelled: Option<ShortStr>,
-        answer: Result<Answer, ProtocolError>,
-    },
+    Back { channel: Box<Channel>, answer: Result<Answer, ProtocolError> },
     /// Its session has ended: since the client closed the channel, or because of an error.
     Ended { error: Option<ProtocolError>, in_time: bool },
 }
@@ -70,10 +61,10 @@ pub struct Busy {
     missed: FxHashSet<GroupId>,
     /// Nodes that are back.
     back: FxHashSet<NodeId>,
-    /// Tells the operation that its mark has come. Dropped when the connection ends, which ends the operation.
-    signal: Option<oneshot::Sender<()>>,
+    /// Dropped when the connection ends, which ends the operation.
+    _abort: Option<oneshot::Sender<()>>,
     /// Permissions are to be looked at anew.
-    recheck: bool,
+    pub recheck: bool,
     /// The channel ends with an error: of what the client still sends, only its own goodbye counts.
     failed: bool,
 }
@@ -84,21 +75,11 @@ impl Busy {
         if self.failed && method_of(&frame) != Some(ChannelClose::IDS) {
             return;
         }
-        // As it is, it would hold all that was read with it.
-        let payload = Bytes::copy_from_slice(&frame.payload);
-        *backlog += size(&frame);
-        self.frames.push_back(Frame { payload, ..frame });
+        self.frames.push_back(detach(frame, backlog));
     }
 
     /// Keeps an event for later. `bodies` are those that wait for all busy channels.
     pub fn keep_event(&mut self, to: ToSession, bodies: &mut usize) {
-        if Channel::is_marker(&to) {
-            if let Some(signal) = self.signal.take() {
-                // Fails only if the operation has ended by itself.
-                let _ = signal.send(());
-            }
-            return;
-        }
         let bytes = to.event.body_bytes();
         // What is behind a gap is of no use either. A direct reply has no queue that could be asked for it again.
         let droppable = bytes > 0 && to.group != NO_QUEUE;
@@ -121,10 +102,16 @@ impl Busy {
     }
 }
 
-/// Frames that came for a channel while it was busy.
+/// Frames that came for a channel while it was busy or parked.
 pub struct Late {
-    number: u16,
-    frames: VecDeque<Frame>,
+    pub number: u16,
+    pub frames: VecDeque<Frame>,
+}
+
+/// Copies a frame that has to wait, so that it does not pin the read buffer, and adds it to `backlog`.
+pub fn detach(frame: Frame, backlog: &mut usize) -> Frame {
+    *backlog += size(&frame);
+    Frame { payload: Bytes::copy_from_slice(&frame.payload), ..frame }
 }
 
 /// Bytes that a frame counts for while it waits.
@@ -138,19 +125,20 @@ impl Running {
         match frame.channel {
             // What the client sent before it said goodbye counts.
             0 => method_of(frame) == Some(ConnectionClose::IDS),
-            number => self.backlog >= ROOM && matches!(self.channels.get(&number), Some(Slot::Busy(_))),
+            number => {
+                self.backlog >= ROOM
+                    && (self.parked.contains_key(&number) || matches!(self.channels.get(&number), Some(Slot::Busy(_))))
+            }
         }
     }
 
-    /// Has a channel carry out a task.
-    pub(super) fn begin(&mut self, number: u16, task: Task) -> Result<(), End> {
+    /// Has a channel carry out a slow method.
+    pub(super) fn begin(&mut self, number: u16, method: Method) -> Result<(), End> {
         // Whatever was gathered must not wait for the metadata or for a queue.
         self.end_batch()?;
         let Some(Slot::Open(mut channel)) = self.channels.remove(&number) else { return Ok(()) };
-        let (signal, mut signalled) = oneshot::channel();
-        // After a consumer that was ended may come another one.
-        let recheck = matches!(task, Task::Revoke(_));
-        let busy = Busy { signal: Some(signal), recheck, ..Busy::default() };
+        let (abort, aborted) = oneshot::channel();
+        let busy = Busy { _abort: Some(abort), ..Busy::default() };
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
         // While it is away it cannot be asked which are its own.
         self.sessions.extend(channel.session_ids().into_iter().map(|session| (session, number)));
@@ -158,24 +146,14 @@ impl Running {
         self.blocking.remove(&number);
         self.note_holding();
 
-        let (context, events) = (Arc::clone(&self.context), self.sender.clone());
+        let context = Arc::clone(&self.context);
         self.operations.push(Box::pin(async move {
-            let cancelled = task.cancels();
             let answer = tokio::select! {
                 biased;
-                answer = channel.carry_out(task, &context) => answer,
-                // The connection ends.
-                _ = &mut signalled => {
-                    let outcome = Outcome::Back { channel, cancelled: None, answer: Ok(Answer::Silence) };
-                    return Done { number, outcome };
-                }
+                answer = channel.carry_out(method, &context) => answer,
+                _ = aborted => Ok(Answer::Silence),
             };
-            if cancelled.is_some() && answer.is_ok() {
-                // What the queue delivered before it knew of the cancel is the client's.
-                events.send(SessionEvent::Queue(channel.marker(&context)));
-                let _ = signalled.await;
-            }
-            Done { number, outcome: Outcome::Back { channel, cancelled, answer } }
+            Done { number, outcome: Outcome::Back { channel, answer } }
         }));
         Ok(())
     }
@@ -186,11 +164,12 @@ impl Running {
         let Some(Slot::Open(channel)) = self.channels.remove(&number) else { return Ok(()) };
         let busy = Busy { failed: error.is_some(), ..Busy::default() };
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
+        self.unpark(number);
         self.registered.close_channel(number);
         self.sessions.retain(|_, of| *of != number);
         self.blocking.remove(&number);
         self.note_holding();
-        let ended = tokio::time::timeout(SESSION_END, channel.close());
+        let ended = tokio::time::timeout(TEARDOWN_TIMEOUT, channel.close());
         self.operations.push(Box::pin(async move {
             let in_time = ended.await.is_ok();
             Done { number, outcome: Outcome::Ended { error, in_time } }
@@ -198,37 +177,15 @@ impl Running {
         Ok(())
     }
 
-    /// Ends consumers of a channel that may not read their queues any more, one after the other.
-    pub(super) fn revoke(&mut self, number: u16) -> Result<(), End> {
-        match self.channels.get_mut(&number) {
-            Some(Slot::Open(channel)) => match channel.recheck_permissions(&self.context) {
-                Some(tag) => self.begin(number, Task::Revoke(tag)),
-                None => Ok(()),
-            },
-            Some(Slot::Busy(busy)) => {
-                busy.recheck = true;
-                Ok(())
-            }
-            Some(Slot::Closing) | None => Ok(()),
-        }
-    }
-
     /// Takes what an operation came to. What waited for the channel follows: its events at once, its frames with the next
     /// [`resume`](Self::resume).
     pub(super) fn done(&mut self, Done { number, outcome }: Done) -> Result<(), End> {
         let Some(Slot::Busy(mut busy)) = self.channels.remove(&number) else { return Ok(()) };
         match outcome {
-            Outcome::Back { channel, cancelled, answer } => {
+            Outcome::Back { channel, answer } => {
                 self.channels.insert(number, Slot::Open(channel));
                 self.active = true;
                 self.touched.push(number);
-                if let (Some(tag), Ok(_)) = (cancelled, &answer) {
-                    // What the queue delivered before comes before cancel-ok.
-                    self.catch_up(number, &mut busy);
-                    if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
-                        channel.cancelled(&tag);
-                    }
-                }
                 match answer {
                     Ok(answer) => self.answer(number, answer),
                     Err(error) => {
@@ -237,11 +194,11 @@ impl Running {
                         self.fault(number, error)?;
                     }
                 }
-                self.catch_up(number, &mut busy);
-                self.end_faulty()?;
                 if busy.recheck {
                     self.revoke(number)?;
                 }
+                self.catch_up(number, &mut busy);
+                self.end_faulty()?;
             }
             Outcome::Ended { error, in_time } => {
                 if !in_time {
@@ -313,6 +270,10 @@ impl Running {
             loop {
                 if let Some(Slot::Busy(busy)) = self.channels.get_mut(&number) {
                     busy.frames = frames;
+                    break;
+                }
+                if let Some(parked) = self.parked.get_mut(&number) {
+                    *parked = frames;
                     break;
                 }
                 let Some(frame) = frames.pop_front() else { break };

@@ -1,0 +1,106 @@
+//! Methods that wait until queues have applied what the channel sent earlier.
+//!
+//! The channel is *parked* meanwhile: it handles events from queues, but no frames from the client.
+
+use std::time::{Duration, Instant};
+
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::session::Barrier;
+use warren_proto::amqp091::{BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr};
+
+use super::{Channel, Context, Step};
+
+/// How long a cancel, delete or close waits for a queue without a leader. It then succeeds regardless.
+pub const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a channel is parked, and until when at most.
+pub struct Wait {
+    reason: Reason,
+    deadline: Instant,
+}
+
+enum Reason {
+    /// The method must not overtake earlier publishes and requeues.
+    Order { barrier: Barrier, queue: ShortStr, method: Method },
+    /// `basic.cancel-ok` is due once the queue has removed the consumer.
+    Cancel { barrier: Barrier, cancel: BasicCancel },
+}
+
+impl Channel {
+    /// Starts a slow method, or parks it behind what its queue has not applied yet.
+    pub(super) fn in_order(&mut self, method: Method, context: &Context) -> Step {
+        let Some(queue) = self.observed_queue(&method) else { return Step::Slow(method) };
+        let target = context.broker.metadata().queue_target(&context.caller.vhost, &queue);
+        match target.map(|target| self.session.barrier(target.group)) {
+            Some(barrier) if !self.session.has_passed(barrier) => {
+                let timeout = if is_teardown(&method) { TEARDOWN_TIMEOUT } else { QUEUE_TIMEOUT };
+                self.park(Reason::Order { barrier, queue, method }, timeout)
+            }
+            _ => Step::Slow(method),
+        }
+    }
+
+    /// The queue whose messages a method reads, counts or removes.
+    fn observed_queue(&self, method: &Method) -> Option<ShortStr> {
+        let name = match method {
+            Method::QueueDeclare(declare) if !declare.nowait => return Some(declare.queue.clone()),
+            Method::QueuePurge(purge) => &purge.queue,
+            Method::QueueDelete(delete) => &delete.queue,
+            Method::BasicConsume(consume) => &consume.queue,
+            Method::BasicGet(get) => &get.queue,
+            _ => return None,
+        };
+        self.queue_name(name).ok()
+    }
+
+    /// Handles `basic.cancel`, which succeeds whatever became of the consumer or its queue.
+    pub(super) fn cancel(&mut self, cancel: BasicCancel, context: &Context, egress: &mut Egress) -> Step {
+        if self.is_reply_consumer(cancel.consumer_tag.as_bytes()) {
+            self.replies = None;
+        }
+        match self.session.cancel(cancel.consumer_tag.as_bytes()) {
+            Some(barrier) if !self.session.has_passed(barrier) => {
+                self.park(Reason::Cancel { barrier, cancel }, TEARDOWN_TIMEOUT)
+            }
+            _ => self.finish_cancel(cancel, context, egress),
+        }
+    }
+
+    fn finish_cancel(&mut self, cancel: BasicCancel, context: &Context, egress: &mut Egress) -> Step {
+        self.session.cancelled(cancel.consumer_tag.as_bytes());
+        if !cancel.nowait {
+            self.reply(BasicCancelOk { consumer_tag: cancel.consumer_tag }.into(), context, egress);
+        }
+        Step::Done
+    }
+
+    fn park(&mut self, reason: Reason, timeout: Duration) -> Step {
+        self.wait = Some(Box::new(Wait { reason, deadline: Instant::now() + timeout }));
+        Step::Park
+    }
+
+    /// Continues the method that parked the channel. [`Step::Park`] while it still has to wait.
+    pub fn poll_wait(&mut self, context: &Context, egress: &mut Egress) -> Result<Step, ProtocolError> {
+        let ready = match self.wait.as_ref().map(|wait| &wait.reason) {
+            None => return Ok(Step::Done),
+            Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
+        };
+        let Some(wait) = self.wait.take_if(|wait| ready || Instant::now() >= wait.deadline) else {
+            return Ok(Step::Park);
+        };
+        match wait.reason {
+            Reason::Order { method, .. } if ready || is_teardown(&method) => Ok(Step::Slow(method)),
+            Reason::Order { method, queue, .. } => {
+                let vhost = &context.caller.vhost;
+                let text = format!("queue '{queue}' in vhost '{vhost}' has no leader: the operation timed out");
+                Err(ProtocolError::new(ReplyCode::InternalError, text).in_method(method.ids()))
+            }
+            Reason::Cancel { cancel, .. } => Ok(self.finish_cancel(cancel, context, egress)),
+        }
+    }
+}
+
+/// Whether the method has the same effect if earlier publishes never arrive.
+fn is_teardown(method: &Method) -> bool {
+    matches!(method, Method::QueueDelete(delete) if !delete.if_empty)
+}
