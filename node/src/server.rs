@@ -557,6 +557,7 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
         initial_frame_max: settings.amqp091.initial_frame_max,
         handshake_timeout: settings.amqp091.handshake_timeout,
         max_message_size: settings.limits.max_message_size,
+        max_transaction_size: usize::try_from(settings.limits.max_transaction_size).unwrap_or(usize::MAX),
         consumer_max_per_channel: settings
             .limits
             .consumers_of_channel

@@ -144,7 +144,6 @@ def other_methods(run):
     """These end the connection."""
     asks = {
         "a prefetch size": (lambda channel: channel.basic_qos(prefetch_size=5), "prefetch_size"),
-        "transactions": (lambda channel: channel.tx_select(), "transactions"),
         "a stream": (
             lambda channel: channel.queue_declare(run.name_of("s"), durable=True, arguments={"x-queue-type": "stream"}),
             "streams",

@@ -17,6 +17,8 @@ pub struct Settings {
     pub handshake_timeout: Duration,
     /// The largest body that is taken (`max_message_size`).
     pub max_message_size: u64,
+    /// Bytes of publishes that one channel's transaction may buffer (`max_transaction_size`).
+    pub max_transaction_size: usize,
     /// Consumers on one channel (`consumer_max_per_channel`); `None` is no limit.
     pub consumer_max_per_channel: Option<u32>,
     /// Connections of this node (`max_connections`); `None` is no limit.
@@ -57,6 +59,7 @@ impl Default for Settings {
             initial_frame_max: warren_proto::amqp091::FRAME_MIN_SIZE,
             handshake_timeout: Duration::from_secs(10),
             max_message_size: 16 << 20,
+            max_transaction_size: 128 << 20,
             consumer_max_per_channel: None,
             max_connections: None,
             auth_failure_delay: Duration::from_secs(3),

@@ -75,6 +75,12 @@ pub struct ConnectionInfo {
 pub struct ChannelFigures {
     /// Whether its publishes are confirmed.
     pub confirm: bool,
+    /// Whether it is in transaction mode.
+    pub transactional: bool,
+    /// Publishes that wait for a commit.
+    pub messages_uncommitted: u32,
+    /// Settlements that wait for a commit.
+    pub acks_uncommitted: u32,
     /// Consumers.
     pub consumers: u32,
     /// Deliveries that the client has not answered.

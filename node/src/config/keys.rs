@@ -105,6 +105,13 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("channel_max", channel_max),
     ("max_channels_per_connection", channel_max),
+    ("max_transaction_size", |d, _, v| match value::bytes(v)? {
+        0 => Err("must be at least 1".to_owned()),
+        size => {
+            d.settings.limits.max_transaction_size = size;
+            Ok(())
+        }
+    }),
     ("max_message_size", |d, _, v| match value::bytes(v)? {
         size @ 1..=536_870_912 => {
             d.settings.limits.max_message_size = size;

@@ -104,6 +104,8 @@ pub struct Amqp091 {
 pub struct Limits {
     /// Largest message body, in bytes.
     pub max_message_size: u64,
+    /// Bytes of publishes that one transaction may buffer.
+    pub max_transaction_size: u64,
     /// Most client connections of this node.
     pub max_connections: Option<u64>,
     /// Most channels of this node.
@@ -412,6 +414,7 @@ impl Default for Settings {
             },
             limits: Limits {
                 max_message_size: 16 << 20,
+                max_transaction_size: 128 << 20,
                 max_connections: None,
                 channels_of_node: None,
                 consumers_of_channel: None,

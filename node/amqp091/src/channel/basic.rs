@@ -1,16 +1,17 @@
-//! Methods that only concern the session: answers to deliveries, qos, confirm.select.
+//! Methods that only concern the session: answers to deliveries, qos, confirm and transaction modes.
 
 use warren_broker::Settlement;
 use warren_proto::amqp091::{
     AccessRequestOk, BasicQos, BasicQosOk, BasicRecoverOk, ChannelFlowOk, ConfirmSelectOk, Method, ProtocolError,
-    ReplyCode,
+    ReplyCode, TxRollbackOk, TxSelectOk,
 };
 
-use super::Channel;
+use super::{Channel, Context};
+use crate::errors::from_broker;
 
 impl Channel {
     /// Handles one of them and says what to answer.
-    pub(super) fn basic(&mut self, method: Method) -> Result<Option<Method>, ProtocolError> {
+    pub(super) fn basic(&mut self, method: Method, context: &Context) -> Result<Option<Method>, ProtocolError> {
         match method {
             Method::BasicAck(ack) => self.settle(ack.delivery_tag, ack.multiple, Settlement::Ack),
             Method::BasicNack(nack) => {
@@ -33,6 +34,17 @@ impl Channel {
             }
             Method::BasicRecoverAsync(recover) => self.recover(recover.requeue).map(|()| None),
             Method::BasicQos(qos) => self.qos(&qos),
+            Method::TxSelect(_) => {
+                self.session.select_transactions(context.settings.max_transaction_size).map_err(from_broker)?;
+                Ok(Some(TxSelectOk::default().into()))
+            }
+            Method::TxRollback(_) => {
+                self.session.rollback().map_err(from_broker)?;
+                Ok(Some(TxRollbackOk::default().into()))
+            }
+            Method::ConfirmSelect(_) if self.session.is_transactional() => {
+                Err(ProtocolError::new(ReplyCode::PreconditionFailed, "cannot switch from tx to confirm mode"))
+            }
             Method::ConfirmSelect(select) => {
                 self.session.select_confirms();
                 Ok((!select.nowait).then(|| ConfirmSelectOk::default().into()))

@@ -197,9 +197,11 @@ impl Channel {
             | Method::BasicRecoverAsync(_)
             | Method::BasicQos(_)
             | Method::ConfirmSelect(_)
+            | Method::TxSelect(_)
+            | Method::TxRollback(_)
             | Method::ChannelFlow(_)
             | Method::AccessRequest(_) => {
-                if let Some(answer) = self.basic(method)? {
+                if let Some(answer) = self.basic(method, context)? {
                     self.reply(answer, context, egress);
                 }
                 Ok(Step::Done)
@@ -219,9 +221,7 @@ impl Channel {
             Method::ChannelClose(_) => Ok(Step::Close),
             // The client's answers to what the server sent on its own.
             Method::BasicCancelOk(_) | Method::ChannelFlowOk(_) => Ok(Step::Done),
-            Method::TxSelect(_) | Method::TxCommit(_) | Method::TxRollback(_) => {
-                Err(ProtocolError::new(ReplyCode::NotImplemented, "transactions are not supported"))
-            }
+            Method::TxCommit(_) => self.commit(context, egress),
             Method::ChannelOpen(_) => Err(ProtocolError::new(ReplyCode::ChannelError, "second 'channel.open' seen")),
             other => {
                 let (class, id) = other.ids();
@@ -263,7 +263,11 @@ impl Channel {
             return;
         }
         let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
+        let (messages, acks) = self.session.uncommitted();
         self.listed.set_figures(ChannelFigures {
+            transactional: self.session.is_transactional(),
+            messages_uncommitted: count(messages),
+            acks_uncommitted: count(acks),
             confirm: self.session.confirms_selected(),
             consumers: count(self.session.consumer_count() + usize::from(self.replies.is_some())),
             unacknowledged: count(self.session.unacknowledged()),

@@ -43,8 +43,7 @@ impl Channel {
         {
             let message = QueuedMessage { head: variant.head.clone(), body: content.body, traits: variant.traits };
             let options = PublishOptions { token: self.session.next_token(), mandatory: last.mandatory };
-            self.session.submit(&last.route, message, options);
-            return Ok(());
+            return self.session.submit(&last.route, message, options).map_err(from_broker);
         }
         self.publish_uncached(content, arena)
     }
@@ -92,8 +91,7 @@ impl Channel {
         }
         let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits };
         let options = PublishOptions { token: self.session.next_token(), mandatory: publish.mandatory };
-        self.session.submit(&route, message, options);
-        Ok(())
+        self.session.submit(&route, message, options).map_err(from_broker)
     }
 
     /// Writes the outcomes of publishes. A returned message is also confirmed, after its `basic.return`.

@@ -6,12 +6,17 @@ use std::time::{Duration, Instant};
 
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::session::Barrier;
-use warren_proto::amqp091::{BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr};
+use warren_proto::amqp091::{
+    BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr, TxCommit, TxCommitOk,
+};
 
 use super::{Channel, Context, Step};
+use crate::errors::from_broker;
 
 /// How long a cancel, delete or close waits for a queue without a leader. It then succeeds regardless.
 pub const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a commit may take. It outlasts elections, and ends the wait for a queue that has lost its majority.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a channel is parked, and until when at most.
 pub struct Wait {
@@ -24,6 +29,8 @@ enum Reason {
     Order { barrier: Barrier, queue: ShortStr, method: Method },
     /// `basic.cancel-ok` is due once the queue has removed the consumer.
     Cancel { barrier: Barrier, cancel: BasicCancel },
+    /// `tx.commit-ok` is due once the queues have applied the transaction.
+    Commit,
 }
 
 impl Channel {
@@ -74,6 +81,12 @@ impl Channel {
         Step::Done
     }
 
+    /// Handles `tx.commit`.
+    pub(super) fn commit(&mut self, context: &Context, egress: &mut Egress) -> Result<Step, ProtocolError> {
+        self.park(Reason::Commit, COMMIT_TIMEOUT);
+        self.poll_wait(context, egress)
+    }
+
     fn park(&mut self, reason: Reason, timeout: Duration) -> Step {
         self.wait = Some(Box::new(Wait { reason, deadline: Instant::now() + timeout }));
         Step::Park
@@ -83,6 +96,7 @@ impl Channel {
     pub fn poll_wait(&mut self, context: &Context, egress: &mut Egress) -> Result<Step, ProtocolError> {
         let ready = match self.wait.as_ref().map(|wait| &wait.reason) {
             None => return Ok(Step::Done),
+            Some(Reason::Commit) => self.session.poll_commit().map_err(|e| from_broker(e).in_method(TxCommit::IDS))?,
             Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
         };
         let Some(wait) = self.wait.take_if(|wait| ready || Instant::now() >= wait.deadline) else {
@@ -94,6 +108,14 @@ impl Channel {
                 let vhost = &context.caller.vhost;
                 let text = format!("queue '{queue}' in vhost '{vhost}' has no leader: the operation timed out");
                 Err(ProtocolError::new(ReplyCode::InternalError, text).in_method(method.ids()))
+            }
+            Reason::Commit if ready => {
+                self.reply(TxCommitOk::default().into(), context, egress);
+                Ok(Step::Done)
+            }
+            Reason::Commit => {
+                let text = "tx.commit timed out: a queue does not respond, and the transaction may be partly applied";
+                Err(ProtocolError::new(ReplyCode::InternalError, text).in_method(TxCommit::IDS))
             }
             Reason::Cancel { cancel, .. } => Ok(self.finish_cancel(cancel, context, egress)),
         }

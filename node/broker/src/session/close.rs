@@ -19,6 +19,7 @@ impl Session {
     pub fn close(mut self) -> tokio::sync::oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.flush();
+        self.transaction = None;
         self.by_tag.clear();
         self.consumers.clear();
         let (done, closed) = tokio::sync::oneshot::channel();

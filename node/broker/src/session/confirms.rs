@@ -73,6 +73,13 @@ impl Confirms {
         self.resolved.unroutable.push(message);
     }
 
+    /// Drops the tokens of all outcomes so far, keeping returned messages. Returns whether any was a rejection.
+    pub fn discard_tokens(&mut self) -> bool {
+        self.resolved.acks = Vec::new();
+        self.resolved.unroutable.iter_mut().for_each(|message| message.token = None);
+        !std::mem::take(&mut self.resolved.nacks).is_empty()
+    }
+
     /// The number of publishes without an outcome.
     pub fn unresolved(&self) -> usize {
         self.waiting.len()

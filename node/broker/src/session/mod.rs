@@ -18,6 +18,7 @@ pub mod registry;
 mod retry;
 mod settle;
 mod subscribe;
+mod transaction;
 pub mod unacked;
 pub mod window;
 
@@ -37,6 +38,7 @@ use confirms::{Confirms, Token};
 use consumer::SessionConsumer;
 use queue_client::QueueClient;
 use registry::EventSender;
+use transaction::Transaction;
 use unacked::UnackedDeliveries;
 use window::SharedWindow;
 
@@ -55,6 +57,7 @@ pub struct Session {
     confirms: Confirms,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
+    transaction: Option<Box<Transaction>>,
     unacked: UnackedDeliveries,
     consumers: Slab<SessionConsumer>,
     by_tag: FxHashMap<Bytes, u32>,
@@ -74,6 +77,7 @@ impl Session {
             dirty: Vec::new(),
             confirms: Confirms::default(),
             last_token: None,
+            transaction: None,
             unacked: UnackedDeliveries::default(),
             consumers: Slab::new(),
             by_tag: FxHashMap::default(),

@@ -95,19 +95,31 @@ impl<T> Outstanding<T> {
     }
 
     /// Takes all up to a number, ascending.
-    pub fn take_up_to(&mut self, last: u64, mut each: impl FnMut(T)) {
+    pub fn take_up_to(&mut self, last: u64, mut each: impl FnMut(u64, T)) {
         while let Some(first) = self.old.first_entry().filter(|first| *first.key() <= last) {
-            each(first.remove());
+            each(*first.key(), first.remove());
         }
         while self.base <= last {
             let Some(slot) = self.ring.pop_front() else { break };
             self.base += 1;
             match slot {
-                Some(taken) => each(taken),
+                Some(taken) => each(self.base - 1, taken),
                 None => self.holes -= 1,
             }
         }
         self.trim();
+    }
+
+    /// Puts back something that was taken.
+    pub fn restore(&mut self, number: u64, taken: T) {
+        let Some(at) = number.checked_sub(self.base) else {
+            self.old.insert(number, taken);
+            return;
+        };
+        if let Some(slot @ None) = self.ring.get_mut(at as usize) {
+            *slot = Some(taken);
+            self.holes -= 1;
+        }
     }
 
     fn add_hole(&mut self) {
@@ -157,6 +169,7 @@ mod tests {
         Skip,
         Take(u64),
         TakeUpTo(u64),
+        Restore(u64),
     }
 
     /// Steps that name numbers a little below the next one, and now and then any.
@@ -166,6 +179,7 @@ mod tests {
             20 => Just(Step::Push),
             5 => Just(Step::Skip),
             20 => back.clone().prop_map(Step::Take),
+            3 => back.clone().prop_map(Step::Restore),
             1 => back.prop_map(Step::TakeUpTo),
         ];
         prop::collection::vec(step, 0..2_000)
@@ -191,12 +205,18 @@ mod tests {
                         prop_assert_eq!(waiting.get_mut(number).copied(), map.get(&number).copied());
                         prop_assert_eq!(waiting.take(number), map.remove(&number));
                     }
+                    Step::Restore(back) => {
+                        let number = next.saturating_sub(back + 1);
+                        if number > 0 && map.insert(number, number).is_none() {
+                            waiting.restore(number, number);
+                        }
+                    }
                     Step::TakeUpTo(back) => {
                         let last = next.saturating_sub(back);
                         let later = map.split_off(&(last + 1));
                         let mut taken = Vec::new();
-                        waiting.take_up_to(last, |one| taken.push(one));
-                        prop_assert!(taken.iter().eq(map.values()), "{:?}", taken);
+                        waiting.take_up_to(last, |number, one| taken.push((number, one)));
+                        prop_assert!(taken.iter().copied().eq(map), "{:?}", taken);
                         map = later;
                     }
                 }

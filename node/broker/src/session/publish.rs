@@ -9,6 +9,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use super::Session;
 use super::confirms::{Resolved, Token, Unroutable};
 use super::queue_client::QueueClient;
+use crate::error::BrokerError;
 use crate::queue::protocol::{EnqueueOutcome, QueuedMessage};
 use crate::route::Route;
 
@@ -41,7 +42,23 @@ impl Session {
     }
 
     /// Publishes a client's message. Its outcome arrives in [`take_confirms`](Self::take_confirms).
-    pub fn submit(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
+    ///
+    /// A transaction buffers it instead, and reports no token. Fails with `PreconditionFailed` if that buffer is full.
+    #[inline]
+    pub fn submit(
+        &mut self,
+        route: &Route,
+        message: QueuedMessage,
+        options: PublishOptions,
+    ) -> Result<(), BrokerError> {
+        if let Some(tx) = &mut self.transaction {
+            return tx.publish(route, message, options.mandatory);
+        }
+        self.dispatch(route, message, options);
+        Ok(())
+    }
+
+    pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
         if options.mandatory && route.is_empty() {
             let container = [message.head, message.body].concat().into();
             self.confirms.unroutable(Unroutable { token: options.token, container });
@@ -86,6 +103,9 @@ impl Session {
 
     /// Publishes that were resolved since the last call; `None` if none was.
     pub fn take_confirms(&mut self) -> Option<Resolved> {
+        if let Some(tx) = &mut self.transaction {
+            tx.rejected |= self.confirms.discard_tokens();
+        }
         self.confirms.take()
     }
 

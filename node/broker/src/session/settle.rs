@@ -18,11 +18,20 @@ impl Session {
         self.unacked.len()
     }
 
-    /// Answers deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush.
+    /// Answers deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush, or by a transaction's commit.
     pub fn settle(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
+        match &mut self.transaction {
+            Some(tx) => self
+                .unacked
+                .settle(delivery_tag, multiple, |tag, delivery| tx.settlements.push((tag, delivery, settlement))),
+            None => self.settle_now(delivery_tag, multiple, settlement),
+        }
+    }
+
+    fn settle_now(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         let (clients, dirty, consumers) = (&mut self.clients, &mut self.dirty, &mut self.consumers);
         let window = &mut self.window;
-        let settled = self.unacked.settle(delivery_tag, multiple, |delivery| {
+        let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
             settle_one(clients, dirty, consumers, window, delivery, settlement);
         });
         self.serve_waiting();
@@ -55,13 +64,13 @@ impl Session {
         }
     }
 
-    /// Gives every unanswered delivery back to its queue (`basic.recover`).
+    /// Gives every unanswered delivery back to its queue (`basic.recover`), at once even in a transaction.
     pub fn recover(&mut self) {
-        let _ = self.settle(0, true, Settlement::Requeue { failed: false });
+        let _ = self.settle_now(0, true, Settlement::Requeue { failed: false });
     }
 }
 
-fn settle_one(
+pub(super) fn settle_one(
     clients: &mut FxHashMap<GroupId, QueueClient>,
     dirty: &mut Vec<GroupId>,
     consumers: &mut Slab<SessionConsumer>,

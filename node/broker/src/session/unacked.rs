@@ -30,9 +30,9 @@ impl UnackedDeliveries {
 
     /// Answers one tag, or with `multiple` all up to it (tag 0: all). `Err` if there is nothing to answer, as AMQP
     /// 0.9.1 wants it: `unknown delivery tag`. Only `multiple` with tag 0 may find nothing.
-    pub fn settle(&mut self, tag: u64, multiple: bool, mut each: impl FnMut(Unacked)) -> Result<(), UnknownTag> {
+    pub fn settle(&mut self, tag: u64, multiple: bool, mut each: impl FnMut(u64, Unacked)) -> Result<(), UnknownTag> {
         if !multiple {
-            each(self.0.take(tag).ok_or(UnknownTag(tag))?);
+            each(tag, self.0.take(tag).ok_or(UnknownTag(tag))?);
             return Ok(());
         }
         if tag >= self.0.next_number() {
@@ -41,6 +41,11 @@ impl UnackedDeliveries {
         let waiting = self.len();
         self.0.take_up_to(if tag == 0 { u64::MAX } else { tag }, each);
         if tag == 0 || self.len() < waiting { Ok(()) } else { Err(UnknownTag(tag)) }
+    }
+
+    /// Undoes the settlement of a tag.
+    pub fn restore(&mut self, tag: u64, delivery: Unacked) {
+        self.0.restore(tag, delivery);
     }
 
     /// Deliveries that wait.
@@ -69,7 +74,7 @@ mod tests {
 
     fn settle(u: &mut UnackedDeliveries, tag: u64, multiple: bool) -> Result<Vec<u64>, UnknownTag> {
         let mut ids = Vec::new();
-        u.settle(tag, multiple, |d| ids.push(d.msg_id)).map(|()| ids)
+        u.settle(tag, multiple, |_, d| ids.push(d.msg_id)).map(|()| ids)
     }
 
     #[test]

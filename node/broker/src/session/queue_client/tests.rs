@@ -1,4 +1,3 @@
-
 use super::*;
 use warren_metastore::machine::{Machine, Meta};
 use warren_metastore::projections::Projections;
