@@ -25,7 +25,7 @@ pub struct ConsumerSpec {
     pub arguments: Bytes,
     /// Who consumes, for listings.
     pub user: String,
-    /// How long it may hold a message, in ms, if it says so; quorum queues only.
+    /// How long it may hold a message, in ms, if it says so.
     pub timeout_ms: Option<u64>,
 }
 
@@ -53,7 +53,9 @@ pub(super) struct SessionConsumer {
     /// Its cancel is on the way to the queue. It still takes deliveries.
     pub cancelling: bool,
     pub cancelled: bool,
-    /// Its deliveries count against a limit of the whole session.
+    /// Its own prefetch limit; 0 is none.
+    pub prefetch: u16,
+    /// It gets nothing while the shared window is full, and its unacknowledged deliveries fill that window.
     pub shares_window: bool,
     /// How it was subscribed; `None` for what holds a message of `basic.get`.
     pub attach: Option<Box<QueueRequest>>,

@@ -73,10 +73,19 @@ impl Session {
             self.unwanted(group, leader, ConsumerHandle { tag, key }, &messages, again);
             return;
         };
-        let consumer = &mut self.consumers[number as usize];
+        let consumer = &self.consumers[number as usize];
         if consumer.attaching.is_some() {
             return;
         }
+        if consumer.shares_window && key != consumer.handle.key && key != Reference::default() {
+            // A prefetch update reached a queue that had forgotten the consumer, and made a new one.
+            let number = self.replace_consumer(number);
+            let consumer = &mut self.consumers[number as usize];
+            (consumer.handle.key, consumer.next_msg_id) = (key, 0);
+            consumer.ask(self.me, leader, &mut self.outbox);
+            return;
+        }
+        let consumer = &mut self.consumers[number as usize];
         if let Some(resync) = consumer.resync.as_mut().filter(|_| !again) {
             resync.passed_over = true;
             return;

@@ -60,6 +60,7 @@ impl Session {
                 resync: None,
                 cancelling: false,
                 cancelled: true,
+                prefetch: 0,
                 shares_window: false,
                 attach: None,
                 attaching: None,

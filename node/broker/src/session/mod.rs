@@ -12,6 +12,7 @@ mod deliver;
 mod events;
 mod get;
 mod outstanding;
+mod prefetch;
 mod publish;
 pub mod queue_client;
 pub mod registry;

@@ -1,4 +1,4 @@
-//! Settles deliveries, and applies the prefetch limit that consumers share.
+//! Settles deliveries: acknowledges, requeues or discards them.
 
 use rustc_hash::FxHashMap;
 use slab::Slab;
@@ -9,7 +9,6 @@ use super::consumer::SessionConsumer;
 use super::queue_client::QueueClient;
 use super::unacked::{Unacked, UnknownTag};
 use super::window::SharedWindow;
-use crate::feature_flags::Feature;
 use crate::queue::protocol::Settlement;
 
 impl Session {
@@ -36,32 +35,6 @@ impl Session {
         });
         self.serve_waiting();
         settled
-    }
-
-    /// Limits the unanswered deliveries of all its consumers of classic queues together; 0 = no limit. Whether the
-    /// deprecated feature that this is was permitted: if not, nothing changes.
-    pub fn limit_all(&mut self, limit: u16) -> bool {
-        if self.broker.feature_flags().permits(Feature::GlobalQos).is_err() {
-            return false;
-        }
-        self.window.set_limit(limit);
-        self.serve_waiting();
-        self.send();
-        true
-    }
-
-    /// Asks for what consumers were not given while the session held as much as it may.
-    fn serve_waiting(&mut self) {
-        let mut room = self.window.room();
-        while room > 0 {
-            let Some(number) = self.window.next_waiting() else { return };
-            let waits = |c: &&mut SessionConsumer| !c.cancelled && c.resync.is_some();
-            let Some(consumer) = self.consumers.get_mut(number as usize).filter(waits) else { continue };
-            if let Some(leader) = self.clients.get(&consumer.group).and_then(QueueClient::leader) {
-                consumer.ask(self.me, leader, &mut self.outbox);
-                room -= 1;
-            }
-        }
     }
 
     /// Gives every unanswered delivery back to its queue (`basic.recover`), at once even in a transaction.

@@ -13,6 +13,7 @@ use super::consumer::{ConsumerSpec, SessionConsumer, client_tag};
 use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
 use super::{Session, unexpected};
+use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, no_queue};
 use crate::queue::protocol::{QueueReply, QueueRequest};
 
@@ -37,15 +38,18 @@ impl Session {
 
     /// Subscribes to a queue. Deliveries follow through [`handle`](Self::handle).
     pub async fn consume(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
-        let limit = self.window.limit();
-        if limit > 0 && target.kind != QueueKind::Classic {
+        let shares_window = Capabilities::of(target.kind).global_qos;
+        if self.window.limit() > 0 && !shares_window {
             return Err(BrokerError::NotImplemented(format!(
                 "queue '{}' in vhost '{}' does not support global qos",
                 target.name, target.vhost
             )));
         }
-        // No consumer may hold more than all together.
-        let prefetch = if limit > 0 && (spec.prefetch == 0 || spec.prefetch > limit) { limit } else { spec.prefetch };
+        let prefetch = self.window.cap(spec.prefetch);
+        let reports_sent = match target.kind {
+            QueueKind::Classic => prefetch == 0 && !spec.no_ack,
+            QueueKind::Quorum => false,
+        };
         self.flush();
         self.next_correlation += 1;
         let tag = Bytes::from([&spec.tag, &b"\0"[..], self.next_correlation.to_string().as_bytes()].concat());
@@ -66,13 +70,14 @@ impl Session {
             tag: spec.tag.clone(),
             handle: ConsumerHandle { tag, key: Reference::default() },
             no_ack: spec.no_ack,
-            reports_sent: target.kind == QueueKind::Classic && prefetch == 0 && !spec.no_ack,
+            reports_sent,
             unanswered: 0,
             next_msg_id: 0,
             resync: None,
             cancelling: false,
             cancelled: false,
-            shares_window: target.kind == QueueKind::Classic && !spec.no_ack,
+            prefetch: spec.prefetch,
+            shares_window,
             attach: Some(Box::new(request.clone())),
             attaching: None,
         }) as u32;

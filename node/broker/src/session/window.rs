@@ -26,6 +26,11 @@ impl SharedWindow {
         self.limit = limit;
     }
 
+    /// The prefetch that a queue is given for a consumer: none may hold more than all together. 0 is no limit.
+    pub fn cap(&self, prefetch: u16) -> u16 {
+        [self.limit, prefetch].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
+    }
+
     /// Whether nothing more may be delivered.
     pub fn is_full(&self) -> bool {
         self.room() == 0

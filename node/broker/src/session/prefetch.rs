@@ -1,0 +1,59 @@
+//! Applies the prefetch limit that a session's consumers share (`basic.qos` with `global`).
+
+use super::Session;
+use super::consumer::SessionConsumer;
+use super::queue_client::QueueClient;
+use crate::feature_flags::Feature;
+use crate::queue::protocol::QueueRequest;
+
+impl Session {
+    /// Limits the unacknowledged deliveries of all consumers of classic queues together, running ones included; 0 is
+    /// no limit. Returns false, and changes nothing, if the deprecated feature `global_qos` is denied.
+    pub fn limit_all(&mut self, limit: u16) -> bool {
+        if self.broker.feature_flags().permits(Feature::GlobalQos).is_err() {
+            return false;
+        }
+        self.flush();
+        self.window.set_limit(limit);
+        for number in self.by_tag.values().copied().collect::<Vec<_>>() {
+            self.update_prefetch(number);
+        }
+        self.serve_waiting();
+        self.flush();
+        true
+    }
+
+    /// Tells a consumer's queue its new prefetch, by attaching it again under the same tag.
+    fn update_prefetch(&mut self, number: u32) {
+        let consumer = &mut self.consumers[number as usize];
+        if !consumer.shares_window || consumer.no_ack || consumer.cancelling {
+            return;
+        }
+        let wanted = u32::from(self.window.cap(consumer.prefetch));
+        let Some(attach) = consumer.attach.as_deref_mut() else { return };
+        match attach {
+            QueueRequest::Attach { prefetch, .. } if *prefetch != wanted => *prefetch = wanted,
+            _ => return,
+        }
+        consumer.reports_sent = wanted == 0;
+        let (group, attach) = (consumer.group, attach.clone());
+        let correlation = self.command(group, attach);
+        // It supersedes a reattachment in progress.
+        let attaching = &mut self.consumers[number as usize].attaching;
+        *attaching = attaching.and(correlation);
+    }
+
+    /// Fetches the deliveries that were held back while the window was full.
+    pub(super) fn serve_waiting(&mut self) {
+        let mut room = self.window.room();
+        while room > 0 {
+            let Some(number) = self.window.next_waiting() else { return };
+            let waits = |c: &&mut SessionConsumer| !c.cancelled && c.resync.is_some();
+            let Some(consumer) = self.consumers.get_mut(number as usize).filter(waits) else { continue };
+            if let Some(leader) = self.clients.get(&consumer.group).and_then(QueueClient::leader) {
+                consumer.ask(self.me, leader, &mut self.outbox);
+                room -= usize::from(!consumer.no_ack);
+            }
+        }
+    }
+}
