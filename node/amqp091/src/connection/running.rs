@@ -1,6 +1,9 @@
-//! A connection after its handshake: the loop that everything happens in, and the goodbye.
+//! A connection after its handshake: its state and its event loop.
 
 mod busy;
+mod close;
+mod events;
+mod input;
 mod parked;
 
 use std::collections::VecDeque;
@@ -13,22 +16,19 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
-use tracing::info;
 use warren_broker::alarms::Resources;
-use warren_broker::{
-    Broker, CloseReason, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, SessionEvent, operations,
-};
+use warren_broker::{Broker, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
 use warren_proto::amqp091::{
-    BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, ConnectionCloseOk, ConnectionUnblocked,
-    ConnectionUpdateSecretOk, Frame, FrameKind, FrameSink, Frames, Method, ProtocolError, ReplyCode, Scope, method_ids,
+    ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, ConnectionUpdateSecretOk, Frame, FrameKind, FrameSink,
+    Frames, Method, ProtocolError, ReplyCode, Scope, method_ids,
 };
 use warren_proto::ids::SessionRef;
 
+use super::Ends;
 use super::blocked::{self, Blocked};
 use super::handshake::Opened;
 use super::link::{FLUSH_AT, Link, LinkError, Wake};
-use super::{Ends, close_method};
-use crate::channel::{Channel, Context, Step, TEARDOWN_TIMEOUT};
+use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
 use busy::{Busy, Late, Operation};
 
@@ -38,12 +38,6 @@ const TICK: Duration = Duration::from_millis(100);
 const LONGEST_TICK: Duration = Duration::from_millis(3200);
 /// The longest that the timer is set for.
 const IDLE: Duration = Duration::from_secs(3600);
-/// How long the client's answer to `connection.close` is waited for, if its heartbeat is not shorter.
-const GOODBYE: Duration = Duration::from_secs(30);
-/// The same after bytes that could not be read: no answer can be recognised in what follows.
-const GOODBYE_UNREADABLE: Duration = Duration::from_secs(3);
-/// Events taken in one batch at most, so that reading is not starved.
-const EVENTS_PER_BATCH: usize = 256;
 /// Memory that heads of one read's messages are built in at a time.
 const ARENA: usize = 16 << 10;
 
@@ -78,7 +72,7 @@ impl From<ProtocolError> for End {
     }
 }
 
-/// See the module's head.
+/// An open connection with its channels.
 pub struct Running {
     link: Link,
     context: Arc<Context>,
@@ -275,108 +269,6 @@ impl Running {
         Some(due)
     }
 
-    /// Handles what was read, unless earlier frames are still held.
-    fn received(&mut self) -> Result<(), End> {
-        if self.held.is_some() || !self.late.is_empty() {
-            return Ok(());
-        }
-        self.look_at_alarms();
-        let Some(bytes) = self.link.take_frames() else {
-            return Ok(());
-        };
-        let frames = self.link.limits().frames(bytes);
-        self.frames(frames)
-    }
-
-    /// Goes on with frames that came late or were held, if nothing holds them any more.
-    fn resume(&mut self) -> Result<(), End> {
-        self.poll_parked()?;
-        if self.held.is_none() && self.late.is_empty() {
-            return Ok(());
-        }
-        self.look_at_alarms();
-        self.handle_late()?;
-        if !self.late.is_empty() {
-            return Ok(());
-        }
-        if self.held.is_none() {
-            self.received()?;
-        }
-        while let Some((first, rest)) = self.held.take() {
-            if self.must_hold(&first) {
-                self.keep(first, rest);
-                return Ok(());
-            }
-            self.frame(first)?;
-            self.frames(rest)?;
-            if self.held.is_none() {
-                self.received()?;
-            }
-        }
-        Ok(())
-    }
-
-    fn must_hold(&self, frame: &Frame) -> bool {
-        self.link.is_clogged()
-            || (self.holding && is_publish(frame))
-            || (self.has_unfinished_methods() && self.must_wait(frame))
-    }
-
-    fn keep(&mut self, first: Frame, rest: Frames) {
-        self.note_blocked(&first);
-        self.held = Some((first, rest));
-    }
-
-    /// A client of which a frame is held because it publishes under an alarm is not read any more, and told so.
-    fn note_blocked(&mut self, held: &Frame) {
-        if !self.short.is_empty() && self.blocked.is_none() && is_publish(held) {
-            self.blocked = Some(Blocked::new(self.context.broker.alarms()));
-            self.link.pause(true);
-            if self.tell_blocked {
-                self.link.send(0, &blocked::notice(self.short).into());
-            }
-            self.note_holding();
-        }
-    }
-
-    fn look_at_alarms(&mut self) {
-        let short = self.context.broker.alarms().now();
-        if short == self.short {
-            return;
-        }
-        self.short = short;
-        if short.is_empty() && self.blocked.take().is_some() {
-            self.link.pause(false);
-            if self.tell_blocked {
-                self.link.send(0, &ConnectionUnblocked::default().into());
-            }
-        }
-        self.note_holding();
-    }
-
-    fn frames(&mut self, mut frames: Frames) -> Result<(), End> {
-        while let Some(frame) = frames.next() {
-            let frame = match frame {
-                Ok(frame) => frame,
-                Err(error) => {
-                    // What came before counts.
-                    self.end_batch()?;
-                    return Err(error.into());
-                }
-            };
-            if self.must_hold(&frame) {
-                self.keep(frame, frames);
-                break;
-            }
-            self.frame(frame)?;
-            if self.link.egress.len() >= FLUSH_AT {
-                self.link.try_flush()?;
-            }
-        }
-        self.end_batch()?;
-        Ok(())
-    }
-
     fn frame(&mut self, frame: Frame) -> Result<(), End> {
         if frame.channel == 0 {
             return self.connection_frame(frame);
@@ -558,77 +450,6 @@ impl Running {
         Ok(())
     }
 
-    fn event(&mut self, event: SessionEvent) -> Result<(), End> {
-        match event {
-            SessionEvent::Queue(to) => {
-                let known = self.sessions.get(&to.session).copied();
-                let number = known.or_else(|| self.adopt(to.session));
-                let Some(number) = number else { return Ok(()) };
-                let channel = match self.channels.get_mut(&number) {
-                    Some(Slot::Open(channel)) => channel,
-                    Some(Slot::Busy(busy)) => {
-                        busy.keep_event(to, &mut self.bodies);
-                        return Ok(());
-                    }
-                    Some(Slot::Closing) | None => return Ok(()),
-                };
-                if !self.touched.contains(&number) {
-                    self.touched.push(number);
-                }
-                self.active = true;
-                if let Err(error) = channel.event(to, &self.context, &mut self.link.egress, &mut self.outputs) {
-                    self.faulty.push((number, error));
-                }
-                Ok(())
-            }
-            SessionEvent::Missed { session, group } => {
-                self.active = true;
-                let number = self.sessions.get(&session);
-                match number.and_then(|number| self.channels.get_mut(number)) {
-                    Some(Slot::Open(channel)) => channel.missed(group),
-                    Some(Slot::Busy(busy)) => busy.missed(group),
-                    Some(Slot::Closing) | None => {}
-                }
-                Ok(())
-            }
-            SessionEvent::NodeUp(node) => {
-                self.active = true;
-                for slot in self.channels.values_mut() {
-                    match slot {
-                        Slot::Open(channel) => channel.node_up(node),
-                        Slot::Busy(busy) => busy.node_up(node),
-                        Slot::Closing => {}
-                    }
-                }
-                Ok(())
-            }
-            SessionEvent::Close(reason) => Err(End::Told(forced(&reason))),
-        }
-    }
-
-    /// Finds the channel of an identity that a session took on later, and remembers it.
-    fn adopt(&mut self, session: SessionRef) -> Option<u16> {
-        let number = self.channels.iter().find_map(|(number, slot)| match slot {
-            Slot::Open(channel) if channel.owns(session) => Some(*number),
-            Slot::Open(_) | Slot::Busy(_) | Slot::Closing => None,
-        })?;
-        self.sessions.insert(session, number);
-        Some(number)
-    }
-
-    fn more_events(&mut self) -> Result<(), End> {
-        for _ in 1..EVENTS_PER_BATCH {
-            if self.link.egress.len() >= FLUSH_AT {
-                break;
-            }
-            match self.events.try_recv() {
-                Some(event) => self.event(event)?,
-                None => break,
-            }
-        }
-        Ok(())
-    }
-
     /// Sends what the batch gathered: requests to queues, confirms and frames to the client.
     fn end_batch(&mut self) -> Result<(), End> {
         for number in self.touched.drain(..) {
@@ -643,19 +464,6 @@ impl Running {
         self.note_holding();
         self.link.try_flush()?;
         Ok(())
-    }
-
-    fn note_holding(&mut self) {
-        self.holding = !self.short.is_empty() || !self.blocking.is_empty();
-        let hold = match (&self.blocked, self.blocking.is_empty()) {
-            (Some(_), _) => Hold::Alarm,
-            (None, false) => Hold::Queues,
-            (None, true) => Hold::Nothing,
-        };
-        if hold != self.hold {
-            self.hold = hold;
-            self.registered.set_hold(hold);
-        }
     }
 
     fn tick(&mut self) -> Result<(), End> {
@@ -692,130 +500,9 @@ impl Running {
         }
         Ok(())
     }
-
-    /// Ends the channels, tells the client what it has to know, and waits for its answer for a bounded time.
-    async fn say_goodbye(&mut self, end: End) -> Result<(), LinkError> {
-        // Its answer comes behind what it published.
-        self.link.pause(false);
-        // In a task of its own: it must come to its end even if the socket breaks meanwhile.
-        let mut ending = tokio::spawn(self.end_sessions());
-        if let End::Lost(error) = end {
-            if matches!(error, LinkError::PeerLost) {
-                self.link.abort();
-            }
-            let _ = ending.await;
-            return Err(error);
-        }
-        if let Err(error) = self.link.while_waiting(&mut ending).await {
-            let _ = ending.await;
-            return Err(error);
-        }
-        match end {
-            End::ClosedByClient => {
-                self.link.send(0, &ConnectionCloseOk::default().into());
-                match tokio::time::timeout(GOODBYE_UNREADABLE, self.link.flush()).await {
-                    Ok(flushed) => flushed,
-                    Err(_) => Ok(()),
-                }
-            }
-            End::Told(error) => {
-                info!(peer = %self.peer, %error, "connection closed with an error");
-                self.link.send(0, &close_method(&error).into());
-                self.await_close_ok(&error).await
-            }
-            End::Lost(error) => Err(error),
-        }
-    }
-
-    /// Ends all sessions and what belonged to the connection.
-    fn end_sessions(&mut self) -> impl Future<Output = ()> + use<> {
-        self.sessions.clear();
-        let channels = self.channels.drain().filter_map(|(_, slot)| match slot {
-            Slot::Open(channel) => Some(*channel),
-            Slot::Busy(_) | Slot::Closing => None,
-        });
-        let mut ended: Vec<_> = channels.map(Channel::close).collect();
-        // Without their slots they end, and give their channels back at once.
-        let mut operations = std::mem::take(&mut self.operations);
-        let broker = Arc::clone(&self.context.broker);
-        let id = self.registered.id;
-        async move {
-            let all = async {
-                while let Some(done) = operations.next().await {
-                    ended.extend(done.into_channel().map(Channel::close));
-                }
-                for session in ended {
-                    let _ = session.await;
-                }
-            };
-            let _ = tokio::time::timeout(TEARDOWN_TIMEOUT, all).await;
-            broker.delete_exclusive_queues(id).await;
-        }
-    }
-
-    async fn await_close_ok(&mut self, error: &ProtocolError) -> Result<(), LinkError> {
-        // Broken arguments name their method, and the frames around them can still be told apart.
-        let unreadable = error.code == ReplyCode::FrameError && error.class_id == 0;
-        let patience = match (unreadable, self.heartbeat) {
-            (true, _) => GOODBYE_UNREADABLE,
-            (false, 0) => GOODBYE,
-            (false, heartbeat) => GOODBYE.min(Duration::from_secs(heartbeat.into())),
-        };
-        let frames = std::mem::take(&mut self.held).map(|(first, rest)| (Some(Ok(first)), Some(rest)));
-        let (first, rest) = frames.unwrap_or_default();
-        let link = &mut self.link;
-        let answered = async {
-            // Frames that were received before the error count for nothing, except a goodbye among them.
-            for frame in first.into_iter().chain(rest.into_iter().flatten()) {
-                if frame.is_ok_and(|frame| is_goodbye(&frame, link)) {
-                    return link.flush().await;
-                }
-            }
-            if unreadable {
-                link.flush().await?;
-                return std::future::pending().await;
-            }
-            loop {
-                match link.read_frame().await? {
-                    Ok(frame) if is_goodbye(&frame, link) => return link.flush().await,
-                    Ok(_) => {}
-                    Err(_) => return std::future::pending().await,
-                }
-            }
-        };
-        tokio::time::timeout(patience, answered).await.unwrap_or(Ok(()))
-    }
-}
-
-/// Whether the frame ends the connection from the client's side; its close is answered.
-fn is_goodbye(frame: &Frame, link: &mut Link) -> bool {
-    if frame.kind != FrameKind::Method || frame.channel != 0 {
-        return false;
-    }
-    match method_ids(&frame.payload) {
-        Some(ConnectionCloseOk::IDS) => true,
-        Some(warren_proto::amqp091::ConnectionClose::IDS) => {
-            link.send(0, &ConnectionCloseOk::default().into());
-            true
-        }
-        _ => false,
-    }
 }
 
 /// Class and method, if the frame has a method.
 fn method_of(frame: &Frame) -> Option<(u16, u16)> {
     if frame.kind == FrameKind::Method { method_ids(&frame.payload) } else { None }
-}
-
-fn is_publish(frame: &Frame) -> bool {
-    method_of(frame) == Some(BasicPublish::IDS)
-}
-
-fn forced(reason: &CloseReason) -> ProtocolError {
-    let text = match reason {
-        CloseReason::Shutdown => "broker forced connection closure with reason 'shutdown'".to_owned(),
-        CloseReason::Operator(text) => text.clone(),
-        CloseReason::VhostDeleted(vhost) => format!("vhost '{vhost}' is deleted"),
-    };
-    ProtocolError::new(ReplyCode::ConnectionForced, text)
 }

@@ -1,0 +1,128 @@
+//! Takes frames from the socket, and holds them back under back-pressure and alarms.
+
+use warren_broker::Hold;
+use warren_proto::amqp091::{BasicPublish, ConnectionUnblocked, Frame, Frames};
+
+use super::{End, FLUSH_AT, Running, method_of};
+use crate::connection::blocked::{self, Blocked};
+
+impl Running {
+    /// Handles what was read, unless earlier frames are still held.
+    pub(super) fn received(&mut self) -> Result<(), End> {
+        if self.held.is_some() || !self.late.is_empty() {
+            return Ok(());
+        }
+        self.look_at_alarms();
+        let Some(bytes) = self.link.take_frames() else {
+            return Ok(());
+        };
+        let frames = self.link.limits().frames(bytes);
+        self.frames(frames)
+    }
+
+    /// Goes on with frames that came late or were held, if nothing holds them any more.
+    pub(super) fn resume(&mut self) -> Result<(), End> {
+        self.poll_parked()?;
+        if self.held.is_none() && self.late.is_empty() {
+            return Ok(());
+        }
+        self.look_at_alarms();
+        self.handle_late()?;
+        if !self.late.is_empty() {
+            return Ok(());
+        }
+        if self.held.is_none() {
+            self.received()?;
+        }
+        while let Some((first, rest)) = self.held.take() {
+            if self.must_hold(&first) {
+                self.keep(first, rest);
+                return Ok(());
+            }
+            self.frame(first)?;
+            self.frames(rest)?;
+            if self.held.is_none() {
+                self.received()?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn must_hold(&self, frame: &Frame) -> bool {
+        self.link.is_clogged()
+            || (self.holding && is_publish(frame))
+            || (self.has_unfinished_methods() && self.must_wait(frame))
+    }
+
+    fn keep(&mut self, first: Frame, rest: Frames) {
+        self.note_blocked(&first);
+        self.held = Some((first, rest));
+    }
+
+    /// A client of which a frame is held because it publishes under an alarm is not read any more, and told so.
+    pub(super) fn note_blocked(&mut self, held: &Frame) {
+        if !self.short.is_empty() && self.blocked.is_none() && is_publish(held) {
+            self.blocked = Some(Blocked::new(self.context.broker.alarms()));
+            self.link.pause(true);
+            if self.tell_blocked {
+                self.link.send(0, &blocked::notice(self.short).into());
+            }
+            self.note_holding();
+        }
+    }
+
+    fn look_at_alarms(&mut self) {
+        let short = self.context.broker.alarms().now();
+        if short == self.short {
+            return;
+        }
+        self.short = short;
+        if short.is_empty() && self.blocked.take().is_some() {
+            self.link.pause(false);
+            if self.tell_blocked {
+                self.link.send(0, &ConnectionUnblocked::default().into());
+            }
+        }
+        self.note_holding();
+    }
+
+    fn frames(&mut self, mut frames: Frames) -> Result<(), End> {
+        while let Some(frame) = frames.next() {
+            let frame = match frame {
+                Ok(frame) => frame,
+                Err(error) => {
+                    // What came before counts.
+                    self.end_batch()?;
+                    return Err(error.into());
+                }
+            };
+            if self.must_hold(&frame) {
+                self.keep(frame, frames);
+                break;
+            }
+            self.frame(frame)?;
+            if self.link.egress.len() >= FLUSH_AT {
+                self.link.try_flush()?;
+            }
+        }
+        self.end_batch()?;
+        Ok(())
+    }
+
+    pub(super) fn note_holding(&mut self) {
+        self.holding = !self.short.is_empty() || !self.blocking.is_empty();
+        let hold = match (&self.blocked, self.blocking.is_empty()) {
+            (Some(_), _) => Hold::Alarm,
+            (None, false) => Hold::Queues,
+            (None, true) => Hold::Nothing,
+        };
+        if hold != self.hold {
+            self.hold = hold;
+            self.registered.set_hold(hold);
+        }
+    }
+}
+
+fn is_publish(frame: &Frame) -> bool {
+    method_of(frame) == Some(BasicPublish::IDS)
+}
