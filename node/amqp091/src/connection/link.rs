@@ -17,8 +17,11 @@ use warren_proto::amqp091::{Egress, Frame, FrameKind, FrameLimits, FrameSink, Me
 use super::heartbeat::Heartbeat;
 use super::inbound::Inbound;
 
-/// Output after which nothing that makes more of it is done until the peer has read some. One message can exceed it.
+/// Unsent output at which deliveries pause. One message can exceed it.
 pub const HIGH_WATER: usize = 1 << 20;
+/// Unsent replies, confirms and returns at which input pauses too. Deliveries do not count: a client may finish a
+/// blocking write before it reads them.
+const MAX_UNSENT_REPLIES: usize = 8 << 20;
 /// Output after which a batch is written before it ends.
 pub const FLUSH_AT: usize = 64 << 10;
 /// Unparsed input that is still read while parsing waits, so that a lost peer and a closed socket are noticed. A larger
@@ -38,6 +41,8 @@ pub struct Link {
     inbound: Inbound,
     /// Where frames are written; [`Link::try_flush`] sends them.
     pub egress: Egress,
+    /// An upper bound on the bytes of deliveries in `egress`.
+    unsent_deliveries: usize,
     limits: FrameLimits,
     /// Nothing is read, whatever room there is.
     paused: bool,
@@ -80,6 +85,7 @@ impl Link {
             writer,
             inbound: Inbound::default(),
             egress: Egress::new(),
+            unsent_deliveries: 0,
             limits: FrameLimits::new(frame_max),
             paused: false,
             ended: false,
@@ -115,9 +121,22 @@ impl Link {
         self.ended = true;
     }
 
-    /// Whether the peer has read so little that no more output should be made.
+    /// Whether the peer has read so little that deliveries should pause.
     pub fn is_clogged(&self) -> bool {
         self.egress.len() >= HIGH_WATER
+    }
+
+    /// Whether the peer has left so many replies unread that its requests should wait.
+    pub fn is_full(&self) -> bool {
+        self.egress.len() >= self.unsent_deliveries + MAX_UNSENT_REPLIES
+    }
+
+    /// Appends output that does not count towards [`is_full`](Self::is_full).
+    pub fn write_deliveries<T>(&mut self, write: impl FnOnce(&mut Egress) -> T) -> T {
+        let before = self.egress.len();
+        let result = write(&mut self.egress);
+        self.unsent_deliveries += self.egress.len() - before;
+        result
     }
 
     /// Takes the whole frames that were received, as one buffer.
@@ -192,6 +211,7 @@ impl Link {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.unsent_deliveries = self.unsent_deliveries.min(self.egress.len());
         self.traffic.pending.store(self.egress.len() as u64, Ordering::Relaxed);
         Ok(())
     }

@@ -214,7 +214,8 @@ impl Running {
             {
                 return Err(error.into());
             }
-            let listening = !self.link.is_clogged();
+            self.events.pause_deliveries(self.link.is_clogged());
+            let may_reply = !self.link.is_full();
             tokio::select! {
                 wake = self.link.wait() => match wake {
                     Ok(Wake::Received) => self.received()?,
@@ -226,7 +227,7 @@ impl Running {
                     }
                     Err(error) => return Err(error.into()),
                 },
-                event = self.events.recv(), if listening => {
+                event = self.events.recv() => {
                     if let Some(event) = event {
                         self.event(event)?;
                         self.more_events()?;
@@ -235,7 +236,7 @@ impl Running {
                     self.end_faulty()?;
                     self.resume()?;
                 }
-                Some(done) = self.operations.next(), if listening && !self.operations.is_empty() => {
+                Some(done) = self.operations.next(), if may_reply && !self.operations.is_empty() => {
                     self.done(done)?;
                     self.end_batch()?;
                     self.resume()?;

@@ -1,6 +1,6 @@
 //! Which sessions live on this node, and how what queues say reaches them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,6 +28,19 @@ pub enum SessionEvent {
     NodeUp(NodeId),
     /// The broker wants the connection closed.
     Close(CloseReason),
+}
+
+impl SessionEvent {
+    /// Whether it is a delivery, or has to stay behind earlier deliveries.
+    fn follows_deliveries(&self) -> bool {
+        match self {
+            SessionEvent::Queue(to) => {
+                matches!(to.event, QueueEvent::Deliver { .. } | QueueEvent::Released { .. } | QueueEvent::Eol)
+            }
+            SessionEvent::Missed { .. } => true,
+            SessionEvent::NodeUp(_) | SessionEvent::Close(_) => false,
+        }
+    }
 }
 
 /// Why the broker ends a connection.
@@ -102,6 +115,9 @@ pub struct EventReceiver {
     inbox: Arc<Mutex<Inbox>>,
     entries: EntriesHandle,
     loading: Option<tokio::task::JoinHandle<SessionEvent>>,
+    deliveries_paused: bool,
+    /// Events that were skipped during a pause. They still count against the inbox.
+    deferred: VecDeque<SessionEvent>,
 }
 
 struct EntriesHandle(Arc<dyn EntryReader>);
@@ -113,6 +129,11 @@ impl std::fmt::Debug for EntriesHandle {
 }
 
 impl EventReceiver {
+    /// Pauses or resumes deliveries, for a client that does not read. Confirms and control events overtake them meanwhile.
+    pub fn pause_deliveries(&mut self, paused: bool) {
+        self.deliveries_paused = paused;
+    }
+
     /// The next event; `None` once every sender is gone. Cancel safe.
     pub async fn recv(&mut self) -> Option<SessionEvent> {
         loop {
@@ -125,7 +146,10 @@ impl EventReceiver {
                     Err(_) => continue,
                 }
             }
-            let event = self.events.recv().await?;
+            let event = match self.next_deferred() {
+                Some(event) => event,
+                None => self.events.recv().await?,
+            };
             match self.prepared(event) {
                 Some(event) => return Some(event),
                 None => continue,
@@ -138,11 +162,19 @@ impl EventReceiver {
         if self.loading.is_some() {
             return None;
         }
-        let event = self.events.try_recv().ok()?;
+        let event = self.next_deferred().or_else(|| self.events.try_recv().ok())?;
         self.prepared(event)
     }
 
+    fn next_deferred(&mut self) -> Option<SessionEvent> {
+        if self.deliveries_paused { None } else { self.deferred.pop_front() }
+    }
+
     fn prepared(&mut self, event: SessionEvent) -> Option<SessionEvent> {
+        if self.deliveries_paused && event.follows_deliveries() {
+            self.deferred.push_back(event);
+            return None;
+        }
         if let SessionEvent::Queue(to) = &event {
             let bytes = to.event.body_bytes();
             if bytes > 0 {
@@ -224,6 +256,8 @@ impl Sessions {
             inbox: Arc::clone(&inbox),
             entries: EntriesHandle(entries),
             loading: None,
+            deliveries_paused: false,
+            deferred: VecDeque::new(),
         };
         (EventSender { events: sender, inbox }, receiver)
     }
@@ -410,6 +444,18 @@ mod tests {
         assert_eq!(told.iter().filter(|event| missed(event)).count(), 1);
         assert!(sender.send(delivery(4, quarter)));
         assert_eq!(receiver.try_recv().and_then(id_of), Some(4));
+    }
+
+    #[tokio::test]
+    async fn control_events_overtake_paused_deliveries_which_keep_their_order() {
+        let (sender, mut receiver) = Sessions::channel(Arc::new(NoLog));
+        for event in [delivery(0, 1), delivery(1, 1), SessionEvent::Close(CloseReason::Shutdown), delivery(2, 1)] {
+            sender.send(event);
+        }
+        receiver.pause_deliveries(true);
+        assert!(matches!(receiver.recv().await, Some(SessionEvent::Close(_))));
+        receiver.pause_deliveries(false);
+        assert_eq!(std::iter::from_fn(|| receiver.try_recv()).filter_map(id_of).collect::<Vec<_>>(), [0, 1, 2]);
     }
 
     #[test]

@@ -235,7 +235,8 @@ impl Running {
         for to in busy.events.drain(..) {
             self.bodies -= to.event.body_bytes();
             if let Some(channel) = &mut channel
-                && let Err(error) = channel.event(to, &self.context, &mut self.link.egress, &mut self.outputs)
+                && let Err(error) =
+                    self.link.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
             {
                 self.faulty.push((number, error));
             }
@@ -286,7 +287,7 @@ impl Running {
                 self.backlog -= size(&frame);
                 handled += size(&frame);
                 self.frame(frame)?;
-                if handled >= BATCH || self.link.egress.len() >= FLUSH_AT {
+                if handled >= BATCH || (self.link.egress.len() >= FLUSH_AT && !self.link.is_clogged()) {
                     // As much as one read brings: then what holds publishes is looked at anew.
                     self.end_batch()?;
                     handled = 0;

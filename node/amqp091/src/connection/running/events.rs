@@ -28,7 +28,9 @@ impl Running {
                     self.touched.push(number);
                 }
                 self.active = true;
-                if let Err(error) = channel.event(to, &self.context, &mut self.link.egress, &mut self.outputs) {
+                if let Err(error) =
+                    self.link.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
+                {
                     self.faulty.push((number, error));
                 }
                 Ok(())

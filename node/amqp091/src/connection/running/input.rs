@@ -49,7 +49,7 @@ impl Running {
     }
 
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
-        self.link.is_clogged()
+        self.link.is_full()
             || (self.holding && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
@@ -101,7 +101,7 @@ impl Running {
                 break;
             }
             self.frame(frame)?;
-            if self.link.egress.len() >= FLUSH_AT {
+            if self.link.egress.len() >= FLUSH_AT && !self.link.is_clogged() {
                 self.link.try_flush()?;
             }
         }
