@@ -10,9 +10,8 @@ use warren_broker::limits::Admission;
 use warren_broker::{Broker, identity};
 use warren_metastore::records::{Stored, User};
 use warren_proto::amqp091::{
-    ConnectionClose, ConnectionCloseOk, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk,
-    ConnectionTuneOk, Credentials, FieldTable, FrameKind, FrameSink, Method, Mistake, Opening, ProtocolError,
-    ReplyCode, Tuning,
+    ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTuneOk,
+    Credentials, FieldTable, FrameKind, FrameSink, Method, Mistake, Opening, ProtocolError, ReplyCode, Tuning,
 };
 
 use super::link::{Link, LinkError};
@@ -140,7 +139,7 @@ pub async fn handshake(
             Err(Failed::Refused(error))
         }
         Err(Failed::ClosedByClient) => {
-            link.send(0, &ConnectionCloseOk::default().into());
+            link.send_close_ok();
             link.flush().await?;
             link.part().await;
             Err(Failed::ClosedByClient)
@@ -236,7 +235,7 @@ async fn refuse(link: &mut Link, error: &ProtocolError) -> Result<(), LinkError>
                     match Method::decode(&frame.payload) {
                         Ok(Method::ConnectionCloseOk(_)) => return,
                         Ok(Method::ConnectionClose(ConnectionClose { .. })) => {
-                            link.send(0, &ConnectionCloseOk::default().into());
+                            link.send_close_ok();
                             let _ = link.flush().await;
                             return;
                         }

@@ -12,7 +12,9 @@ use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use warren_broker::Traffic;
-use warren_proto::amqp091::{Egress, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError, write_heartbeat};
+use warren_proto::amqp091::{
+    ConnectionCloseOk, Egress, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError, write_heartbeat,
+};
 
 use super::heartbeat::Heartbeat;
 use super::inbound::Inbound;
@@ -31,6 +33,8 @@ const READ_AHEAD: usize = 256 << 10;
 const IO_SLICES: usize = 64;
 /// How long a peer may take to close its end after the last words.
 const PARTING: Duration = Duration::from_secs(1);
+/// How long a client that has got `connection.close-ok` may take to close the socket.
+const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Memory that an idle connection's output buffer may keep.
 const IDLE_EGRESS: usize = 2 << 10;
 
@@ -48,6 +52,8 @@ pub struct Link {
     paused: bool,
     /// The peer is gone: nothing is read or written any more.
     ended: bool,
+    /// `connection.close-ok` was sent, so closing the socket is up to the client.
+    client_closes: bool,
     /// Heartbeats, once they are agreed.
     pub heartbeat: Heartbeat,
     /// What went through the socket.
@@ -89,6 +95,7 @@ impl Link {
             limits: FrameLimits::new(frame_max),
             paused: false,
             ended: false,
+            client_closes: false,
             heartbeat: Heartbeat::new(0, Instant::now()),
             traffic: Arc::default(),
         }
@@ -285,6 +292,12 @@ impl Link {
         method.write_frame(channel, self.egress.buffer());
     }
 
+    /// Replies to the client's `connection.close`.
+    pub fn send_close_ok(&mut self) {
+        self.send(0, &ConnectionCloseOk::default().into());
+        self.client_closes = true;
+    }
+
     /// Writes all output, waiting for the peer to take it.
     pub async fn flush(&mut self) -> Result<(), LinkError> {
         self.try_flush()?;
@@ -301,18 +314,27 @@ impl Link {
         self.egress.shrink(IDLE_EGRESS);
     }
 
-    /// Ends the output and waits a moment for the peer to end its own, so that the kernel does not answer what it still
-    /// sends with a reset that overtakes the last words.
+    /// Closes the socket in order. A client that asked to close goes first: some report an end of file as an error if
+    /// they see it while they still handle `connection.close-ok`.
     pub async fn part(&mut self) {
-        if self.writer.shutdown().await.is_err() {
+        if self.client_closes && self.discard_until_closed(CLIENT_CLOSE_TIMEOUT).await {
             return;
         }
-        let drained = async {
-            while matches!(self.wait().await, Ok(Wake::Received)) {
+        if self.writer.shutdown().await.is_ok() {
+            // Unread input would make the kernel send a reset, which can overtake the last frames.
+            self.discard_until_closed(PARTING).await;
+        }
+    }
+
+    /// Drops input until the peer closes its end. False on timeout.
+    async fn discard_until_closed(&mut self, timeout: Duration) -> bool {
+        let discard = async {
+            self.inbound = Inbound::default();
+            while !self.ended && self.wait().await.is_ok() {
                 self.inbound = Inbound::default();
             }
         };
-        let _ = tokio::time::timeout(PARTING, drained).await;
+        tokio::time::timeout(timeout, discard).await.is_ok()
     }
 
     /// Makes the kernel drop the connection at once when the link is dropped, with what it has not sent.

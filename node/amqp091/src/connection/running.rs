@@ -193,14 +193,7 @@ impl Running {
             Ok(never) => match never {},
             Err(end) => end,
         };
-        let outcome = self.say_goodbye(end).await;
-        let id = self.registered.id;
-        self.context.broker.sessions().disconnect(id);
-        self.context.broker.connections().remove(id);
-        if outcome.is_ok() {
-            self.link.part().await;
-        }
-        outcome
+        self.close(end).await
     }
 
     async fn work(&mut self) -> Result<std::convert::Infallible, End> {

@@ -4,52 +4,64 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use tokio::time::timeout;
 use tracing::info;
 use warren_broker::CloseReason;
-use warren_proto::amqp091::{ConnectionCloseOk, Frame, FrameKind, ProtocolError, ReplyCode, method_ids};
+use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolError, ReplyCode};
 
-use super::{End, Running, Slot};
+use super::{End, Running, Slot, method_of};
 use crate::channel::{Channel, TEARDOWN_TIMEOUT};
 use crate::connection::close_method;
 use crate::connection::link::{Link, LinkError};
 
-/// How long the client's answer to `connection.close` is waited for, if its heartbeat is not shorter.
-const GOODBYE: Duration = Duration::from_secs(30);
-/// The same after bytes that could not be read: no answer can be recognised in what follows.
-const GOODBYE_UNREADABLE: Duration = Duration::from_secs(3);
+/// How long the close handshake may take, if the heartbeat interval is not shorter.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may take to read up to the server's `connection.close`. Shorter than a drain or a shutdown waits.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Running {
-    /// Ends the channels, tells the client what it has to know, and waits for its answer for a bounded time.
-    pub(super) async fn say_goodbye(&mut self, end: End) -> Result<(), LinkError> {
-        // Its answer comes behind what it published.
+    /// Ends the channels, then runs the close handshake for a bounded time.
+    pub(super) async fn close(mut self, end: End) -> Result<(), LinkError> {
+        let outcome = self.close_handshake(end).await;
+        self.context.broker.sessions().disconnect(self.registered.id);
+        match &outcome {
+            Ok(()) if self.link.egress.is_empty() => self.link.part().await,
+            Ok(()) | Err(LinkError::PeerLost) => self.link.abort(),
+            Err(LinkError::Eof | LinkError::Io(_)) => {}
+        }
+        outcome
+    }
+
+    async fn close_handshake(&mut self, end: End) -> Result<(), LinkError> {
+        // The client's reply comes behind what it published.
         self.link.pause(false);
-        // In a task of its own: it must come to its end even if the socket breaks meanwhile.
+        // In a task of its own: it must finish even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
-        if let End::Lost(error) = end {
-            if matches!(error, LinkError::PeerLost) {
-                self.link.abort();
-            }
-            let _ = ending.await;
-            return Err(error);
-        }
-        if let Err(error) = self.link.while_waiting(&mut ending).await {
-            let _ = ending.await;
-            return Err(error);
-        }
+        let end = match end {
+            End::Lost(_) => end,
+            _ => self.link.while_waiting(&mut ending).await.map_or_else(End::Lost, |_| end),
+        };
         match end {
             End::ClosedByClient => {
-                self.link.send(0, &ConnectionCloseOk::default().into());
-                match tokio::time::timeout(GOODBYE_UNREADABLE, self.link.flush()).await {
-                    Ok(flushed) => flushed,
-                    Err(_) => Ok(()),
-                }
+                self.link.send_close_ok();
+                timeout(self.close_timeout(), self.link.flush()).await.unwrap_or(Ok(()))
             }
             End::Told(error) => {
                 info!(peer = %self.peer, %error, "connection closed with an error");
                 self.link.send(0, &close_method(&error).into());
                 self.await_close_ok(&error).await
             }
-            End::Lost(error) => Err(error),
+            End::Lost(error) => {
+                let _ = ending.await;
+                Err(error)
+            }
+        }
+    }
+
+    fn close_timeout(&self) -> Duration {
+        match self.heartbeat {
+            0 => CLOSE_TIMEOUT,
+            heartbeat => CLOSE_TIMEOUT.min(Duration::from_secs(heartbeat.into())),
         }
     }
 
@@ -74,54 +86,53 @@ impl Running {
                     let _ = session.await;
                 }
             };
-            let _ = tokio::time::timeout(TEARDOWN_TIMEOUT, all).await;
+            let _ = timeout(TEARDOWN_TIMEOUT, all).await;
             broker.delete_exclusive_queues(id).await;
+            broker.connections().remove(id);
         }
     }
 
     async fn await_close_ok(&mut self, error: &ProtocolError) -> Result<(), LinkError> {
         // Broken arguments name their method, and the frames around them can still be told apart.
         let unreadable = error.code == ReplyCode::FrameError && error.class_id == 0;
-        let patience = match (unreadable, self.heartbeat) {
-            (true, _) => GOODBYE_UNREADABLE,
-            (false, 0) => GOODBYE,
-            (false, heartbeat) => GOODBYE.min(Duration::from_secs(heartbeat.into())),
-        };
-        let frames = std::mem::take(&mut self.held).map(|(first, rest)| (Some(Ok(first)), Some(rest)));
-        let (first, rest) = frames.unwrap_or_default();
-        let link = &mut self.link;
-        let answered = async {
-            // Frames that were received before the error count for nothing, except a goodbye among them.
-            for frame in first.into_iter().chain(rest.into_iter().flatten()) {
-                if frame.is_ok_and(|frame| is_goodbye(&frame, link)) {
-                    return link.flush().await;
-                }
-            }
-            if unreadable {
-                link.flush().await?;
-                return std::future::pending().await;
-            }
-            loop {
-                match link.read_frame().await? {
-                    Ok(frame) if is_goodbye(&frame, link) => return link.flush().await,
-                    Ok(_) => {}
-                    Err(_) => return std::future::pending().await,
-                }
-            }
-        };
-        tokio::time::timeout(patience, answered).await.unwrap_or(Ok(()))
+        // Frames that were received before the error count for nothing, except a close among them.
+        let mut held =
+            self.held.take().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
+        if held.any(|frame| ends_handshake(&frame, &mut self.link)) {
+            return timeout(READ_TIMEOUT, self.link.flush()).await.unwrap_or(Ok(()));
+        }
+        if let Ok(outcome) = timeout(READ_TIMEOUT, read_close_ok(&mut self.link, unreadable)).await {
+            return outcome;
+        }
+        if unreadable || !self.link.egress.is_empty() {
+            return Ok(());
+        }
+        // A busy client can still find the reason in its socket, but the node no longer waits for it.
+        self.context.broker.sessions().disconnect(self.registered.id);
+        let rest = self.close_timeout().saturating_sub(READ_TIMEOUT);
+        timeout(rest, read_close_ok(&mut self.link, false)).await.unwrap_or(Ok(()))
     }
 }
 
-/// Whether the frame ends the connection from the client's side; its close is answered.
-fn is_goodbye(frame: &Frame, link: &mut Link) -> bool {
-    if frame.kind != FrameKind::Method || frame.channel != 0 {
-        return false;
+/// Writes the remaining output and reads up to the client's reply. Never returns after input that cannot be framed.
+async fn read_close_ok(link: &mut Link, unreadable: bool) -> Result<(), LinkError> {
+    if !unreadable {
+        while let Ok(frame) = link.read_frame().await? {
+            if ends_handshake(&frame, link) {
+                return link.flush().await;
+            }
+        }
     }
-    match method_ids(&frame.payload) {
-        Some(ConnectionCloseOk::IDS) => true,
-        Some(warren_proto::amqp091::ConnectionClose::IDS) => {
-            link.send(0, &ConnectionCloseOk::default().into());
+    link.flush().await?;
+    std::future::pending().await
+}
+
+/// Whether the frame is `connection.close-ok`, or a `connection.close` that crossed the server's. That one is replied to.
+fn ends_handshake(frame: &Frame, link: &mut Link) -> bool {
+    match (frame.channel, method_of(frame)) {
+        (0, Some(ConnectionCloseOk::IDS)) => true,
+        (0, Some(ConnectionClose::IDS)) => {
+            link.send_close_ok();
             true
         }
         _ => false,
