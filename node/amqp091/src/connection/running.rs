@@ -1,5 +1,6 @@
 //! A connection after its handshake: its state and its event loop.
 
+mod access;
 mod busy;
 mod close;
 mod events;
@@ -77,6 +78,7 @@ pub struct Running {
     link: Link,
     context: Arc<Context>,
     registered: Arc<Connection>,
+    access: access::Checked,
     events: EventReceiver,
     sender: EventSender,
     channels: FxHashMap<u16, Slot>,
@@ -157,6 +159,7 @@ impl Running {
                 cancel_notify: client.consumer_cancel_notify,
             }),
             registered,
+            access: access::Checked::default(),
             events,
             sender,
             channels: FxHashMap::default(),
@@ -211,7 +214,10 @@ impl Running {
             let may_reply = !self.link.is_full();
             tokio::select! {
                 wake = self.link.wait() => match wake {
-                    Ok(Wake::Received) => self.received()?,
+                    Ok(Wake::Received) => {
+                        self.check_access()?;
+                        self.received()?;
+                    }
                     Ok(Wake::Wrote) => self.resume()?,
                     // What it sent before counts, also what waits for busy channels.
                     Err(error) if self.has_unfinished_methods() => {
@@ -221,6 +227,7 @@ impl Running {
                     Err(error) => return Err(error.into()),
                 },
                 event = self.events.recv() => {
+                    self.check_access()?;
                     if let Some(event) = event {
                         self.event(event)?;
                         self.more_events()?;
@@ -407,7 +414,11 @@ impl Running {
                 self.end_batch()?;
                 Err(End::ClosedByClient)
             }
-            Method::ConnectionUpdateSecret(_) => self.update_secret(),
+            // Users of the internal database do not expire, and their permissions are always current.
+            Method::ConnectionUpdateSecret(_) => {
+                self.link.send(0, &ConnectionUpdateSecretOk::default().into());
+                Ok(())
+            }
             // Answers a close that is not ours any more.
             Method::ConnectionCloseOk(_) => Ok(()),
             other => {
@@ -416,32 +427,6 @@ impl Running {
                 Err(ProtocolError::new(ReplyCode::CommandInvalid, text).in_method(other.ids()).into())
             }
         }
-    }
-
-    /// A new secret asks for permissions to be looked at anew: consumers that may not read any more end. The secret
-    /// itself says nothing, since users of the internal database do not expire.
-    fn update_secret(&mut self) -> Result<(), End> {
-        for number in self.channels.keys().copied().collect::<Vec<_>>() {
-            self.revoke(number)?;
-        }
-        self.link.send(0, &ConnectionUpdateSecretOk::default().into());
-        Ok(())
-    }
-
-    /// Cancels a channel's consumers that have lost their read permission.
-    fn revoke(&mut self, number: u16) -> Result<(), End> {
-        match self.channels.get_mut(&number) {
-            Some(Slot::Open(channel)) => {
-                self.active = true;
-                self.touched.push(number);
-                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.link.egress) {
-                    return self.fault(number, error);
-                }
-            }
-            Some(Slot::Busy(busy)) => busy.recheck = true,
-            Some(Slot::Closing) | None => {}
-        }
-        Ok(())
     }
 
     /// Sends what the batch gathered: requests to queues, confirms and frames to the client.
@@ -462,6 +447,7 @@ impl Running {
 
     fn tick(&mut self) -> Result<(), End> {
         self.link.beat(Instant::now())?;
+        self.check_access()?;
         let quiet = !self.active;
         self.active = false;
         self.waiting = false;
