@@ -4,6 +4,7 @@ mod alarms;
 mod backlog;
 mod boot;
 mod busy_channels;
+mod channels;
 mod classic_queues;
 mod clients;
 mod command_line;
