@@ -29,6 +29,7 @@ pub mod policy;
 pub mod publisher;
 pub mod queue;
 pub mod queue_rpc;
+mod queue_supervisor;
 mod random;
 mod route;
 pub mod session;

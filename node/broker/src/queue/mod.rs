@@ -8,5 +8,4 @@ pub mod links;
 pub(crate) mod policies;
 pub mod protocol;
 pub(crate) mod quarantine;
-pub mod supervisor;
 mod wire;

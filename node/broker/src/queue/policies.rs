@@ -6,14 +6,15 @@
 //! time that a policy for ten thousand queues does not keep the node from its other work.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use warren_metastore::projections::{Policies, QueueTarget, View};
 
 use super::group::GroupRequest;
+use super::hosts::QueueHosts;
 use crate::capabilities::Capabilities;
-use crate::node::Broker;
 use crate::policy::warn_of_fallback;
 
 /// Queues that are looked at before a pause.
@@ -27,22 +28,16 @@ type Known = HashMap<Arc<str>, Arc<Policies>>;
 /// A queue whose policies may have changed, with those it knew and those of now.
 type Doubtful = (Arc<QueueTarget>, Arc<Policies>, Arc<Policies>);
 
-/// Runs until the broker is gone.
-pub(crate) async fn run(broker: Weak<Broker>) {
-    let Some(mut changes) = broker.upgrade().map(|broker| broker.metadata.policies_changed()) else { return };
+/// Follows policy changes. Notifies `may_grow` of each, because a policy can raise a queue's target group size.
+pub(crate) async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
+    let mut changes = hosts.metadata.policies_changed();
     let mut known = Known::new();
     loop {
         changes.mark_unchanged();
-        {
-            let Some(broker) = broker.upgrade() else { return };
-            let view = broker.metadata.projections().load();
-            let doubtful = doubtful(&view, &mut known);
-            drop(view);
-            if !doubtful.is_empty() {
-                // Also a policy says how many members a queue is to have.
-                broker.may_grow.notify_one();
-                broker.tell(doubtful).await;
-            }
+        let doubtful = doubtful(&hosts.metadata.projections().load(), &mut known);
+        if !doubtful.is_empty() {
+            may_grow.notify_one();
+            hosts.tell(doubtful).await;
         }
         if changes.changed().await.is_err() {
             return;
@@ -69,7 +64,7 @@ fn doubtful(view: &View, known: &mut Known) -> Vec<Doubtful> {
     found
 }
 
-impl Broker {
+impl QueueHosts {
     /// Tells the queues with other policies than before, until this node's members of all of them have been told.
     async fn tell(&self, mut doubtful: Vec<Doubtful>) {
         loop {
@@ -77,11 +72,11 @@ impl Broker {
             for (queue, before, now) in chunk {
                 let kind = queue.kind;
                 let same = before.of_queue(&queue.name, kind) == now.of_queue(&queue.name, kind);
-                if same || !self.queues.has_group(queue.group) {
+                if same || !self.quorum.has_group(queue.group) {
                     continue;
                 }
                 // Refused where the group has too much to do: then it is asked again.
-                if self.queues.send(queue.group, GroupRequest::Configure).is_err() {
+                if self.quorum.send(queue.group, GroupRequest::Configure).is_err() {
                     doubtful.push((queue, before, now));
                 } else if let Some(config) = self.metadata.quorum_config(queue.group) {
                     warn_of_fallback(&config, &queue.vhost, &queue.name);

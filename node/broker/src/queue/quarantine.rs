@@ -7,15 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use warren_metastore::records::{self, Queue};
-use warren_proto::ids::{GroupId, MemberUid};
-use warren_raft::runtime::HostError;
+use warren_proto::ids::GroupId;
 use warren_raft::storage::RocksStore;
-
-use crate::alarms::disk;
-use crate::cluster::identity_file::random_u64;
-use crate::node::Broker;
-use crate::operations::members::MemberError;
 
 /// How long the metadata must have known no queue of a group before the group's data is set aside: deletions that were
 /// applied a moment ago are on their way.
@@ -24,13 +17,8 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 /// How long data stays in quarantine.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Free disk space beyond the limit of the disk alarm that a copy leaves.
-const ROOM: u64 = 256 << 20;
-/// Pause after an attempt for which there was too little.
-const NO_ROOM: Duration = Duration::from_secs(600);
-
 /// The files of a folder; none where there is no folder.
-fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
+pub(crate) fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
     match std::fs::read_dir(folder) {
         Ok(files) => files.collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -40,18 +28,18 @@ fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
 
 /// What is known of such data, and where it goes.
 pub(crate) struct Quarantine {
-    store: Arc<RocksStore>,
-    folder: PathBuf,
+    pub store: Arc<RocksStore>,
+    pub folder: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.
-    damaged: Mutex<BTreeSet<GroupId>>,
+    pub damaged: Mutex<BTreeSet<GroupId>>,
     /// Groups without a queue, and since when that is known.
-    unknown: Mutex<BTreeMap<GroupId, Instant>>,
+    pub unknown: Mutex<BTreeMap<GroupId, Instant>>,
     /// Those that are to be set aside.
-    due: Mutex<Vec<GroupId>>,
+    pub due: Mutex<Vec<GroupId>>,
     /// Groups whose data here is of a member that was replaced while this node was away.
-    foreign: Mutex<BTreeSet<GroupId>>,
+    pub foreign: Mutex<BTreeSet<GroupId>>,
     /// When there was last too little disk space to set something aside.
-    full: Mutex<Option<Instant>>,
+    pub full: Mutex<Option<Instant>>,
 }
 
 impl Quarantine {
@@ -89,7 +77,7 @@ impl Quarantine {
     }
 
     /// Deletes what has been in quarantine for [`KEPT`].
-    fn expire(&self) -> std::io::Result<()> {
+    pub fn expire(&self) -> std::io::Result<()> {
         for file in files_in(&self.folder)? {
             let age = file.metadata()?.modified()?.elapsed().unwrap_or_default();
             if age >= KEPT {
@@ -100,149 +88,16 @@ impl Quarantine {
         Ok(())
     }
 
-    fn damaged(&self) -> Vec<GroupId> {
+    pub fn damaged(&self) -> Vec<GroupId> {
         self.damaged.lock().iter().copied().collect()
     }
 
     /// Whether a group has had no queue for long enough. Every group without one is named each time.
-    fn unknown_for_long(&self, groups: &[GroupId]) -> Vec<GroupId> {
+    pub fn unknown_for_long(&self, groups: &[GroupId]) -> Vec<GroupId> {
         let mut unknown = self.unknown.lock();
         unknown.retain(|group, _| groups.contains(group));
         let long = |group: &&GroupId| unknown.entry(**group).or_insert_with(Instant::now).elapsed() >= UNKNOWN_FOR;
         groups.iter().filter(long).copied().collect()
-    }
-}
-
-impl Broker {
-    /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
-    pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
-        let mut files = Vec::new();
-        for file in files_in(&self.quarantine.folder)? {
-            files.push((file.path(), file.metadata()?.len()));
-        }
-        files.sort();
-        Ok(files)
-    }
-
-    /// Sets the data of members aside that were replaced while this node was away, and starts the new ones.
-    pub(crate) async fn set_foreign_aside(&self) {
-        let foreign = std::mem::take(&mut *self.quarantine.foreign.lock());
-        for group in foreign {
-            if !self.set_aside(group, "replica was replaced").await {
-                self.quarantine.note_foreign(group);
-            } else if let Some(queue) = self.metadata.queue_of_group(group) {
-                self.start_here(&queue).await;
-            }
-        }
-    }
-
-    /// Groups of this node whose queues the metadata does not know stop at once. Their data is to be set aside if that stays so, and
-    /// while none of the changes that wait, if any do, can be their deletion.
-    pub(crate) async fn quarantine_unknown(&self, settled: bool) {
-        let mut local = self.queues.groups();
-        let damaged = self.quarantine.damaged();
-        for group in damaged.iter().filter(|group| self.queues.has_group(**group)) {
-            // Its shard was too busy to be told.
-            let _ = self.queues.close_group(*group);
-        }
-        local.extend(&damaged);
-        local.extend(self.quarantine.unknown.lock().keys());
-        local.sort_unstable();
-        local.dedup();
-        let is_here = |queue: &Queue| queue.members.iter().any(|member| member.node == self.me);
-        let unknown = |group: &GroupId| match self.metadata.queue_of_group(*group) {
-            Some(queue) => damaged.contains(group) && !is_here(&queue),
-            None => true,
-        };
-        let unknown: Vec<GroupId> = local.into_iter().filter(unknown).collect();
-        for group in unknown.iter().filter(|group| self.queues.has_group(**group)) {
-            tracing::warn!(%group, "stopping replica that belongs to no queue");
-            let _ = self.queues.close_group(*group);
-        }
-        let long = self.quarantine.unknown_for_long(&unknown);
-        if settled {
-            *self.quarantine.due.lock() = long;
-        }
-    }
-
-    /// Deletes what has been set aside for long, and sets the data aside that has belonged to no queue for long enough. Takes as long as copying it does.
-    pub(crate) async fn set_unknown_aside(&self) {
-        if let Err(error) = self.quarantine.expire() {
-            tracing::warn!(%error, "failed to delete expired quarantine files");
-        }
-        let due = std::mem::take(&mut *self.quarantine.due.lock());
-        for group in due.into_iter().filter(|group| self.metadata.queue_of_group(*group).is_none()) {
-            if self.set_aside(group, "unknown queue").await {
-                self.quarantine.unknown.lock().remove(&group);
-            }
-        }
-    }
-
-    /// Moves a closed group's data to the quarantine. False: it stays where it is for now.
-    async fn set_aside(&self, group: GroupId, why: &'static str) -> bool {
-        if self.quarantine.full.lock().is_some_and(|since| since.elapsed() < NO_ROOM) {
-            return false;
-        }
-        let (store, folder) = (Arc::clone(&self.quarantine.store), self.quarantine.folder.clone());
-        let least = self.alarms.figures().disk_limit.saturating_add(ROOM);
-        let has_room = move || disk::free(&[store.path().to_owned()]).is_ok_and(|free| free >= least);
-        if !has_room() {
-            tracing::warn!(%group, "not enough disk space to quarantine replica data; left in place");
-            *self.quarantine.full.lock() = Some(Instant::now());
-            return false;
-        }
-        let store = Arc::clone(&self.quarantine.store);
-        let written = tokio::task::spawn_blocking(move || store.set_aside(group, &folder, &has_room)).await;
-        let set = match written {
-            Ok(Ok(set)) => set,
-            Ok(Err(error)) => {
-                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
-                *self.quarantine.full.lock() = Some(Instant::now());
-                return false;
-            }
-            Err(error) => {
-                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
-                return false;
-            }
-        };
-        if set.rows == 0 && set.unreadable == 0 {
-            // Deleted meanwhile.
-            let _ = std::fs::remove_file(&set.file);
-        } else {
-            let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
-            tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");
-        }
-        match self.queues.remove_group(group).await {
-            Ok(()) | Err(HostError::NoSuchGroup) => {}
-            Err(error) => {
-                tracing::warn!(%group, %error, "failed to remove replica data after quarantining it");
-                return false;
-            }
-        }
-        self.quarantine.damaged.lock().remove(&group);
-        true
-    }
-
-    /// This node's member of a queue has data that cannot be read: a new member takes its place in the queue's record, and
-    /// the data is set aside. It is to be named to the group then.
-    pub(crate) async fn replace_damaged(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
-        let target = self.metadata.queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-        // Others lead, so the group lives without this member; else what can still be read here may be all there is.
-        if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
-            return Err(MemberError::Timeout);
-        }
-        let local = self.quarantine.store.member(queue.group);
-        if local.is_none_or(|local| local == own.uid) {
-            let new = records::Member { uid: MemberUid(random_u64()), joined: true, ..*own };
-            self.write_members(&target, |members| {
-                members.iter_mut().filter(|m| m.uid == own.uid).for_each(|member| *member = new);
-            })
-            .await?;
-        }
-        match self.set_aside(queue.group, "corrupt").await {
-            true => Ok(()),
-            false => Err(MemberError::Metadata("failed to quarantine the old data".into())),
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::{contacts, removal, voters};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue::policies;
-use crate::queue::supervisor::{self, QueueChange};
+use crate::queue_supervisor::{self, QueueChange};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
@@ -44,10 +44,11 @@ pub(super) fn spawn(
     let weak = || Arc::downgrade(broker);
     let replace_after = broker.config.voter_replacement;
     tasks.spawn("queue supervisor", (weak(), inbox(changes)), |(broker, changes)| async move {
-        supervisor::run(broker, &mut *changes.lock().await).await;
+        queue_supervisor::run(broker, &mut *changes.lock().await).await;
     });
     tasks.spawn("membership reconciliation", weak(), reconcile::run);
-    tasks.spawn("policies", weak(), policies::run);
+    let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
+    tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     tasks.spawn("removed nodes", (weak(), reports.unreachable), |(broker, nodes)| forget::run(broker, nodes));
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("maintenance mode", weak(), maintenance::watch);

@@ -13,7 +13,7 @@ use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths}
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
 use crate::queue::quarantine::Quarantine;
-use crate::queue::supervisor::QueueChange;
+use crate::queue_supervisor::QueueChange;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 

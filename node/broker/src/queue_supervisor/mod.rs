@@ -4,6 +4,8 @@
 //! deleted only when its queue is seen to be deleted; that the metadata lacks a queue proves nothing, and what belongs to none
 //! goes into quarantine.
 
+mod quarantine;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,0 +1,154 @@
+//! Moves corrupt, replaced and unknown replicas to the quarantine.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use warren_metastore::records::{self, Queue};
+use warren_proto::ids::{GroupId, MemberUid};
+use warren_raft::runtime::HostError;
+
+use crate::alarms::disk;
+use crate::node::Broker;
+use crate::operations::members::MemberError;
+use crate::queue::quarantine::files_in;
+use crate::random::random_u64;
+
+/// Free disk space beyond the limit of the disk alarm that a copy leaves.
+const ROOM: u64 = 256 << 20;
+
+/// Pause after an attempt for which there was too little.
+const NO_ROOM: Duration = Duration::from_secs(600);
+
+impl Broker {
+    /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
+    pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
+        let mut files = Vec::new();
+        for file in files_in(&self.quarantine.folder)? {
+            files.push((file.path(), file.metadata()?.len()));
+        }
+        files.sort();
+        Ok(files)
+    }
+
+    /// Sets the data of members aside that were replaced while this node was away, and starts the new ones.
+    pub(crate) async fn set_foreign_aside(&self) {
+        let foreign = std::mem::take(&mut *self.quarantine.foreign.lock());
+        for group in foreign {
+            if !self.set_aside(group, "replica was replaced").await {
+                self.quarantine.note_foreign(group);
+            } else if let Some(queue) = self.metadata.queue_of_group(group) {
+                self.start_here(&queue).await;
+            }
+        }
+    }
+
+    /// Groups of this node whose queues the metadata does not know stop at once. Their data is to be set aside if that stays so, and
+    /// while none of the changes that wait, if any do, can be their deletion.
+    pub(crate) async fn quarantine_unknown(&self, settled: bool) {
+        let mut local = self.queues.groups();
+        let damaged = self.quarantine.damaged();
+        for group in damaged.iter().filter(|group| self.queues.has_group(**group)) {
+            // Its shard was too busy to be told.
+            let _ = self.queues.close_group(*group);
+        }
+        local.extend(&damaged);
+        local.extend(self.quarantine.unknown.lock().keys());
+        local.sort_unstable();
+        local.dedup();
+        let is_here = |queue: &Queue| queue.members.iter().any(|member| member.node == self.me);
+        let unknown = |group: &GroupId| match self.metadata.queue_of_group(*group) {
+            Some(queue) => damaged.contains(group) && !is_here(&queue),
+            None => true,
+        };
+        let unknown: Vec<GroupId> = local.into_iter().filter(unknown).collect();
+        for group in unknown.iter().filter(|group| self.queues.has_group(**group)) {
+            tracing::warn!(%group, "stopping replica that belongs to no queue");
+            let _ = self.queues.close_group(*group);
+        }
+        let long = self.quarantine.unknown_for_long(&unknown);
+        if settled {
+            *self.quarantine.due.lock() = long;
+        }
+    }
+
+    /// Deletes what has been set aside for long, and sets the data aside that has belonged to no queue for long enough. Takes as long as copying it does.
+    pub(crate) async fn set_unknown_aside(&self) {
+        if let Err(error) = self.quarantine.expire() {
+            tracing::warn!(%error, "failed to delete expired quarantine files");
+        }
+        let due = std::mem::take(&mut *self.quarantine.due.lock());
+        for group in due.into_iter().filter(|group| self.metadata.queue_of_group(*group).is_none()) {
+            if self.set_aside(group, "unknown queue").await {
+                self.quarantine.unknown.lock().remove(&group);
+            }
+        }
+    }
+
+    /// Moves a closed group's data to the quarantine. False: it stays where it is for now.
+    async fn set_aside(&self, group: GroupId, why: &'static str) -> bool {
+        if self.quarantine.full.lock().is_some_and(|since| since.elapsed() < NO_ROOM) {
+            return false;
+        }
+        let (store, folder) = (Arc::clone(&self.quarantine.store), self.quarantine.folder.clone());
+        let least = self.alarms.figures().disk_limit.saturating_add(ROOM);
+        let has_room = move || disk::free(&[store.path().to_owned()]).is_ok_and(|free| free >= least);
+        if !has_room() {
+            tracing::warn!(%group, "not enough disk space to quarantine replica data; left in place");
+            *self.quarantine.full.lock() = Some(Instant::now());
+            return false;
+        }
+        let store = Arc::clone(&self.quarantine.store);
+        let written = tokio::task::spawn_blocking(move || store.set_aside(group, &folder, &has_room)).await;
+        let set = match written {
+            Ok(Ok(set)) => set,
+            Ok(Err(error)) => {
+                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
+                *self.quarantine.full.lock() = Some(Instant::now());
+                return false;
+            }
+            Err(error) => {
+                tracing::error!(%group, %error, "failed to quarantine replica data; left in place");
+                return false;
+            }
+        };
+        if set.rows == 0 && set.unreadable == 0 {
+            // Deleted meanwhile.
+            let _ = std::fs::remove_file(&set.file);
+        } else {
+            let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
+            tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");
+        }
+        match self.queues.remove_group(group).await {
+            Ok(()) | Err(HostError::NoSuchGroup) => {}
+            Err(error) => {
+                tracing::warn!(%group, %error, "failed to remove replica data after quarantining it");
+                return false;
+            }
+        }
+        self.quarantine.damaged.lock().remove(&group);
+        true
+    }
+
+    /// This node's member of a queue has data that cannot be read: a new member takes its place in the queue's record, and
+    /// the data is set aside. It is to be named to the group then.
+    pub(crate) async fn replace_damaged(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
+        let target = self.metadata.queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
+        // Others lead, so the group lives without this member; else what can still be read here may be all there is.
+        if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
+            return Err(MemberError::Timeout);
+        }
+        let local = self.quarantine.store.member(queue.group);
+        if local.is_none_or(|local| local == own.uid) {
+            let new = records::Member { uid: MemberUid(random_u64()), joined: true, ..*own };
+            self.write_members(&target, |members| {
+                members.iter_mut().filter(|m| m.uid == own.uid).for_each(|member| *member = new);
+            })
+            .await?;
+        }
+        match self.set_aside(queue.group, "corrupt").await {
+            true => Ok(()),
+            false => Err(MemberError::Metadata("failed to quarantine the old data".into())),
+        }
+    }
+}
