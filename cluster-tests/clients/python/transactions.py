@@ -1,7 +1,6 @@
 """Transactions on classic and quorum queues. The nodes need `max_transaction_size = 8MiB`."""
 
 import pika
-
 import scenario
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
