@@ -33,6 +33,7 @@ mod old_message;
 mod policies;
 mod quorum_queues;
 mod real_disks;
+mod released_data;
 mod runbook;
 mod settings;
 mod slow_consumer;
