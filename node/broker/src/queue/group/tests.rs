@@ -4,11 +4,16 @@ use std::net::TcpListener;
 
 use warren_raft::transport::{Suspicion, Transport, TransportConfig};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use warren_queues::quorum::SUPPORTED;
+use warren_proto::batch::Batch;
+use warren_queues::Origin;
+use warren_queues::quorum::{Decoder, Encoder, SUPPORTED};
 
+use super::requests::command;
+use super::timers::{CONFIGURE_MS, RECHECK_MS};
 use super::*;
-use crate::queue::protocol::QueuedMessage;
+use crate::queue::protocol::{DELIVERY_BYTES, QueueItem, QueueRequest, QueuedMessage};
 use crate::session::registry::{EventReceiver, NoLog, SessionEvent};
 
 const GROUP: GroupId = GroupId(7);

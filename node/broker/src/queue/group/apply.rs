@@ -1,0 +1,131 @@
+//! Applies log entries and replies to the sessions that wait for them.
+
+use warren_proto::ids::{Reference, SessionRef};
+use warren_queues::Origin;
+use warren_queues::quorum::{Command, Decoder, Effect, Meta, Reply};
+use warren_raft::machine::{Applied, GroupCx, Role};
+
+use super::delivery::Bodies;
+use super::{Awaited, QuorumMachine};
+use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueueReply};
+
+impl QuorumMachine {
+    pub(super) fn apply_entry(&mut self, entry: Applied, cx: &GroupCx<'_>) {
+        let speaks = entry.live && cx.role == Role::Leader;
+        while self.awaited.front().is_some_and(|a| a.index < entry.index) {
+            self.awaited.pop_front();
+        }
+        let awaited = self
+            .awaited
+            .pop_front_if(|a| a.index == entry.index && a.term == entry.term)
+            .map_or_else(Vec::new, |a| a.replies);
+        let mut awaited = awaited.into_iter().peekable();
+        let mut bodies = Bodies::new(cx, Some((entry.index, &entry.batch)));
+        let mut confirms = Confirms::default();
+        // What a worker has in hand is not true any more: the next one gets what there is.
+        let mut stale_worker = false;
+        let mut decoder = Decoder::new(entry.version);
+        for (position, bytes) in entry.batch.iter().enumerate() {
+            let meta = Meta {
+                reference: Reference::new(entry.index, position as u16),
+                term: entry.term,
+                ts_ms: entry.batch.ts_ms(),
+                version: entry.version,
+            };
+            let mut origin = None;
+            let reply = match decoder.decode(bytes) {
+                Ok(command) => {
+                    stale_worker |= match &command {
+                        Command::Purge => true,
+                        Command::UpdateConfig(config) => config.dead_letter != self.queue.config().dead_letter,
+                        _ => false,
+                    };
+                    if let Command::Enqueue(enqueue) = &command {
+                        origin = enqueue.origin;
+                    }
+                    self.queue.apply(&meta, command, &mut self.fx)
+                }
+                Err(error) => {
+                    tracing::error!(group = %cx.group, reference = ?meta.reference, %error, "a command cannot be read; it changes nothing");
+                    Reply::Unsupported
+                }
+            };
+            if !speaks {
+                continue;
+            }
+            if let Some(origin) = origin {
+                confirms.add(origin, &reply);
+            } else if let Some(waiting) = awaited.next_if(|a| usize::from(a.position) == position) {
+                self.answer(waiting, reply, &mut bodies, cx);
+            }
+        }
+        if speaks {
+            for effect in self.fx.iter() {
+                match effect {
+                    Effect::LeaderChange(session) => self.say(*session, cx, QueueEvent::LeaderChanged),
+                    Effect::QueueStatus { session, reject } => {
+                        self.say(*session, cx, QueueEvent::Status { reject: *reject });
+                    }
+                    _ => {}
+                }
+            }
+        }
+        for (session, first_seq, last_seq, outcome) in confirms.runs {
+            self.confirm(session, cx, QueueEvent::Enqueued { first_seq, last_seq, outcome });
+        }
+        if entry.live {
+            if stale_worker && speaks && self.worker.is_some() {
+                self.set_worker(self.queue.config().at_least_once(), cx);
+            }
+            self.perform(Some((entry.index, &entry.batch)), cx);
+            if speaks && self.queue.work_owed() && !self.owed.contains(&Command::Continue) {
+                self.owed.push(Command::Continue);
+            }
+        } else {
+            self.fx.clear();
+        }
+    }
+
+    fn answer(&mut self, awaited: Awaited, reply: Reply, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
+        let reply = match reply {
+            Reply::Ok | Reply::Cancelled { .. } | Reply::Retried { .. } => QueueReply::Done,
+            Reply::Registered { blocked, .. } => QueueReply::Registered { reject: blocked },
+            Reply::SingleActive => QueueReply::SingleActive,
+            Reply::Attached { key, .. } => QueueReply::Attached { key: Reference(key.0) },
+            Reply::Got { key, message, ready } => {
+                QueueReply::Got { key: Reference(key.0), message: bodies.delivery(&message), ready }
+            }
+            Reply::Empty => QueueReply::Empty,
+            Reply::Purged { count } => QueueReply::Purged { count },
+            Reply::NotFound => QueueReply::NotFound,
+            Reply::ExclusiveUse => QueueReply::ExclusiveUse,
+            Reply::Unsupported
+            | Reply::AlreadyApplied
+            | Reply::IdInUse
+            | Reply::OutOfSequence { .. }
+            | Reply::UnknownEnqueuer => QueueReply::Unsupported,
+        };
+        self.say(awaited.session, cx, QueueEvent::Replied { correlation: awaited.correlation, reply });
+    }
+}
+
+/// Joins the outcomes of publishes of one session into runs.
+#[derive(Default)]
+struct Confirms {
+    runs: Vec<(SessionRef, u64, u64, EnqueueOutcome)>,
+}
+
+impl Confirms {
+    fn add(&mut self, origin: Origin, reply: &Reply) {
+        let outcome = EnqueueOutcome::from(reply);
+        if let Some((session, _, last, same)) = self.runs.last_mut()
+            && *session == origin.session
+            && *last + 1 == origin.seq
+            && *same == outcome
+        {
+            *last = origin.seq;
+            return;
+        }
+        self.runs.push((origin.session, origin.seq, origin.seq, outcome));
+    }
+}

@@ -1,0 +1,83 @@
+//! Sends deliveries to sessions, with the bodies that are in memory.
+
+use bytes::Bytes;
+use warren_proto::batch::Batch;
+use warren_proto::ids::{Reference, SessionRef};
+use warren_queues::quorum::{Delivered, stored_message};
+use warren_queues::{ConsumerId, ConsumerRef, Deliver};
+use warren_raft::machine::GroupCx;
+
+use super::QuorumMachine;
+use crate::queue::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, ToSession};
+
+impl QuorumMachine {
+    /// Sends deliveries on, in events of a bounded size.
+    pub(super) fn deliver(&self, deliver: &Deliver<Delivered>, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
+        bodies.lean = self.context.links.is_crowded(deliver.session.node);
+        // The one to be asked for what is missed. Without one, the next will speak up.
+        let leader = cx.leader.unwrap_or(self.context.me);
+        let mut rest = deliver.messages.as_slice();
+        while !rest.is_empty() {
+            let mut room = Room::new(DELIVERY_BYTES);
+            let fits = rest.iter().take_while(|m| room.take(m.size)).count();
+            let (now, later) = rest.split_at(fits);
+            let messages = now.iter().map(|m| bodies.delivery(m)).collect();
+            let (tag, key) = (deliver.tag.clone(), Reference(deliver.key.0));
+            let event = QueueEvent::Deliver { tag, key, messages, again: false };
+            self.context.links.to_session(ToSession { session: deliver.session, group: cx.group, leader, event });
+            rest = later;
+        }
+    }
+
+    pub(super) fn redeliver(&self, session: SessionRef, tag: Bytes, from_msg_id: u64, cx: &GroupCx<'_>) {
+        let consumer = ConsumerRef::Id(ConsumerId { session, tag: tag.clone() });
+        let key = self.queue.key_of(&consumer);
+        let mut bodies = Bodies::new(cx, None);
+        let mut room = Room::new(DELIVERY_BYTES);
+        let messages =
+            self.queue.held(&consumer, from_msg_id).take_while(|m| room.take(m.size)).map(|m| bodies.delivery(&m));
+        let messages = messages.collect();
+        let key = Reference(key.map_or(0, |k| k.0));
+        self.say(session, cx, QueueEvent::Deliver { tag, key, messages, again: true });
+    }
+}
+
+/// Finds the bodies of deliveries: in the entry that is being applied, in recent entries, or left to be read.
+pub(super) struct Bodies<'a> {
+    cx: &'a GroupCx<'a>,
+    recent: Option<(u64, Batch)>,
+    /// Leave every body in the log: where it would go, too much waits already.
+    pub lean: bool,
+}
+
+impl<'a> Bodies<'a> {
+    pub(super) fn new(cx: &'a GroupCx<'a>, batch: Option<(u64, &Batch)>) -> Self {
+        Bodies { cx, recent: batch.map(|(index, batch)| (index, batch.clone())), lean: false }
+    }
+
+    pub(super) fn delivery(&mut self, message: &Delivered) -> Delivery {
+        Delivery {
+            msg_id: message.msg_id,
+            acquired_count: message.acquired_count,
+            delivery_count: message.delivery_count,
+            body: self.body(message.reference),
+        }
+    }
+
+    pub(super) fn body(&mut self, reference: Reference) -> Body {
+        if self.lean {
+            return Body::InLog(reference);
+        }
+        if self.recent.as_ref().is_none_or(|(index, _)| *index != reference.index()) {
+            let Some(batch) = self.cx.entries.cached(self.cx.group, reference.index()) else {
+                return Body::InLog(reference);
+            };
+            self.recent = Some((reference.index(), batch));
+        }
+        let command = self.recent.as_ref().and_then(|(_, batch)| batch.get(usize::from(reference.position())));
+        match command.as_ref().and_then(stored_message) {
+            Some(message) => Body::Here(message.into_container()),
+            None => Body::Gone,
+        }
+    }
+}

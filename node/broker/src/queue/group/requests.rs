@@ -1,0 +1,185 @@
+//! Turns requests of sessions into log commands, and refuses those that cannot be appended.
+
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::{NodeId, SessionRef};
+use warren_queues::quorum::{Attach, Command, Encoder, Mode, Modify};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
+use warren_raft::machine::{GroupCx, Refusal};
+
+use super::{Awaited, AwaitedEntry, QuorumMachine, Staged};
+use crate::queue::links::Links;
+use crate::queue::protocol::{
+    EnqueueOutcome, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue, ToSession,
+};
+
+impl QuorumMachine {
+    /// Confirms what nobody else may have yet.
+    pub(super) fn confirm_appended(&self, staged: &[Staged], cx: &GroupCx<'_>) {
+        for Staged { session, first_seq, count } in staged.iter().filter(|staged| staged.count > 0) {
+            let (first_seq, last_seq) = (*first_seq, first_seq + count - 1);
+            let outcome = EnqueueOutcome::Enqueued;
+            self.confirm(*session, cx, QueueEvent::Enqueued { first_seq, last_seq, outcome });
+        }
+    }
+
+    pub(super) fn append(&mut self, command: &Command, out: &mut BatchBuilder) -> Option<u16> {
+        match Encoder::for_group(out.effective()).encode(command, out) {
+            Ok(position) => Some(position),
+            Err(error) => {
+                tracing::debug!(%error, "a command was not appended");
+                None
+            }
+        }
+    }
+
+    pub(super) fn item(&mut self, from: SessionRef, item: QueueItem, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        match item {
+            QueueItem::Publishes { first_seq, messages } => {
+                let mut staged = Staged { session: from, first_seq, count: 0 };
+                let encoder = Encoder::for_group(out.effective());
+                for (seq, message) in (first_seq..).zip(&messages) {
+                    let origin = Origin { session: from, seq };
+                    if let Err(error) =
+                        encoder.encode_publish(origin, &message.traits, &message.head, &message.body, out)
+                    {
+                        // The session resends from here on.
+                        tracing::debug!(%error, "a publish was not appended");
+                        self.say(from, cx, not_leader(None, Vec::new(), Some(seq), true));
+                        break;
+                    }
+                    staged.count += 1;
+                }
+                self.staged_publishes.push(staged);
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Sent { .. } } => {
+                // Credit already bounds what a quorum queue has under way.
+                self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
+            }
+            QueueItem::Command { correlation, request } => {
+                let command = command(from, request);
+                match self.append(&command, out) {
+                    Some(position) => self.staged.push(Awaited { position, session: from, correlation }),
+                    None => self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported }),
+                }
+            }
+            QueueItem::Stat { correlation } => {
+                self.say(from, cx, QueueEvent::Stats { correlation, stats: self.stats() });
+            }
+            QueueItem::Redeliver { tag, from_msg_id } => self.redeliver(from, tag, from_msg_id, cx),
+            QueueItem::Ended => {
+                self.append(&Command::SessionDown { session: from, loss: SessionLoss::Gone }, out);
+            }
+        }
+    }
+
+    pub(super) fn on_proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        match outcome {
+            Ok((index, term)) => {
+                if !self.staged.is_empty() {
+                    let replies = std::mem::take(&mut self.staged);
+                    self.awaited.push_back(AwaitedEntry { index, term, replies });
+                }
+                let staged = std::mem::take(&mut self.staged_publishes);
+                if self.context.confirm_on_append {
+                    self.confirm_appended(&staged, cx);
+                }
+            }
+            Err(why) => {
+                self.appended_config = None;
+                let (leader, busy) = refusal(why);
+                for awaited in std::mem::take(&mut self.staged) {
+                    self.say(awaited.session, cx, not_leader(leader, vec![awaited.correlation], None, busy));
+                }
+                for Staged { session, first_seq, .. } in std::mem::take(&mut self.staged_publishes) {
+                    self.say(session, cx, not_leader(leader, Vec::new(), Some(first_seq), busy));
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn not_leader(
+    leader: Option<NodeId>,
+    correlations: Vec<u64>,
+    first_seq: Option<u64>,
+    busy: bool,
+) -> QueueEvent {
+    QueueEvent::NotLeader { leader, correlations, first_seq, busy }
+}
+
+pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
+    match request {
+        QueueRequest::Attach {
+            tag,
+            no_ack,
+            exclusive: _,
+            prefetch,
+            priority,
+            arguments,
+            user,
+            timeout_ms,
+            default_timeout_ms,
+        } => Command::Attach(Box::new(Attach {
+            consumer: ConsumerId { session: from, tag },
+            mode: Mode::SimplePrefetch(if no_ack { 0 } else { prefetch }),
+            priority,
+            timeout_ms,
+            default_timeout_ms,
+            meta: ConsumerMeta { ack: !no_ack, args: arguments, username: user.into() },
+        })),
+        QueueRequest::Dequeue { tag, default_timeout_ms } => {
+            Command::Dequeue { consumer: ConsumerId { session: from, tag }, settled: false, default_timeout_ms }
+        }
+        QueueRequest::Register => Command::RegisterEnqueuer { session: from },
+        QueueRequest::DlxAttach { prefetch } => Command::DlxAttach { session: from, prefetch },
+        QueueRequest::DlxSettle { ids } => Command::DlxSettle { session: from, ids },
+        QueueRequest::Settle { key, settlement, ids } => {
+            let consumer = ConsumerRef::Key(ConsumerKey(key.0));
+            match settlement {
+                Settlement::Ack => Command::Settle { consumer, ids },
+                Settlement::Requeue { failed } => Command::Return { consumer, ids, failed },
+                Settlement::Discard { failed: true } => Command::Discard { consumer, ids },
+                Settlement::Discard { failed: false } => Command::Modify(Box::new(Modify {
+                    consumer,
+                    ids,
+                    failed: false,
+                    undeliverable_here: true,
+                    deliver_at_ms: None,
+                    annotations: Vec::new(),
+                })),
+            }
+        }
+        QueueRequest::Cancel { tag } => {
+            Command::Cancel { consumer: ConsumerRef::Id(ConsumerId { session: from, tag }) }
+        }
+        QueueRequest::Purge => Command::Purge,
+        QueueRequest::Sent { .. } => Command::Continue,
+        QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
+    }
+}
+
+pub(super) fn refusal(why: Refusal) -> (Option<NodeId>, bool) {
+    match why {
+        Refusal::NotLeader(leader) => (leader, false),
+        Refusal::Busy => (None, true),
+        Refusal::Stopped => (None, false),
+    }
+}
+
+/// Tells a session that its request was not taken.
+pub fn refuse(links: &Links, me: NodeId, to: ToQueue, leader: Option<NodeId>, busy: bool) {
+    let mut correlations = Vec::new();
+    let mut lowest: Option<u64> = None;
+    for item in &to.items {
+        match item {
+            QueueItem::Publishes { first_seq, .. } => lowest = Some(lowest.unwrap_or(*first_seq).min(*first_seq)),
+            QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation } => correlations.push(*correlation),
+            // Asked again by whoever needs it.
+            QueueItem::Redeliver { .. } | QueueItem::Ended => {}
+        }
+    }
+    if !correlations.is_empty() || lowest.is_some() {
+        let event = not_leader(leader, correlations, lowest, busy);
+        links.to_session(ToSession { session: to.from, group: to.group, leader: me, event });
+    }
+}

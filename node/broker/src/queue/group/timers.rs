@@ -1,0 +1,101 @@
+//! The leader's periodic work: timers, queue expiry and configuration changes.
+
+use warren_proto::batch::BatchBuilder;
+use warren_queues::quorum::{Command, TimerKey};
+use warren_raft::machine::GroupCx;
+
+use super::QuorumMachine;
+use crate::queue::protocol::QueueEvent;
+
+/// How often a leader compares what its queue believes of sessions with what is true: word of a change may have come
+/// while nobody led, or been refused.
+pub(super) const RECHECK_MS: u64 = 1_000;
+/// The same while the group sleeps.
+const RESTING_RECHECK_MS: u64 = 5_000;
+/// How often a leader compares its queue's configuration with what the metadata says, beside being told of changes.
+pub(super) const CONFIGURE_MS: u64 = 5_000;
+/// How often it asks other nodes for theirs: word of a session's end can be lost with a connection.
+const PING_MS: u64 = 60_000;
+
+impl QuorumMachine {
+    pub(super) fn on_tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        // What expires or is dropped now only makes more dead letters; it cannot be delivered any more in any case.
+        let crowded = self.outlet.is_crowded();
+        let waits = crowded && !self.queue.deliveries_owed();
+        let (later, now) = std::mem::take(&mut self.owed).into_iter().partition(|c| waits && *c == Command::Continue);
+        self.owed = later;
+        for command in now {
+            self.append(&command, out);
+        }
+        let waits = |key: &TimerKey| *key == TimerKey::ExpireMessages && self.outlet.is_crowded();
+        let due = self.timers.iter().filter(|(key, at)| **at <= cx.now_ms && !waits(key)).map(|(key, _)| *key);
+        let due: Vec<TimerKey> = due.collect();
+        for key in due {
+            self.timers.remove(&key);
+            self.append(&Command::Timeout(key), out);
+        }
+        if cx.now_ms.saturating_sub(self.rechecked_at) >= RECHECK_MS {
+            self.rechecked_at = cx.now_ms;
+            for command in self.corrections(cx) {
+                self.append(&command, out);
+            }
+            self.keep_worker(cx);
+        }
+        self.expire(cx);
+        if cx.now_ms >= self.configure_at {
+            self.configure(out, cx);
+        }
+        if cx.now_ms.saturating_sub(self.pinged_at) >= PING_MS {
+            self.pinged_at = cx.now_ms;
+            for session in self.monitored.iter().filter(|s| s.node != self.context.me) {
+                self.say(*session, cx, QueueEvent::Ping);
+            }
+        }
+    }
+
+    pub(super) fn next_tick_at(&self) -> Option<u64> {
+        if !self.owed.is_empty() || self.configure_at == 0 {
+            return Some(0);
+        }
+        let lost_worker = self.worker.as_ref().is_some_and(|worker| !worker.is_alive());
+        let at_work = self.queue.sessions().next().is_some() || lost_worker;
+        let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
+        let unused = self.queue.expires_at().map(|at| at.max(self.unused_said_at + RESTING_RECHECK_MS));
+        let configure = self.unconfigured.then_some(self.configure_at);
+        let expiry = self.outlet.is_crowded().then_some(self.rechecked_at + RECHECK_MS);
+        let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
+            (TimerKey::ExpireMessages, Some(later)) => later.max(*at),
+            _ => *at,
+        });
+        timers.min().into_iter().chain(recheck).chain(unused).chain(configure).min()
+    }
+
+    /// Leader: has the queue deleted if nobody has used it for long enough.
+    pub(super) fn expire(&mut self, cx: &GroupCx<'_>) {
+        let due = self.queue.expires_at().is_some_and(|at| at <= cx.now_ms);
+        if due && cx.now_ms.saturating_sub(self.unused_said_at) >= RESTING_RECHECK_MS {
+            self.unused_said_at = cx.now_ms;
+            if self.queue.overview().last_active_ms == 0 {
+                // Nothing was ever asked of it: its time begins with any command.
+                self.owed.push(Command::Continue);
+                return;
+            }
+            let _ = self.context.unused.send((cx.group, std::time::Instant::now()));
+        }
+    }
+
+    /// Appends the configuration that the queue should have, unless it has it.
+    pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let wanted = (self.context.configuration)(cx.group);
+        self.unconfigured = wanted.is_none();
+        self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
+        let Some(wanted) = wanted else { return };
+        if wanted == *self.appended_config.as_ref().unwrap_or(self.queue.config()) {
+            return;
+        }
+        tracing::debug!(group = %cx.group, ?wanted, "the queue gets another configuration");
+        if self.append(&Command::UpdateConfig(wanted.clone()), out).is_some() {
+            self.appended_config = Some(wanted);
+        }
+    }
+}
