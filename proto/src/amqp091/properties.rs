@@ -113,6 +113,24 @@ impl<'a> PropertiesRef<'a> {
         Ok(PropertiesRef { block, flags, at })
     }
 
+    /// Whether an encoded block has delivery mode 2. Skips the three properties before it and reads no others.
+    pub(crate) fn block_is_persistent(block: &[u8]) -> bool {
+        let delivery_mode = || {
+            let mut octets = Octets::new(block);
+            let flags = octets.u16().filter(|flags| flags & Property::DeliveryMode.flag() != 0)?;
+            if flags & CONTINUATION != 0 {
+                octets.u16()?;
+            }
+            for property in [Property::ContentType, Property::ContentEncoding, Property::Headers] {
+                if flags & property.flag() != 0 {
+                    skip(property, &mut octets).ok()?;
+                }
+            }
+            octets.rest().first().copied()
+        };
+        delivery_mode() == Some(2)
+    }
+
     /// The block, to replay it verbatim.
     pub fn block(&self) -> &'a [u8] {
         self.block

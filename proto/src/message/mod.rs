@@ -317,7 +317,16 @@ pub struct DeliveryCounts {
     pub failed: Option<u64>,
 }
 
-fn chunk<const N: usize>(data: &Bytes, at: usize) -> Result<[u8; N], MessageError> {
+/// Whether the message with this head is to survive a restart; false if the head cannot be read.
+pub fn head_is_durable(head: &[u8]) -> bool {
+    let block = || {
+        let key_at = 3 + usize::from(*head.get(2)?);
+        head.get(key_at + 2 + usize::from(u16::from_be_bytes(chunk(head, key_at).ok()?)) + 4..)
+    };
+    block().is_some_and(PropertiesRef::block_is_persistent)
+}
+
+fn chunk<const N: usize>(data: &[u8], at: usize) -> Result<[u8; N], MessageError> {
     data.get(at..).and_then(|rest| rest.first_chunk()).copied().ok_or(MessageError::Truncated)
 }
 
