@@ -314,11 +314,10 @@ impl Plan {
         };
         let faulty_ms = if wide { faulty_ms * r.between(1, 4) } else { faulty_ms };
         let metadata_clients = if r.chance(500) { r.between(1, 3) as usize } else { 0 };
-        let latest = 2;
         let old_nodes: Vec<usize> = if r.chance(300) { (0..nodes).filter(|_| r.chance(500)).collect() } else { vec![] };
         let upgrades = profile == Profile::Versions;
         let old_nodes = if upgrades { some(seed, nodes) } else { old_nodes };
-        let version = if old_nodes.is_empty() { r.between(1, latest) as u16 } else { 1 };
+        let version = if old_nodes.is_empty() && r.between(1, 2) == 2 { warren_queues::quorum::LATEST.0 } else { 1 };
         let mut groups = Vec::new();
         if metadata_clients > 0 {
             groups.push(group_plan(GroupId::METADATA, (0..nodes).collect(), 1));

@@ -498,7 +498,7 @@ impl World {
             out: process.out.clone(),
             down: process.down.clone(),
             judge: self.judge.clone(),
-            max_version: if self.is_old(node) { 1 } else { 2 },
+            max_version: if self.is_old(node) { 1 } else { warren_queues::quorum::LATEST.0 },
             compare_every: self.plan.compare_every,
             defect: self.plan.defect,
         })

@@ -25,6 +25,10 @@
 //! | 24 | DlxAttach | session, prefetch |
 //! | 25 | DlxSettle | session, ids |
 //! | 26 | DelayedRetryNow; from version 2 | count |
+//! | 27 | PurgeOnce; from version 3 | id |
+//! | 28, 29 | Renew, Expire; from version 3 | |
+//! | 30 | SetPriorityMode; from version 3 | 0 = strict, 1 = fair |
+//! | 31 | DlxPrefetch; from version 3 | session, prefetch |
 //!
 //! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
 //! most publishes of an entry do, and this saves them some twenty bytes.
@@ -40,9 +44,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use warren_proto::ids::{MachineVersion, NodeId};
 
 use super::command::{Attach, Command, Enqueue, Mode, Modify, Traits};
-use super::config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
+use super::config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 use super::effects::TimerKey;
-use super::version::MV2;
+use super::version::{MV2, MV3};
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
 use crate::message::StoredMessage;
@@ -76,6 +80,11 @@ const CONSUMER_DEADLINES: u8 = 23;
 const DLX_ATTACH: u8 = 24;
 const DLX_SETTLE: u8 = 25;
 const DELAYED_RETRY_NOW: u8 = 26;
+const PURGE_ONCE: u8 = 27;
+const RENEW: u8 = 28;
+const EXPIRE: u8 = 29;
+const SET_PRIORITY_MODE: u8 = 30;
+const DLX_PREFETCH: u8 = 31;
 
 const WITH_ORIGIN: u8 = 1;
 const WITH_DELIVERY_COUNT: u8 = 2;
@@ -177,6 +186,21 @@ pub(super) fn encode(command: &Command, version: MachineVersion, out: &mut Bytes
             out.put_u8(DELAYED_RETRY_NOW);
             put_option(out, *count);
         }
+        Command::PurgeOnce { id } => {
+            out.put_u8(PURGE_ONCE);
+            put_varint(out, *id);
+        }
+        Command::DlxPrefetch { session, prefetch } => {
+            out.put_u8(DLX_PREFETCH);
+            put_session(out, session);
+            put_varint(out, u64::from(*prefetch));
+        }
+        Command::Renew => out.put_u8(RENEW),
+        Command::Expire => out.put_u8(EXPIRE),
+        Command::SetPriorityMode(mode) => {
+            out.put_u8(SET_PRIORITY_MODE);
+            put_priority_mode(out, *mode);
+        }
     }
 }
 
@@ -239,6 +263,9 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
     if matches!(tag, RETURN_FAILED | CONSUMER_DISCONNECTED | CONSUMER_DEADLINES | DELAYED_RETRY_NOW) && version < MV2 {
         return Err(DecodeError::NotInVersion { tag, version });
     }
+    if matches!(tag, PURGE_ONCE | RENEW | EXPIRE | SET_PRIORITY_MODE | DLX_PREFETCH) && version < MV3 {
+        return Err(DecodeError::NotInVersion { tag, version });
+    }
     let command = match tag {
         REGISTER => Command::RegisterEnqueuer { session: r.session()? },
         ATTACH => Command::Attach(Box::new(attach(&mut r, &bytes)?)),
@@ -277,6 +304,11 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
         DLX_ATTACH => Command::DlxAttach { session: r.session()?, prefetch: r.u32("prefetch")? },
         DLX_SETTLE => Command::DlxSettle { session: r.session()?, ids: ids(&mut r)? },
         DELAYED_RETRY_NOW => Command::DelayedRetryNow { count: option(&mut r)? },
+        PURGE_ONCE => Command::PurgeOnce { id: r.varint()? },
+        DLX_PREFETCH => Command::DlxPrefetch { session: r.session()?, prefetch: r.u32("prefetch")? },
+        RENEW => Command::Renew,
+        EXPIRE => Command::Expire,
+        SET_PRIORITY_MODE => Command::SetPriorityMode(priority_mode(&mut r)?),
         _ => return Err(DecodeError::UnknownTag(tag)),
     };
     r.end()?;
@@ -542,6 +574,14 @@ pub(super) fn config(r: &mut Reader<'_>) -> Result<Config, DecodeError> {
         dead_letter: dead_letter(r)?,
         delayed_retry: delayed_retry(r)?,
     })
+}
+
+pub(super) fn put_priority_mode(out: &mut impl BufMut, mode: PriorityMode) {
+    out.put_u8(u8::from(mode == PriorityMode::Fair));
+}
+
+pub(super) fn priority_mode(r: &mut Reader<'_>) -> Result<PriorityMode, DecodeError> {
+    Ok(if r.flag("priority mode")? { PriorityMode::Fair } else { PriorityMode::Strict })
 }
 
 fn dead_letter(r: &mut Reader<'_>) -> Result<Option<DeadLetter>, DecodeError> {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
 
-use super::config::Config;
+use super::config::{Config, PriorityMode};
 use super::effects::TimerKey;
-use super::version::{MV1, MV2};
+use super::version::{MV1, MV2, MV3};
 use crate::consumer::{ConsumerId, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
 use crate::message::StoredMessage;
@@ -132,6 +132,25 @@ pub enum Command {
     /// Goes on with work that an earlier command left at its bound
     /// ([`Queue::work_owed`](super::Queue::work_owed)).
     Continue,
+    /// [`Purge`](Self::Purge) that is safe to retry: a repeat drops nothing and gets the first reply. From version 3.
+    PurgeOnce {
+        /// Chosen at random by the caller.
+        id: u64,
+    },
+    /// The queue was declared again, which restarts its expiry. Replies `Ok`, or `NotFound` if it has expired. From version 3.
+    Renew,
+    /// Marks the queue as [expired](super::Queue::is_expired), unless it was used in the meantime. From version 3.
+    Expire,
+    /// Sets how priorities order messages. From version 3.
+    SetPriorityMode(PriorityMode),
+    /// [`DlxAttach`](Self::DlxAttach) that is safe to repeat: the attached worker keeps its messages and only gets the new
+    /// prefetch. From version 3.
+    DlxPrefetch {
+        /// The worker.
+        session: SessionRef,
+        /// How many messages it may hold.
+        prefetch: u32,
+    },
 }
 
 /// A publish.
@@ -236,6 +255,11 @@ impl Command {
         match self {
             Command::Timeout(TimerKey::ConsumerDisconnected(_) | TimerKey::ConsumerDeadlines)
             | Command::DelayedRetryNow { .. } => MV2,
+            Command::PurgeOnce { .. }
+            | Command::Renew
+            | Command::Expire
+            | Command::SetPriorityMode(_)
+            | Command::DlxPrefetch { .. } => MV3,
             Command::RegisterEnqueuer { .. }
             | Command::Enqueue(_)
             | Command::Attach(_)

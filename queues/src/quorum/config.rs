@@ -38,6 +38,16 @@ pub enum Overflow {
     RejectPublish,
 }
 
+/// How priorities order the ready messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PriorityMode {
+    /// 32 priorities; the highest is always delivered first.
+    #[default]
+    Strict,
+    /// Priorities above 4 are high, and two high messages are delivered for each normal one.
+    Fair,
+}
+
 /// Where dead messages go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetter {

@@ -169,6 +169,16 @@ impl Queue {
         Reply::Ok
     }
 
+    pub(super) fn dlx_prefetch(&mut self, session: SessionRef, prefetch: u32) -> Reply {
+        match &mut self.dlx.worker {
+            Some(worker) if worker.session == session => {
+                worker.prefetch = prefetch.max(1);
+                Reply::Ok
+            }
+            _ => self.dlx_attach(session, prefetch),
+        }
+    }
+
     pub(super) fn dlx_settle(&mut self, session: SessionRef, ids: &MsgIds) -> Reply {
         self.dlx.settle(session, ids, &mut self.messages);
         Reply::Ok

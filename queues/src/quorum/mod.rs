@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`MV1`] | The first. Two lanes of priority, of which the higher gets two turns of three. The delivery limit compares how often a message was *acquired*; a rejected and requeued message counts as merely returned; when a node is cut off, what all its consumers hold is returned at once as failed. |
 //! | [`MV2`] | 32 lanes of priority, the highest first. Returned messages may be delayed, consumers time out, a purge takes delayed and dead messages as well. The delivery limit compares failed *deliveries*; a rejected and requeued message counts as failed; a consumer that is cut off keeps its messages for [`Config::consumer_disconnected_timeout_ms`], then they are returned as not failed. A new time after which an unused queue expires counts from when it was set. |
+//! | [`MV3`] | [`PriorityMode::Fair`] gives the two lanes of version 1. A declare renews the queue's expiry, and expiring is a command after which the queue takes no consumers. A purge with an id is applied once. The dead-letter worker can change its prefetch. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -36,13 +37,13 @@ mod version;
 
 pub use codec::{Decoder, stored_message};
 pub use command::{Attach, Command, Enqueue, Mode, Modify, Request, Traits};
-pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
+pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};
 pub use messages::Annotations;
 pub use overview::{ConsumerInfo, ConsumerStatus, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, SUPPORTED};
 
 /// The answer to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;

@@ -5,6 +5,9 @@
 //! its priority; returned messages; delayed messages with their times; dead messages that are kept, the next message id of
 //! their worker, and the worker with what it holds; consumers with what they hold; the service queue's keys. A message's
 //! reference is the distance from the one before it in its list. Indexes and counters that follow from these are not stored.
+//!
+//! Format 3 appends the priority mode, whether the queue has expired, and recent purges (id, count, time). It is written only
+//! once a command of machine version 3 has changed one of these, so members that know version 2 alone never receive it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,6 +15,7 @@ use bytes::{BufMut, Bytes};
 use warren_proto::ids::Reference;
 
 use super::codec;
+use super::config::PriorityMode;
 use super::consumer::{Base, Consumer, Kind};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
@@ -21,10 +25,12 @@ use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerKey;
 use crate::consumers::{Consumers, Seat};
 use crate::enqueuer::Enqueuer;
+use crate::purges::RecentPurges;
 use crate::sessions::{Session, Sessions};
 use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint, put_zigzag};
 
 const FORMAT: u8 = 2;
+const FORMAT_MV3: u8 = 3;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -33,7 +39,8 @@ impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
-        out.put_u8(FORMAT);
+        let extended = self.priority_mode() != PriorityMode::Strict || self.expired || !self.purges.is_empty();
+        out.put_u8(if extended { FORMAT_MV3 } else { FORMAT });
         codec::put_config(&mut out, &self.config);
         put_varint(&mut out, self.applied.0);
         put_varint(&mut out, self.last_active_ms);
@@ -69,6 +76,11 @@ impl Queue {
         for (_, key) in self.consumers.service().iter() {
             put_varint(&mut out, key.0);
         }
+        if extended {
+            codec::put_priority_mode(&mut out, self.priority_mode());
+            out.put_u8(u8::from(self.expired));
+            self.purges.encode(&mut out);
+        }
         out
     }
 
@@ -76,7 +88,8 @@ impl Queue {
     pub fn decode_state(state: &[u8]) -> Result<Queue, DecodeError> {
         let bytes = Bytes::copy_from_slice(state);
         let mut r = Reader::new(&bytes);
-        if r.u8()? != FORMAT {
+        let format = r.u8()?;
+        if !matches!(format, FORMAT | FORMAT_MV3) {
             return Err(DecodeError::Value("state format"));
         }
         let config = codec::config(&mut r)?;
@@ -133,6 +146,12 @@ impl Queue {
                 return Err(DecodeError::Value("service queue"));
             }
         }
+        let (expired, purges) = if format == FORMAT_MV3 {
+            messages.set_priority_mode(codec::priority_mode(&mut r)?);
+            (r.flag("expired")?, RecentPurges::decode(&mut r)?)
+        } else {
+            (false, RecentPurges::default())
+        };
         r.end()?;
         let mut queue = Queue {
             config,
@@ -142,6 +161,8 @@ impl Queue {
             sessions,
             consumers,
             dlx,
+            expired,
+            purges,
             armed_expiry: None,
             armed_deadline: None,
             undecodable: 0,

@@ -6,14 +6,15 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::Reply;
 use super::codec::Decoder;
 use super::command::Command;
-use super::config::Config;
+use super::config::{Config, PriorityMode};
 use super::consumer::Consumer;
 use super::dispatch::MAX_WORK;
 use super::dlx::Dlx;
 use super::effects::{Effect, Effects, TimerKey};
 use super::messages::{Compare, Messages, ReturnRule};
-use super::version::MV2;
+use super::version::{MV2, MV3};
 use crate::consumers::Consumers;
+use crate::purges::RecentPurges;
 use crate::sessions::Sessions;
 
 /// Log bytes that a command other than an enqueue frees when it is dead.
@@ -49,6 +50,9 @@ pub struct Queue {
     pub(super) sessions: Sessions,
     pub(super) consumers: Consumers<Consumer>,
     pub(super) dlx: Dlx,
+    /// Unused for too long, and waiting to be deleted.
+    pub(super) expired: bool,
+    pub(super) purges: RecentPurges,
     /// Not state: when the timers of expiry and of consumers' deadlines go off; not later than they have to.
     pub(super) armed_expiry: Option<u64>,
     pub(super) armed_deadline: Option<u64>,
@@ -67,6 +71,8 @@ impl Queue {
             sessions: Sessions::default(),
             consumers: Consumers::default(),
             dlx: Dlx::default(),
+            expired: false,
+            purges: RecentPurges::default(),
             armed_expiry: None,
             armed_deadline: None,
             undecodable: 0,
@@ -96,6 +102,19 @@ impl Queue {
         let mut budget = MAX_WORK;
         let mut granted = None;
         let reply = match command {
+            Command::PurgeOnce { .. }
+            | Command::Renew
+            | Command::Expire
+            | Command::SetPriorityMode(_)
+            | Command::DlxPrefetch { .. }
+                if meta.version < MV3 =>
+            {
+                Reply::Unsupported
+            }
+            Command::Attach(_) | Command::Dequeue { .. } | Command::Renew if self.expired => {
+                self.messages.reclaimed(OTHER_BYTES);
+                Reply::NotFound
+            }
             Command::RegisterEnqueuer { session } => {
                 self.messages.reclaimed(REGISTER_BYTES);
                 self.register(session, fx)
@@ -142,7 +161,7 @@ impl Queue {
             }
             Command::Purge => {
                 self.messages.reclaimed(OTHER_BYTES);
-                self.purge(meta, fx)
+                Reply::Purged { count: self.purge(meta, fx) }
             }
             Command::SessionDown { session, loss } => {
                 self.messages.reclaimed(OTHER_BYTES);
@@ -185,6 +204,29 @@ impl Queue {
                 self.messages.reclaimed(OTHER_BYTES);
                 self.retry_now(meta, count, &mut budget, fx)
             }
+            Command::PurgeOnce { id } => {
+                self.messages.reclaimed(OTHER_BYTES);
+                Reply::Purged { count: self.purge_once(meta, id, fx) }
+            }
+            Command::Renew => {
+                self.messages.reclaimed(OTHER_BYTES);
+                self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+                Reply::Ok
+            }
+            Command::Expire => {
+                self.messages.reclaimed(OTHER_BYTES);
+                self.expired |= self.expires_at().is_some_and(|at| at <= meta.ts_ms);
+                Reply::Ok
+            }
+            Command::SetPriorityMode(mode) => {
+                self.messages.reclaimed(OTHER_BYTES);
+                self.messages.set_priority_mode(mode);
+                Reply::Ok
+            }
+            Command::DlxPrefetch { session, prefetch } => {
+                self.messages.reclaimed(OTHER_BYTES);
+                self.dlx_prefetch(session, prefetch)
+            }
             Command::Continue => {
                 self.messages.reclaimed(OTHER_BYTES);
                 Reply::Ok
@@ -224,6 +266,16 @@ impl Queue {
         &self.config
     }
 
+    /// How priorities order messages from version 2 on.
+    pub fn priority_mode(&self) -> PriorityMode {
+        self.messages.lanes().mode
+    }
+
+    /// Whether the queue has expired. That is final: it takes no consumers, and its host is to delete it.
+    pub fn is_expired(&self) -> bool {
+        self.expired
+    }
+
     /// The last command applied.
     pub fn applied(&self) -> Reference {
         self.applied
@@ -257,13 +309,21 @@ impl Queue {
         }
     }
 
-    fn purge(&mut self, meta: &Meta, fx: &mut Effects) -> Reply {
+    fn purge_once(&mut self, meta: &Meta, id: u64, fx: &mut Effects) -> u64 {
+        self.purges.get(id).unwrap_or_else(|| {
+            let count = self.purge(meta, fx);
+            self.purges.record(id, count, meta.ts_ms);
+            count
+        })
+    }
+
+    fn purge(&mut self, meta: &Meta, fx: &mut Effects) -> u64 {
         fx.push(Effect::ForceSnapshot);
         let mut count = self.messages.purge();
         if meta.version >= MV2 {
             count += self.messages.purge_delayed() + self.dlx_purge();
         }
-        Reply::Purged { count }
+        count
     }
 
     fn update_config(&mut self, meta: &Meta, config: Config, fx: &mut Effects) -> Reply {

@@ -8,7 +8,9 @@ use warren_proto::ids::MachineVersion;
 pub const MV1: MachineVersion = MachineVersion(1);
 /// The second version.
 pub const MV2: MachineVersion = MachineVersion(2);
+/// The third version.
+pub const MV3: MachineVersion = MachineVersion(3);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV2;
+pub const LATEST: MachineVersion = MV3;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV2;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV3;

@@ -6,17 +6,18 @@ use warren_proto::ids::{MachineVersion, Reference};
 
 use super::message::{Message, When};
 use super::packed::PackedFifo;
+use crate::quorum::config::PriorityMode;
 use crate::quorum::version::MV2;
 
 /// The highest priority that counts; what is above is treated like it.
 pub(in crate::quorum) const MAX_PRIORITY: u8 = 31;
-/// The priority of a message that has none, and of version 1's normal messages.
+/// The priority of a message that has none, and of normal messages in fair mode.
 const NORMAL: u8 = 4;
-/// The priority of version 1's high messages.
+/// The priority of high messages in fair mode.
 const HIGH: u8 = 9;
 /// From here on, a priority counts as high.
 const FIRST_HIGH: u8 = 5;
-/// Version 1: of so many turns one is a normal message's, if high ones wait too.
+/// Fair mode: of so many turns one is a normal message's, if high ones wait too.
 const TURNS: u8 = 3;
 
 #[derive(Debug)]
@@ -30,14 +31,15 @@ pub(in crate::quorum) struct Lanes {
     /// Descending by priority; only those that were ever used.
     lanes: Vec<Lane>,
     len: usize,
-    /// Version 1: whose turn it is.
+    /// Fair mode: whose turn it is.
     turn: u8,
+    pub mode: PriorityMode,
 }
 
-/// The lane of a message in a group at `version`.
-fn lane_of(priority: Option<u8>, version: MachineVersion) -> u8 {
+/// The lane of a message.
+fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
     let priority = priority.unwrap_or(NORMAL).min(MAX_PRIORITY);
-    match version >= MV2 {
+    match strict {
         true => priority,
         false if priority >= FIRST_HIGH => HIGH,
         false => NORMAL,
@@ -88,7 +90,7 @@ impl Lanes {
         carried: u32,
         expiry: When,
     ) {
-        let priority = lane_of(priority, version);
+        let priority = lane_of(priority, self.is_strict(version));
         let at = self.lanes.partition_point(|lane| lane.priority > priority);
         if self.lanes.get(at).is_none_or(|lane| lane.priority != priority) {
             self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default() });
@@ -97,12 +99,22 @@ impl Lanes {
         self.len += 1;
     }
 
-    /// Takes the next message: of the highest priority, or as version 1 shares turns.
+    /// Takes the next message: of the highest priority, or as fair mode shares turns.
     pub fn take(&mut self, version: MachineVersion) -> Option<Message> {
-        let at = if version >= MV2 { self.first() } else { self.fair() }?;
+        let at = if self.is_strict(version) { self.first() } else { self.fair() }?;
         let message = self.lanes[at].fifo.pop()?;
         self.len -= 1;
         Some(message)
+    }
+
+    /// Version 1 knows fair mode only.
+    fn is_strict(&self, version: MachineVersion) -> bool {
+        version >= MV2 && self.mode == PriorityMode::Strict
+    }
+
+    /// Drops all messages.
+    pub fn clear(&mut self) {
+        (self.lanes, self.len) = (Vec::new(), 0);
     }
 
     fn first(&self) -> Option<usize> {

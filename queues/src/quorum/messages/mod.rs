@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use warren_proto::ids::{MachineVersion, Reference};
 
-use super::config::{DelayedRetry, RetryOn};
+use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use crate::defect::{Defect, broken};
 
 pub(super) use lanes::{Lanes, MAX_PRIORITY};
@@ -131,6 +131,10 @@ impl Messages {
 
     pub fn lanes(&self) -> &Lanes {
         &self.lanes
+    }
+
+    pub fn set_priority_mode(&mut self, mode: PriorityMode) {
+        self.lanes.mode = mode;
     }
 
     pub fn returns(&self) -> &VecDeque<Message> {
@@ -287,9 +291,7 @@ impl Messages {
     pub fn purge(&mut self) -> u64 {
         let count = self.ready();
         self.reclaimed(self.totals.ready_bytes + count * ENQUEUE_OVERHEAD);
-        let turn = self.lanes.turn();
-        self.lanes = Lanes::default();
-        self.lanes.restore_turn(turn);
+        self.lanes.clear();
         self.returns = VecDeque::new();
         self.totals.ready_bytes = 0;
         self.expiring = 0;

@@ -172,7 +172,7 @@ proptest! {
         ops in vec(op(), 0..40),
         config in any::<[u8; OP_BYTES]>(),
         commands in vec(almost_command(), 1..30),
-        version in 0u16..4,
+        version in 0u16..5,
     ) {
         let mut m = busy(&ops, MV2, some_config(&config));
         let mut decoder = Decoder::new(MachineVersion(version));
@@ -191,7 +191,7 @@ proptest! {
         ops in vec(op(), 0..40),
         config in any::<[u8; OP_BYTES]>(),
         commands in vec((any_command(), vec((any::<prop::sample::Index>(), any::<u8>()), 1..3)), 1..30),
-        version in 1u16..3,
+        version in 1u16..4,
     ) {
         let mut m = busy(&ops, MV2, some_config(&config));
         let mut decoder = Decoder::new(MachineVersion(version));
@@ -218,7 +218,7 @@ proptest! {
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         commands in vec((any_command(), extreme()), 1..10),
     ) {
-        let mut state = busy(&ops, MV2, some_config(&config)).queue.encode_state();
+        let mut state = busy(&ops, LATEST, some_config(&config)).queue.encode_state();
         for (at, byte) in damage {
             let at = at.index(state.len());
             state[at] = byte;

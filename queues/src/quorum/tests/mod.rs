@@ -20,6 +20,7 @@ mod recorded;
 mod sessions;
 mod single_active;
 mod snapshots;
+mod version_3;
 
 use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};

@@ -135,6 +135,13 @@ pub(super) fn command(op: &Op, model: &Model, now: u64) -> Command {
     let b = &op.0;
     let odd = b[2] % 2 == 1;
     match b[0] {
+        0..=11 if model.version >= MV3 => match b[1] % 5 {
+            0 => Command::PurgeOnce { id: u64::from(odd) },
+            1 => Command::Renew,
+            2 => Command::Expire,
+            3 => Command::DlxPrefetch { session: some_worker(b[2]), prefetch: u32::from(b[3] % 6) },
+            _ => Command::SetPriorityMode(if b[2] < 200 { PriorityMode::Fair } else { PriorityMode::Strict }),
+        },
         0..=89 => enqueue(b, model),
         90..=113 => some_attach(b),
         114..=127 => Command::Dequeue {

@@ -1,4 +1,4 @@
-//! Random histories: the machine and the naive model agree after every command, in both versions and across the switch,
+//! Random histories: the machine and the naive model agree after every command, in all versions and across upgrades,
 //! and a machine restored from any snapshot goes on as if nothing had been.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,18 @@ pub(super) struct History {
     pub config: Config,
     pub ops: Vec<(Op, u64)>,
     pub switch: usize,
+    /// How many operations later version 3 begins.
+    pub second_switch: usize,
+}
+
+impl History {
+    fn version_at(&self, op: usize) -> MachineVersion {
+        match op.checked_sub(self.switch) {
+            None => MV1,
+            Some(since) if since < self.second_switch => MV2,
+            Some(_) => MV3,
+        }
+    }
 }
 
 /// Half of them start with the default configuration, a third with a single active consumer.
@@ -26,7 +38,8 @@ pub(super) fn history(length: usize) -> impl Strategy<Value = History> {
     });
     let pause = prop_oneof![3 => Just(0u64), 4 => 1u64..40, 1 => 40u64..900];
     let switch = prop_oneof![3 => Just(0), 1 => Just(length), 2 => 0..length];
-    (config, vec((op(), pause), 1..length), switch).prop_map(|(config, ops, switch)| History { config, ops, switch })
+    (config, vec((op(), pause), 1..length), switch.clone(), switch)
+        .prop_map(|(config, ops, switch, second_switch)| History { config, ops, switch, second_switch })
 }
 
 /// What the effects of one command say, in the model's words.
@@ -95,7 +108,7 @@ impl Run {
     pub fn of(history: &History) -> Self {
         let mut run = Run::new(MV1, history.config.clone());
         for (i, (op, pause)) in history.ops.iter().enumerate() {
-            run.member.version = if i < history.switch { MV1 } else { MV2 };
+            run.member.version = history.version_at(i);
             run.member.ts_ms += pause;
             run.step(op);
         }
@@ -167,6 +180,7 @@ impl Run {
         let queue = &self.member.queue;
         assert_eq!(queue.overview(), self.model.overview(), "{command:?}");
         assert_eq!(queue.expires_at(), self.model.expires_at(), "{command:?}");
+        assert_eq!(queue.is_expired(), self.model.expired, "{command:?}");
         let listed: Vec<_> = queue.consumers().map(|c| (c.key, c.status, c.num_checked_out)).collect();
         assert_eq!(listed, self.model.listed(), "{command:?}");
         let ranges = queue.live();
@@ -208,11 +222,11 @@ proptest! {
     fn a_restored_machine_goes_on_as_the_first_one_does(history in history(100), restore in vec(any::<bool>(), 100)) {
         let mut straight = Member::with(MV1, history.config.clone());
         let mut restored = Member::with(MV1, history.config.clone());
-        let mut model = Model::new(history.config);
+        let mut model = Model::new(history.config.clone());
         for (i, (op, pause)) in history.ops.iter().enumerate() {
             let command = command(op, &model, straight.ts_ms + pause);
             for member in [&mut straight, &mut restored] {
-                member.version = if i < history.switch { MV1 } else { MV2 };
+                member.version = history.version_at(i);
                 member.ts_ms += pause;
             }
             if command.min_version() > straight.version {
@@ -250,7 +264,7 @@ proptest! {
         let mut model = Model::new(history.config.clone());
         for (i, (op, pause)) in history.ops.iter().enumerate() {
             let command = command(op, &model, members[0].ts_ms + pause);
-            let version = if i < history.switch { MV1 } else { MV2 };
+            let version = history.version_at(i);
             for (n, m) in members.iter_mut().enumerate() {
                 (m.version, m.index) = (version, m.index + 1);
                 m.ts_ms += pause;

@@ -21,11 +21,12 @@ use super::ops::{OP_BYTES, Op, command};
 use super::*;
 
 /// File, and the [digest](Queue::digest) of the state that its log leads to.
-const RECORDED: [(&str, u64); 4] = [
+const RECORDED: [(&str, u64); 5] = [
     ("mv1.log", 0xb5f7_7b00_92cb_fced),
     ("mv2.log", 0x734b_f3e0_c65a_9fbf),
     ("mv1-to-mv2.log", 0x8a20_3183_030a_b541),
     ("single-active.log", 0x2242_5eb6_ef8b_63a2),
+    ("mv3.log", 0xdead),
 ];
 
 const MAGIC: &[u8] = b"WQR1";
@@ -158,7 +159,8 @@ fn recorded_logs_have_the_outcome_that_they_had() {
         let stored = Queue::decode_state(&rest).unwrap();
         assert_eq!(queue.encode_state(), stored.encode_state(), "{file}: the state at the end differs");
         assert_eq!(queue.digest(), digest, "{file}: the digest of the state differs");
-        assert!((1..=26).all(|tag| tags.contains(&tag)), "{file}: not every command is in it: {tags:?}");
+        let last_tag = if file == "mv3.log" { 31 } else { 26 };
+        assert!((1..=last_tag).all(|tag| tags.contains(&tag)), "{file}: not every command is in it: {tags:?}");
     }
 }
 
@@ -168,6 +170,7 @@ fn recorded_logs_have_the_outcome_that_they_had() {
 fn recordings_are_made() {
     let versions = |file: &str, index: u64| match file {
         "mv1.log" => MV1,
+        "mv3.log" => MV3,
         "mv2.log" | "single-active.log" => MV2,
         _ if index <= ENTRIES / 2 => MV1,
         _ => MV2,

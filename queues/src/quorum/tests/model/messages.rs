@@ -26,7 +26,7 @@ impl Model {
             expiry: ttl.map(|ttl| self.now + if ttl == 0 { 1 } else { ttl }),
             annotations: BTreeMap::new(),
         };
-        let priority = match (self.mv2(), enqueue.priority) {
+        let priority = match (self.mv2() && !self.fair, enqueue.priority) {
             (true, priority) => priority.unwrap_or(4).min(31),
             (false, Some(5..)) => 9,
             (false, _) => 4,
@@ -46,7 +46,7 @@ impl Model {
         }
         let highest = self.ready.iter().map(|(priority, _)| *priority).max()?;
         let mut at = self.ready.iter().position(|(priority, _)| *priority == highest)?;
-        if !self.mv2() {
+        if !self.mv2() || self.fair {
             let normal = self.ready.iter().position(|(priority, _)| *priority < 5);
             // The list is in the order of arrival: the one further to the front is older.
             if let Some(normal) = normal.filter(|normal| self.turn == 2 && *normal < at) {

@@ -106,8 +106,11 @@ pub(super) struct Model {
     pub consumers: Vec<Con>,
     service: Vec<ConsumerKey>,
     last_active: Option<u64>,
+    pub expired: bool,
+    fair: bool,
+    purges: BTreeMap<u64, Reply>,
     now: u64,
-    version: MachineVersion,
+    pub version: MachineVersion,
     pub out: Outcome,
 }
 
@@ -126,6 +129,9 @@ impl Model {
             consumers: Vec::new(),
             service: Vec::new(),
             last_active: None,
+            expired: false,
+            fair: false,
+            purges: BTreeMap::new(),
             now: 0,
             version: MV1,
             out: Outcome::default(),
@@ -158,6 +164,35 @@ impl Model {
 
     fn command(&mut self, reference: Reference, command: &Command) -> Reply {
         match command {
+            Command::Attach(_) | Command::Dequeue { .. } | Command::Renew if self.expired => Reply::NotFound,
+            Command::Renew => {
+                self.last_active = Some(self.now);
+                Reply::Ok
+            }
+            Command::DlxPrefetch { session, prefetch } => {
+                match self.worker.as_mut().filter(|w| w.session == *session) {
+                    Some(worker) => {
+                        worker.prefetch = (*prefetch).max(1) as usize;
+                        Reply::Ok
+                    }
+                    None => self.attach_worker(*session, *prefetch),
+                }
+            }
+            Command::Expire => {
+                if self.expires_at().is_some_and(|at| self.now >= at) {
+                    self.expired = true;
+                }
+                Reply::Ok
+            }
+            Command::SetPriorityMode(mode) => {
+                self.fair = *mode == PriorityMode::Fair;
+                Reply::Ok
+            }
+            Command::PurgeOnce { id } => {
+                let reply = self.purges.get(id).cloned().unwrap_or_else(|| self.purge());
+                self.purges.insert(*id, reply.clone());
+                reply
+            }
             Command::RegisterEnqueuer { session } => {
                 let refuses = self.config.overflow == Overflow::RejectPublish && !self.within(10);
                 let enq = self.enqueuers.entry(*session).or_insert(Enq { next_seq: 1, blocked: false });
