@@ -5,4 +5,5 @@ pub mod batch;
 pub mod ids;
 pub mod message;
 pub mod peer;
+pub mod table;
 pub mod test_service;

@@ -5,11 +5,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::field::FieldTable;
 use super::frame::{FRAME_END, FrameKind};
 use super::octets::{Argument, ArgumentReader, ArgumentWriter, MalformedArguments, Reserved};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::ShortStr;
+use crate::table::FieldTable;
 
 /// A long string: arbitrary bytes.
 pub type LongStr = Bytes;

@@ -1,8 +1,8 @@
 //! What happens before a connection is open: the protocol header, tuning, and SASL responses.
 
-use super::field::TableRef;
 use super::method::{ConnectionTune, ConnectionTuneOk};
 use super::reply::{ProtocolError, ReplyCode};
+use crate::table::TableRef;
 
 /// The standard's `frame-min-size`, and the default of amqplib before 0.10.6.
 const SMALLEST_FRAME_MAX: u32 = 4096;

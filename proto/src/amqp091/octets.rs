@@ -2,9 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::field::{FieldTable, TableError, TableRef};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::ShortStr;
+use crate::table::{FieldTable, TableError, TableRef};
 
 /// Arguments that cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -2,9 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::field::{FieldTable, FieldValue, TableRef};
 use super::octets::{MalformedArguments, Octets, put_short, put_sized};
 use super::short_str::ShortStr;
+use crate::table::{FieldTable, FieldValue, TableRef};
 
 /// A property, numbered in wire order: its flag is bit `15 - n`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

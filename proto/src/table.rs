@@ -6,8 +6,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::octets::{Octets, put_long, put_short, put_sized};
-use super::short_str::ShortStr;
+use crate::amqp091::ShortStr;
+use crate::amqp091::octets::{Octets, put_long, put_short, put_sized};
 
 /// Tables and arrays inside each other, at most, so that a hostile table cannot exhaust the stack.
 pub const MAX_DEPTH: usize = 128;
