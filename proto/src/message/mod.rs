@@ -1,36 +1,33 @@
 //! The message container: what a queue stores, in the form in which it was published.
 //!
-//! Stored form, integers big-endian:
-//!
-//! | bytes | what |
-//! |---|---|
-//! | 1 | format: 1; 2 if the broker has dead-lettered it, so that its headers of deaths are the broker's own; 3 if it has a header `BCC`, which consumers do not see |
-//! | 1 | protocol it was published with: 1 = AMQP 0-9-1 |
-//! | 1 + n | exchange |
-//! | 2 + n | routing key |
-//! | 4 + n | property block (AMQP 0-9-1: flags and properties as on the wire) |
-//! | rest | body |
+//! A [`Message`] has an address, flags, the [`Content`] of the protocol that published it, [`annotations`] and a body. It
+//! is converted only when it is delivered.
 //!
 //! Everything before the body is the *head*. In memory head and body are two buffers, so that a body is a slice of
 //! what was read from the socket until it is written to a store.
 
+pub mod annotations;
+mod convert;
 mod expiration;
+mod head;
 mod keys;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use crate::amqp091::{FieldValue, PropertiesRef, Property, TableRef};
+use head::{DEAD_LETTERED, Fields, HIDES_BCC, Layout};
 
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
+pub use head::{Format, head_is_durable};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
 
-const FORMAT: u8 = 1;
-/// The same of a message that was dead-lettered: clients' own headers of that kind mean nothing.
-const FORMAT_DEAD: u8 = 2;
-/// The same of a message with a `BCC` header: kept for the message's death, and shown to nobody.
-const FORMAT_BCC: u8 = 3;
-/// Bytes of a head around exchange, key and properties.
-const FIXED: usize = 1 + 1 + 1 + 2 + 4;
+/// The protocol's own section of a message, as it was published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Content<'a> {
+    /// Property flags and properties, as in a content header.
+    Amqp091(&'a [u8]),
+}
 
 /// The protocol a message was published with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -75,8 +72,7 @@ pub enum MessageError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     head: Bytes,
-    exchange_len: u8,
-    key_len: u16,
+    layout: Layout,
     body: Bytes,
 }
 
@@ -85,66 +81,78 @@ impl Message {
     /// `properties` is a checked property block; exchange and key must fit their length fields, as everything read
     /// from a short string does (longer ones are cut).
     pub fn new(arena: &mut BytesMut, exchange: &str, routing_key: &[u8], properties: &[u8], body: Bytes) -> Self {
-        Self::of_format(FORMAT, arena, exchange, routing_key, properties, body)
+        Self::published(Format::Legacy, arena, exchange, routing_key, properties, false, body)
     }
 
     /// A message published with AMQP 0-9-1 that names further keys in a `BCC` header: consumers do not see that header.
     pub fn with_bcc(arena: &mut BytesMut, exchange: &str, routing_key: &[u8], properties: &[u8], body: Bytes) -> Self {
-        Self::of_format(FORMAT_BCC, arena, exchange, routing_key, properties, body)
+        Self::published(Format::Legacy, arena, exchange, routing_key, properties, true, body)
     }
 
     /// A message that the broker publishes again because it died in a queue; `properties` tell of its deaths.
     pub fn dead_lettered(exchange: &str, routing_key: &[u8], properties: &[u8], body: Bytes) -> Self {
-        Self::of_format(FORMAT_DEAD, &mut BytesMut::new(), exchange, routing_key, properties, body)
+        let fields = Fields {
+            format: Format::Legacy,
+            flags: DEAD_LETTERED,
+            exchange: exchange.as_bytes(),
+            routing_key,
+            content: properties,
+            annotations: &[],
+        };
+        let (head, layout) = fields.encode(&mut BytesMut::new());
+        Message { head, layout, body }
     }
 
-    fn of_format(
-        format: u8,
+    /// [`new`](Self::new) or [`with_bcc`](Self::with_bcc) in a given format.
+    #[inline]
+    pub fn published(
+        format: Format,
         arena: &mut BytesMut,
         exchange: &str,
         routing_key: &[u8],
         properties: &[u8],
+        has_bcc: bool,
         body: Bytes,
     ) -> Self {
-        let exchange = &exchange.as_bytes()[..exchange.len().min(u8::MAX.into())];
-        let routing_key = &routing_key[..routing_key.len().min(u16::MAX.into())];
-        debug_assert!(arena.is_empty());
-        arena.reserve(FIXED + exchange.len() + routing_key.len() + properties.len());
-        arena.put_u8(format);
-        arena.put_u8(Protocol::Amqp091.tag());
-        arena.put_u8(exchange.len() as u8);
-        arena.extend_from_slice(exchange);
-        arena.put_u16(routing_key.len() as u16);
-        arena.extend_from_slice(routing_key);
-        arena.put_u32(properties.len() as u32);
-        arena.extend_from_slice(properties);
-        Message {
-            head: arena.split().freeze(),
-            exchange_len: exchange.len() as u8,
-            key_len: routing_key.len() as u16,
-            body,
-        }
+        let flags = if has_bcc { HIDES_BCC } else { 0 };
+        let fields =
+            Fields { format, flags, exchange: exchange.as_bytes(), routing_key, content: properties, annotations: &[] };
+        let (head, layout) = fields.encode(arena);
+        Message { head, layout, body }
     }
 
     /// Reads a stored message; head and body share its buffer.
-    pub fn parse(data: Bytes) -> Result<Self, MessageError> {
-        let [format, protocol, exchange_len] = *data.first_chunk().ok_or(MessageError::Truncated)?;
-        if ![FORMAT, FORMAT_DEAD, FORMAT_BCC].contains(&format) {
-            return Err(MessageError::Format(format));
-        }
-        Protocol::from_tag(protocol).ok_or(MessageError::Protocol(protocol))?;
-        let key_at = 3 + usize::from(exchange_len);
-        let key_len = u16::from_be_bytes(chunk(&data, key_at)?);
-        let properties_at = key_at + 2 + usize::from(key_len);
-        let properties_len = u32::from_be_bytes(chunk(&data, properties_at)?) as usize;
-        let head_len = properties_at + 4 + properties_len;
-        if head_len > data.len() {
-            return Err(MessageError::Truncated);
-        }
-        let message = Message { exchange_len, key_len, body: data.slice(head_len..), head: data.slice(..head_len) };
-        let readable = std::str::from_utf8(message.exchange_bytes()).is_ok()
-            && PropertiesRef::locate(message.property_block()).is_ok();
+    pub fn parse(mut data: Bytes) -> Result<Self, MessageError> {
+        let (layout, head_len) = Layout::parse(&data)?;
+        let message = Message { head: data.split_to(head_len), layout, body: data };
+        let annotations = message.annotations();
+        let readable = std::str::from_utf8(layout.exchange(&message.head)).is_ok()
+            && PropertiesRef::locate(message.property_block()).is_ok()
+            && (annotations.is_empty() || annotations.check().is_ok());
         if readable { Ok(message) } else { Err(MessageError::Head) }
+    }
+
+    /// The format that it is stored in.
+    pub fn format(&self) -> Format {
+        self.layout.format
+    }
+
+    /// The protocol's own section.
+    pub fn content(&self) -> Content<'_> {
+        Content::Amqp091(self.property_block())
+    }
+
+    fn has(&self, flag: u8) -> bool {
+        head::flags(&self.head) & flag != 0
+    }
+
+    fn fields(&self) -> Fields<'_> {
+        self.layout.fields(&self.head)
+    }
+
+    fn with_fields(&self, fields: Fields<'_>) -> Self {
+        let (head, layout) = fields.encode(&mut BytesMut::new());
+        Message { head, layout, body: self.body.clone() }
     }
 
     /// Appends the stored form.
@@ -190,25 +198,17 @@ impl Message {
 
     /// Whether the broker has dead-lettered it.
     pub fn is_dead_lettered(&self) -> bool {
-        self.head[0] == FORMAT_DEAD
+        self.has(DEAD_LETTERED)
     }
 
     /// The exchange it was published to, or the one it was dead-lettered to.
     pub fn exchange(&self) -> &str {
-        std::str::from_utf8(self.exchange_bytes()).unwrap_or_default()
-    }
-
-    fn exchange_bytes(&self) -> &[u8] {
-        &self.head[3..3 + usize::from(self.exchange_len)]
-    }
-
-    fn key_at(&self) -> usize {
-        3 + usize::from(self.exchange_len) + 2
+        std::str::from_utf8(self.layout.exchange(&self.head)).unwrap_or_default()
     }
 
     /// The routing key.
     pub fn routing_key(&self) -> &[u8] {
-        &self.head[self.key_at()..self.key_at() + usize::from(self.key_len)]
+        self.layout.routing_key(&self.head)
     }
 
     /// The routing key as text; empty if it is none, which no 0-9-1 client can publish.
@@ -218,7 +218,7 @@ impl Message {
 
     /// The property block, flags and properties as on the wire.
     pub fn property_block(&self) -> &[u8] {
-        &self.head[self.key_at() + usize::from(self.key_len) + 4..]
+        self.layout.content(&self.head)
     }
 
     /// The properties, located anew at each call: keep what it answers.
@@ -233,17 +233,17 @@ impl Message {
 
     /// Whether the publisher asked for persistence.
     pub fn is_persistent(&self) -> bool {
-        self.properties().is_persistent()
+        head_is_durable(&self.head)
     }
 
     /// Priority, if given.
     pub fn priority(&self) -> Option<u8> {
-        self.properties().priority()
+        self.number(annotations::PRIORITY).or_else(|| self.properties().priority())
     }
 
     /// Time to live in ms; `None` if there is none or if it cannot be read.
     pub fn expiration_ms(&self) -> Option<u64> {
-        parse_expiration(self.properties().expiration()?).ok()
+        self.number(annotations::TTL).or_else(|| parse_expiration(self.properties().expiration()?).ok())
     }
 
     /// The keys in the header `CC` or `BCC`; none if it is absent.
@@ -253,14 +253,12 @@ impl Message {
 
     /// The same body and properties under another exchange and key.
     pub fn readdressed(&self, exchange: &str, routing_key: &[u8]) -> Self {
-        let (block, body) = (self.property_block(), self.body.clone());
-        Message::of_format(self.head[0], &mut BytesMut::new(), exchange, routing_key, block, body)
+        self.with_fields(Fields { exchange: exchange.as_bytes(), routing_key, ..self.fields() })
     }
 
     /// The same message with another property block.
     pub fn with_property_block(&self, block: &[u8]) -> Self {
-        let body = self.body.clone();
-        Message::of_format(self.head[0], &mut BytesMut::new(), self.exchange(), self.routing_key(), block, body)
+        self.with_fields(Fields { content: block, ..self.fields() })
     }
 
     /// The same message without its `BCC` header: what is stored.
@@ -283,29 +281,6 @@ impl Message {
         write(&self.properties(), &mut block);
         self.with_property_block(&block)
     }
-
-    /// Writes the property block for a delivery: verbatim, or with `x-acquired-count` and `x-delivery-count` (as `l`)
-    /// if the message was handed out before.
-    pub fn write_delivered_properties(&self, counts: DeliveryCounts, out: &mut BytesMut) {
-        if self.head[0] == FORMAT_BCC {
-            let shown = self.rewritten(|properties, out| properties.write_without_header("BCC", out));
-            let shown = Message::new(&mut BytesMut::new(), "", b"", shown.property_block(), Bytes::new());
-            return shown.write_delivered_properties(counts, out);
-        }
-        if counts.acquired == 0 {
-            out.extend_from_slice(self.property_block());
-            return;
-        }
-        let clamp = |n: u64| FieldValue::I64(i64::try_from(n).unwrap_or(i64::MAX));
-        let acquired = ("x-acquired-count", clamp(counts.acquired));
-        let properties = self.properties();
-        match counts.failed {
-            None => properties.write_with_headers(&[acquired], out),
-            Some(failed) => {
-                properties.write_with_headers(&[acquired, ("x-delivery-count", clamp(failed))], out);
-            }
-        }
-    }
 }
 
 /// How often a message was handed out before this delivery, where its queue counts that.
@@ -317,18 +292,7 @@ pub struct DeliveryCounts {
     pub failed: Option<u64>,
 }
 
-/// Whether the message with this head is to survive a restart; false if the head cannot be read.
-pub fn head_is_durable(head: &[u8]) -> bool {
-    let block = || {
-        let key_at = 3 + usize::from(*head.get(2)?);
-        head.get(key_at + 2 + usize::from(u16::from_be_bytes(chunk(head, key_at).ok()?)) + 4..)
-    };
-    block().is_some_and(PropertiesRef::block_is_persistent)
-}
-
-fn chunk<const N: usize>(data: &[u8], at: usize) -> Result<[u8; N], MessageError> {
-    data.get(at..).and_then(|rest| rest.first_chunk()).copied().ok_or(MessageError::Truncated)
-}
-
+#[cfg(test)]
+mod format_tests;
 #[cfg(test)]
 mod tests;

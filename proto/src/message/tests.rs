@@ -139,7 +139,7 @@ fn forms_of_other_binaries_are_refused() {
         data[at] = byte;
         Message::parse(data.into())
     };
-    assert_eq!(with(0, 4), Err(MessageError::Format(4)));
+    assert_eq!(with(0, 5), Err(MessageError::Format(5)));
     assert_eq!(with(0, 0), Err(MessageError::Format(0)));
     assert_eq!(with(1, 9), Err(MessageError::Protocol(9)));
     assert_eq!(with(3, 0xff), Err(MessageError::Head));

@@ -1,0 +1,58 @@
+//! Annotations: what the broker knows about a message, whatever its protocol.
+//!
+//! They are a field table. Names that begin with `x-` reach consumers and take part in routing by headers. The names
+//! defined here stay inside the broker, and take precedence over the content: a value that the content has needs no
+//! annotation, so most messages have none.
+
+use bytes::BytesMut;
+
+use super::head::Fields;
+use super::{Format, Message};
+use crate::table::{FieldTable, TableRef, ValueRef};
+
+/// Priority, 0 to 255.
+pub const PRIORITY: &str = "priority";
+/// Time to live, in ms.
+pub const TTL: &str = "ttl";
+/// The publisher's timestamp, in ms since 1970.
+pub const TIMESTAMP: &str = "timestamp";
+/// When the broker received the message, in ms since 1970.
+pub const RECEIVED_AT: &str = "received-at";
+
+/// Whether consumers see the annotation of this name.
+pub(super) fn is_public(name: &str) -> bool {
+    name.starts_with("x-")
+}
+
+impl Message {
+    /// The annotations.
+    pub fn annotations(&self) -> TableRef<'_> {
+        TableRef::new(self.layout.annotations(&self.head))
+    }
+
+    /// The same message with these annotations instead of its own. The result is in [`Format::Annotated`].
+    pub fn with_annotations(&self, annotations: &FieldTable) -> Self {
+        let mut encoded = BytesMut::new();
+        annotations.encode_bare(&mut encoded);
+        self.with_fields(Fields { format: Format::Annotated, annotations: &encoded, ..self.fields() })
+    }
+
+    /// A header as routing and consumers see it: an `x-` annotation, or else a header of the content.
+    pub fn header(&self, name: &str) -> Option<ValueRef<'_>> {
+        self.annotations().get(name).filter(|_| is_public(name)).or_else(|| self.headers()?.get(name))
+    }
+
+    /// The publisher's timestamp, in ms since 1970.
+    pub fn timestamp_ms(&self) -> Option<u64> {
+        self.number(TIMESTAMP).or_else(|| Some(self.properties().timestamp()?.saturating_mul(1000)))
+    }
+
+    /// When the broker received the message, in ms since 1970, if that was recorded.
+    pub fn received_at_ms(&self) -> Option<u64> {
+        self.number(RECEIVED_AT)
+    }
+
+    pub(super) fn number<T: TryFrom<i64>>(&self, annotation: &str) -> Option<T> {
+        self.annotations().get(annotation)?.as_int()?.try_into().ok()
+    }
+}
