@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use warren_proto::amqp091::TableRef;
+use warren_proto::ids::NodeId;
 
+use super::balancer::Balancer;
 use super::destinations::{Destination, Destinations};
 use super::direct::Direct;
 use super::fanout::Fanout;
 use super::headers::{HeaderLookup, Headers};
 use super::policies::Policies;
 use super::topic::Topic;
-use crate::records::{Exchange, ExchangeKind, Stored};
+use crate::records::{BindingNode, Exchange, ExchangeKind, Stored};
+use crate::tree::Tree;
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
@@ -28,6 +31,7 @@ enum Table {
     Fanout(Fanout),
     Topic(Topic),
     Headers(Headers),
+    Balancer(Box<Balancer>),
     /// Of a type that this binary does not know.
     None,
 }
@@ -39,7 +43,10 @@ impl ExchangeView {
             ExchangeKind::Fanout => Table::Fanout(Fanout::default()),
             ExchangeKind::Topic => Table::Topic(Topic::default()),
             ExchangeKind::Headers => Table::Headers(Headers::default()),
-            ExchangeKind::Other(_) => Table::None,
+            ExchangeKind::Other(_) => match record.kind.balancing() {
+                Some(balancing) => Table::Balancer(Box::new(Balancer::new(balancing, &record.arguments))),
+                None => Table::None,
+            },
         };
         ExchangeView { alternate: alternate(&record, policies), record, table }
     }
@@ -70,9 +77,17 @@ impl ExchangeView {
 
     /// The bindings of one destination and key: their tables of arguments before and after. `known` where the
     /// destination is only replaced by a newer target of the same name.
-    pub(super) fn bind(&mut self, key: &Arc<[u8]>, destination: Destination, old: &[Arc<[u8]>], new: &[Arc<[u8]>]) {
-        let (was, is) = (!old.is_empty(), !new.is_empty());
+    pub(super) fn bind(
+        &mut self,
+        tree: &Tree,
+        of: &BindingNode,
+        destination: Destination,
+        old: &[Arc<[u8]>],
+        new: &[Arc<[u8]>],
+    ) {
+        let (key, was, is) = (&of.key, !old.is_empty(), !new.is_empty());
         match &mut self.table {
+            Table::Balancer(balancer) => balancer.set(key, destination, of.created(tree).filter(|_| is)),
             Table::Headers(headers) => headers.set(key, destination, new),
             Table::Direct(direct) if is => direct.insert(key, destination),
             Table::Direct(direct) => direct.remove(key, &destination),
@@ -88,13 +103,19 @@ impl ExchangeView {
     pub(super) fn direct(&self, key: &[u8]) -> Option<&Destinations> {
         match &self.table {
             Table::Direct(direct) => direct.get(key),
-            Table::Fanout(_) | Table::Topic(_) | Table::Headers(_) | Table::None => None,
+            Table::Fanout(_) | Table::Topic(_) | Table::Headers(_) | Table::Balancer(_) | Table::None => None,
         }
+    }
+
+    /// Whether equal routing keys and headers always get the same destinations.
+    pub(super) fn is_repeatable(&self) -> bool {
+        !matches!(&self.table, Table::Balancer(balancer) if !balancer.depends_on_keys_only())
     }
 
     /// Calls `found` for every destination of the message; the same one may come more than once.
     pub(super) fn for_each_match<'a>(
         &'a self,
+        node: Option<NodeId>,
         keys: &[&[u8]],
         headers: Option<&dyn HeaderLookup>,
         found: &mut impl FnMut(&'a Destination),
@@ -106,6 +127,7 @@ impl ExchangeView {
             Table::Fanout(fanout) => fanout.iter().for_each(found),
             Table::Topic(topic) => keys.iter().for_each(|key| topic.for_each_match(key, found)),
             Table::Headers(bindings) => bindings.for_each_match(headers, found),
+            Table::Balancer(balancer) => balancer.choose(node, keys, headers).into_iter().for_each(found),
             Table::None => {}
         }
     }
@@ -117,6 +139,7 @@ impl ExchangeView {
             Table::Direct(direct) => direct.keys(),
             Table::Fanout(fanout) => fanout.iter().count(),
             Table::Topic(topic) => topic.nodes(),
+            Table::Balancer(balancer) => balancer.len(),
             Table::Headers(_) | Table::None => 0,
         }
     }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use warren_proto::amqp091::{FieldValue, TableRef, ValueRef};
+use warren_proto::amqp091::{FieldValue, PropertiesRef, Property, TableRef, ValueRef};
+use warren_proto::message::Message;
 
 use super::destinations::Destination;
 use crate::tree::ordered_map::OrderedMap;
@@ -11,6 +12,38 @@ use crate::tree::ordered_map::OrderedMap;
 pub trait HeaderLookup {
     /// The header of this name.
     fn header(&self, name: &str) -> Option<ValueRef<'_>>;
+
+    /// The timestamp or a text property, for exchanges that hash one.
+    fn property(&self, _property: Property) -> Option<ValueRef<'_>> {
+        None
+    }
+}
+
+impl HeaderLookup for PropertiesRef<'_> {
+    fn header(&self, name: &str) -> Option<ValueRef<'_>> {
+        self.headers()?.get(name)
+    }
+
+    fn property(&self, property: Property) -> Option<ValueRef<'_>> {
+        property_value(self, property)
+    }
+}
+
+impl HeaderLookup for Message {
+    fn header(&self, name: &str) -> Option<ValueRef<'_>> {
+        Message::header(self, name)
+    }
+
+    fn property(&self, property: Property) -> Option<ValueRef<'_>> {
+        property_value(&self.properties(), property)
+    }
+}
+
+fn property_value<'a>(properties: &PropertiesRef<'a>, property: Property) -> Option<ValueRef<'a>> {
+    match property {
+        Property::Timestamp => properties.timestamp().map(ValueRef::Timestamp),
+        _ => properties.text(property).map(|text| ValueRef::LongStr(text.as_bytes())),
+    }
 }
 
 impl HeaderLookup for TableRef<'_> {

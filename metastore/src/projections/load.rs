@@ -24,7 +24,7 @@ impl View {
             let arguments = of.arguments(tree);
             let destination = vhost_view.destination(of.destination_kind, &of.destination);
             if let (Some(destination), Some(exchange)) = (destination, vhost_view.exchanges.get_mut(&**source)) {
-                Arc::make_mut(exchange).bind(&of.key, destination, &[], &arguments);
+                Arc::make_mut(exchange).bind(tree, &of, destination, &[], &arguments);
             }
         }
     }

@@ -4,12 +4,14 @@
 //! newest [`View`] without a lock. A view never changes, so a caller may route a whole batch against one. What changes
 //! is path-copied: one binding costs O(log n), whatever else the broker holds.
 
+mod balancer;
 mod bindings;
 mod description;
 mod destinations;
 mod direct;
 mod exchange;
 mod fanout;
+mod hashing;
 mod headers;
 mod load;
 mod permission;
@@ -31,6 +33,7 @@ use warren_proto::ids::{GroupId, Reference};
 
 pub use destinations::Destination;
 pub use exchange::ExchangeView;
+pub use hashing::{HashOn, HashOnError, MAX_WEIGHT, binding_weight};
 pub use headers::HeaderLookup;
 pub use permission::{Access, PermissionView, ResourcePattern};
 pub use policies::{Applied, Policies};

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use warren_proto::ids::NodeId;
 
 use super::destinations::{Destination, Destinations};
 use super::exchange::ExchangeView;
@@ -30,6 +31,23 @@ impl VhostView {
         }
     }
 
+    /// [`route_into`](Self::route_into) for a message published on `node`, without which `x-local-random` routes nowhere.
+    /// Returns whether the result may be reused for equal keys and headers in this view.
+    pub fn route_on(
+        &self,
+        node: NodeId,
+        exchange: &str,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+        out: &mut Routed,
+    ) -> bool {
+        if exchange.is_empty() {
+            self.route_default(keys, out);
+            return true;
+        }
+        self.exchange(exchange).is_none_or(|exchange| self.walk(Some(node), exchange, keys, headers, out))
+    }
+
     /// [`route_into`](Self::route_into) for an exchange already looked up in this view.
     pub fn route_from(
         &self,
@@ -38,19 +56,30 @@ impl VhostView {
         headers: Option<&dyn HeaderLookup>,
         out: &mut Routed,
     ) {
+        self.walk(None, exchange, keys, headers, out);
+    }
+
+    fn walk(
+        &self,
+        node: Option<NodeId>,
+        exchange: &ExchangeView,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+        out: &mut Routed,
+    ) -> bool {
         debug_assert!(out.is_empty());
         if let [key] = keys
             && let Some(Destinations::One(Destination::Queue(queue))) = exchange.direct(key)
         {
             out.push(queue.clone());
-            return;
+            return true;
         }
         if exchange.record().name.is_empty() {
             self.route_default(keys, out);
-            return;
+            return true;
         }
-        let walk = Walk { vhost: self, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
-        walk.run(exchange);
+        let walk = Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
+        walk.run(exchange)
     }
 
     fn route_default(&self, keys: &[&[u8]], out: &mut Routed) {
@@ -68,6 +97,7 @@ impl VhostView {
 /// The exchanges reached from one, breadth first, each once.
 struct Walk<'v, 'm> {
     vhost: &'v VhostView,
+    node: Option<NodeId>,
     keys: &'m [&'m [u8]],
     headers: Option<&'m dyn HeaderLookup>,
     queues: Seen<QueueTarget>,
@@ -76,7 +106,8 @@ struct Walk<'v, 'm> {
 }
 
 impl<'v> Walk<'v, '_> {
-    fn run(mut self, first: &'v ExchangeView) {
+    /// Returns whether the result is repeatable.
+    fn run(mut self, first: &'v ExchangeView) -> bool {
         let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
@@ -87,7 +118,7 @@ impl<'v> Walk<'v, '_> {
             if exchange.record().name.is_empty() {
                 none = self.default_exchange();
             } else {
-                exchange.for_each_match(self.keys, self.headers, &mut |destination| {
+                exchange.for_each_match(self.node, self.keys, self.headers, &mut |destination| {
                     none = false;
                     match destination {
                         Destination::Queue(queue) => {
@@ -105,6 +136,7 @@ impl<'v> Walk<'v, '_> {
                 open.extend(self.vhost.exchange(alternate).map(|x| &**x).filter(|x| self.exchanges.insert(*x)));
             }
         }
+        open.iter().all(|exchange| exchange.is_repeatable())
     }
 
     /// The default exchange as somebody's alternate. Answers whether it routed nowhere.

@@ -207,7 +207,7 @@ impl View {
 
     fn finish(&mut self, rest: Rest, tree: &Tree) {
         for (of, old, new) in &rest.bindings {
-            self.bind(of, old, new);
+            self.bind(tree, of, old, new);
         }
         for (vhost, source) in rest.rerouted {
             self.reload_routes(&vhost, &source, tree);
@@ -237,7 +237,7 @@ impl View {
         }
     }
 
-    fn bind(&mut self, of: &BindingNode, old: &[Arc<[u8]>], new: &[Arc<[u8]>]) {
+    fn bind(&mut self, tree: &Tree, of: &BindingNode, old: &[Arc<[u8]>], new: &[Arc<[u8]>]) {
         let Some(vhost) = self.vhosts.get_mut(&*of.vhost).map(Arc::make_mut) else {
             return;
         };
@@ -256,7 +256,7 @@ impl View {
         }
         let Some(destination) = destination else { return };
         if let Some(exchange) = vhost.exchanges.get_mut(&*of.source) {
-            Arc::make_mut(exchange).bind(&of.key, destination, old, new);
+            Arc::make_mut(exchange).bind(tree, of, destination, old, new);
         }
     }
 
@@ -275,7 +275,7 @@ impl View {
                 key,
             };
             let arguments = of.arguments(tree);
-            self.bind(&of, &arguments, &arguments);
+            self.bind(tree, &of, &arguments, &arguments);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use warren_proto::amqp091::{TableError, TableRef};
+use warren_proto::ids::Reference;
 
 use super::exchange::present;
 use super::layout::{self, Place};
@@ -56,6 +57,11 @@ pub struct BindingNode {
 }
 
 impl BindingNode {
+    /// When the first of these bindings was made.
+    pub(crate) fn created(&self, tree: &Tree) -> Option<Reference> {
+        Some(tree.node(&self.with_arguments(Arc::default()).path())?.properties().create_revision)
+    }
+
     /// The binding of these arguments.
     pub fn with_arguments(&self, arguments: Arc<[u8]>) -> Binding {
         Binding {
@@ -142,6 +148,26 @@ impl Binding {
         let mut found = Vec::new();
         collect(tree, &layout::bindings(vhost, source), &mut found)?;
         Ok(found)
+    }
+
+    /// The first `limit` destinations and keys of an exchange's bindings; the others are not read.
+    pub fn first_from(tree: &Tree, vhost: &str, source: &str, limit: usize) -> Vec<BindingNode> {
+        fn walk(at: &mut Vec<Component>, node: &Node, limit: usize, found: &mut Vec<BindingNode>) {
+            found.extend(node.payload().and_then(|_| Place::of(at)).and_then(BindingNode::of_place));
+            for (component, child) in node.children() {
+                if found.len() >= limit {
+                    return;
+                }
+                at.push(component.clone());
+                walk(at, child, limit, found);
+                at.pop();
+            }
+        }
+        let (path, mut found) = (layout::bindings(vhost, source), Vec::new());
+        if let Some(node) = tree.node(&path) {
+            walk(&mut path.components().to_vec(), node, limit, &mut found);
+        }
+        found
     }
 
     /// All bindings of a vhost, by source, destination, key and arguments.

@@ -22,11 +22,35 @@ pub enum ExchangeKind {
     Topic,
     /// Binding arguments against message headers.
     Headers,
-    /// A type of a newer binary: routes nowhere here.
+    /// A [`Balancing`] type, or a type of a newer binary, which routes nowhere here.
     Other(Arc<str>),
 }
 
+/// The exchange types that route each message to one of their destinations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Balancing {
+    /// `x-random`.
+    Random,
+    /// `x-local-random`: among the classic queues on the publisher's node.
+    LocalRandom,
+    /// `x-consistent-hash`: by a hash, with binding keys as weights.
+    ConsistentHash,
+    /// `x-modulus-hash`: by a hash modulo the number of destinations.
+    ModulusHash,
+}
+
 impl ExchangeKind {
+    /// How the type chooses a destination, if it chooses one.
+    pub fn balancing(&self) -> Option<Balancing> {
+        match self.name() {
+            "x-random" => Some(Balancing::Random),
+            "x-local-random" => Some(Balancing::LocalRandom),
+            "x-consistent-hash" => Some(Balancing::ConsistentHash),
+            "x-modulus-hash" => Some(Balancing::ModulusHash),
+            _ => None,
+        }
+    }
+
     /// The type of this name, as clients write it.
     pub fn from_name(name: &str) -> Self {
         match name {

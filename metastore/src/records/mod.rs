@@ -27,7 +27,7 @@ mod vhost;
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
 pub use event::{Delta, RecordChange, record_changes};
-pub use exchange::{DeleteExchange, Exchange, ExchangeKind};
+pub use exchange::{Balancing, DeleteExchange, Exchange, ExchangeKind};
 pub use feature_flags::FeatureFlags;
 pub use fields::{Fields, described};
 pub(crate) use fields::{fields_match, patched};
