@@ -26,7 +26,7 @@ const RECORDED: [(&str, u64); 5] = [
     ("mv2.log", 0x734b_f3e0_c65a_9fbf),
     ("mv1-to-mv2.log", 0x8a20_3183_030a_b541),
     ("single-active.log", 0x2242_5eb6_ef8b_63a2),
-    ("mv3.log", 0xdead),
+    ("mv3.log", 0xcd7e_15d5_a152_bb11),
 ];
 
 const MAGIC: &[u8] = b"WQR1";
