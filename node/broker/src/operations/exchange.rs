@@ -53,6 +53,9 @@ impl Broker {
         }
         if spec.passive {
             self.check_any(&cx.user.name, &cx.vhost, Resource::Exchange(&name))?;
+            if self.metadata.has_majority() {
+                self.finish_deletes_behind(&cx.vhost, &name).await?;
+            }
             let existing = self.metadata.find(|| self.metadata.exchange(&cx.vhost, &name)).await;
             return existing.map(|_| ()).ok_or_else(|| no_exchange(&cx.vhost, &name));
         }
@@ -73,6 +76,7 @@ impl Broker {
             user: cx.user.name.clone(),
             ..Exchange::default()
         };
+        self.finish_deletes_behind(&cx.vhost, &name).await?;
         if let Some(existing) = self.metadata.exchange(&cx.vhost, &name) {
             return equivalent(&existing, &wanted);
         }

@@ -1,5 +1,5 @@
-//! Queues of this node that have lost what they lived by: the connection that they were exclusive to, or their last consumer
-//! (spec: metadata-store.md, sections 9 and 10).
+//! Queues of this node that have lost what they lived by: the connection that they were exclusive to, their last consumer,
+//! or their time to live.
 //!
 //! They are deleted at once where that is possible. Where it is not, since the metadata store has lost its majority, they are
 //! looked for again until they are gone: by what is stored, not by what was tried. So a declaration that timed out and was
@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_metastore::records::{Queue, QueueKind, Stored};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Binding, DestinationKind, Queue, QueueKind, Stored};
 use warren_proto::ids::GroupId;
 
 use super::members::AT_ONCE;
+use crate::error::BrokerError;
 use crate::node::Broker;
 
 /// Time between two looks at what is stored.
@@ -24,10 +26,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long a round waits to be sure that the metadata can be written.
 const FENCE: Duration = Duration::from_secs(5);
 
-/// Works until the broker is gone. `left`: queues that lost their last consumer. `dead`: those that the last process left
+/// Works until the broker is gone. `left`: queues that have decided to be deleted. `dead`: those that the last process left
 /// behind and that could not be deleted yet.
-pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver<GroupId>, dead: HashSet<GroupId>) {
-    let (mut abandoned, mut dead) = (HashSet::new(), dead);
+pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver<GroupId>, mut dead: HashSet<GroupId>) {
     let mut pause = if dead.is_empty() { LOOK } else { PAUSE };
     let mut look_at = Instant::now() + pause;
     loop {
@@ -43,7 +44,7 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
         let Some(broker) = broker.upgrade() else { return };
         if new.is_empty() {
             broker.classic.end_those_that(|node| broker.has_left(node));
-            let orphans = broker.orphans(&abandoned, &dead);
+            let orphans = broker.orphans(&dead);
             let failed = match orphans.is_empty() {
                 true => HashSet::new(),
                 // One that waits for its majority does not take the whole time of a write for each queue.
@@ -52,15 +53,14 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
                     Err(_) => orphans.iter().map(|queue| queue.group).collect(),
                 },
             };
-            abandoned.retain(|group| failed.contains(group));
             dead.retain(|group| failed.contains(group));
             pause = if failed.is_empty() { LOOK } else { (pause * 2).min(LOOK) };
             look_at = Instant::now() + pause;
         } else {
-            let queues = new.into_iter().filter_map(|group| broker.abandoned(group)).collect();
+            let queues = new.into_iter().filter_map(|group| broker.metadata.queue_of_group(group)).collect();
             let failed = broker.delete_orphans(queues).await;
             if !failed.is_empty() {
-                abandoned.extend(failed);
+                dead.extend(failed);
                 pause = PAUSE;
                 look_at = look_at.min(Instant::now() + pause);
             }
@@ -69,25 +69,42 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
 }
 
 impl Broker {
-    /// The auto-delete queue of that group, if it has no consumer.
-    fn abandoned(&self, group: GroupId) -> Option<Arc<Stored<Queue>>> {
-        let queue = self.metadata.queue_of_group(group).filter(|queue| queue.auto_delete)?;
-        self.classic.stats(group).is_some_and(|stats| stats.consumers.is_empty()).then_some(queue)
+    /// Completes the pending queue deletes that would take an auto-delete exchange along, so that none of them removes it
+    /// after a declare has found it. Stops at the first bound queue that stays.
+    pub(super) async fn finish_deletes_behind(&self, vhost: &str, exchange: &str) -> Result<(), BrokerError> {
+        while let Some(queue) = self.queue_that_keeps(vhost, exchange)
+            && self.router.is_being_deleted(&queue).await
+        {
+            self.delete_queue(&queue.record()).await?;
+        }
+        Ok(())
+    }
+
+    /// One queue without whose deletion the exchange stays, found through any auto-delete exchanges in between.
+    fn queue_that_keeps(&self, vhost: &str, exchange: &str) -> Option<Arc<QueueTarget>> {
+        let view = self.metadata.projections().peek();
+        let (mut name, mut seen) = (Arc::<str>::from(exchange), HashSet::new());
+        while view.exchange(vhost, &name)?.record().auto_delete && seen.insert(Arc::clone(&name)) {
+            let binding = Binding::first_from(view.tree(), vhost, &name, 1).pop()?;
+            match binding.destination_kind {
+                DestinationKind::Queue => return view.queue(vhost, &binding.destination).cloned(),
+                DestinationKind::Exchange => name = binding.destination,
+            }
+        }
+        None
     }
 
     /// Whether a queue is exclusive to a connection of this node that has ended.
-    fn lost_its_owner(&self, queue: &Queue) -> bool {
+    pub(super) fn lost_its_owner(&self, queue: &Queue) -> bool {
         queue.exclusive_owner.is_some_and(|owner| {
             let lives = owner.incarnation == self.sessions.incarnation() && self.connections.contains(owner.connection);
             owner.node == self.me && !lives
         })
     }
 
-    fn orphans(&self, abandoned: &HashSet<GroupId>, dead: &HashSet<GroupId>) -> Vec<Arc<Stored<Queue>>> {
-        let noted =
-            |group: GroupId| dead.contains(&group) || abandoned.contains(&group) && self.abandoned(group).is_some();
+    fn orphans(&self, dead: &HashSet<GroupId>) -> Vec<Arc<Stored<Queue>>> {
         let all = self.metadata.queues().into_iter();
-        all.filter(|queue| self.lost_its_owner(queue) || noted(queue.group)).collect()
+        all.filter(|queue| self.lost_its_owner(queue) || dead.contains(&queue.group)).collect()
     }
 
     /// Answers which were not deleted.

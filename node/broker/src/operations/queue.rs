@@ -1,5 +1,7 @@
 //! Declaring, deleting and purging queues, and finding them for consumers (spec: amqp091.md, section 6).
 
+mod redeclare;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +24,7 @@ use crate::metadata::batch::{FEW, Item, write_all};
 use crate::metadata::{Metadata, WriteError, now_ms};
 use crate::node::{Broker, LeaderLocator, QUEUE_TIMEOUT};
 use crate::policy;
-use crate::queue::protocol::{QueueReply, QueueRequest, QueueStats};
+use crate::queue::protocol::QueueStats;
 
 /// What names of the direct reply-to pseudo-queue begin with.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -30,6 +32,8 @@ pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 const MANY_QUEUES: usize = 1000;
 /// How long a declare of a known queue waits for its figures before it answers with zeros.
 const STATS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Bounds a declare that keeps losing races with other declares and deletes of its name.
+const DECLARE_ATTEMPTS: usize = 32;
 
 /// A queue to be.
 #[derive(Debug, Clone)]
@@ -91,17 +95,33 @@ impl Broker {
             )));
         }
         self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
-        if let Some(existing) = self.metadata.queue(&cx.vhost, &spec.name) {
-            return self.redeclare(cx, &existing, kind, &spec).await;
+        for _ in 0..DECLARE_ATTEMPTS {
+            let declared = match self.metadata.queue_target(&cx.vhost, &spec.name) {
+                Some(existing) => self.redeclare(cx, &existing, kind, &spec).await?,
+                None => self.create_queue(cx, kind, &spec).await?,
+            };
+            if let Some(declared) = declared {
+                return Ok(declared);
+            }
         }
+        Err(no_queue(&cx.vhost, &spec.name))
+    }
+
+    /// Creates a queue. `None` if a concurrent declare created it first.
+    async fn create_queue(
+        &self,
+        cx: &Context,
+        kind: QueueKind,
+        spec: &QueueSpec,
+    ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
         arguments::check(kind, &spec.arguments, named)?;
         if kind == QueueKind::Quorum {
-            check_quorum_flags(&spec, named)?;
+            check_quorum_flags(spec, named)?;
         }
-        self.check_deprecated(&spec)?;
+        self.check_deprecated(spec)?;
         self.check_queue_limit(&cx.vhost, &spec.name)?;
-        self.check_dead_letter(cx, &spec)?;
+        self.check_dead_letter(cx, spec)?;
         arguments::warn(kind, &spec.arguments, named);
         if kind == QueueKind::Quorum {
             let policies = policy::merged(&self.metadata.queue_policies(&cx.vhost, &spec.name, kind));
@@ -113,7 +133,7 @@ impl Broker {
             incarnation: self.sessions.incarnation(),
             connection: cx.connection,
         });
-        let queue = self.new_queue(&cx.vhost, &cx.user.name, kind, &spec, owner);
+        let queue = self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner);
         let reply = match self.metadata.write(queue.create_or_get()).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
@@ -121,7 +141,7 @@ impl Broker {
         };
         match Queue::created(reply) {
             Ok(CreateOrGet::Created) => {}
-            Ok(CreateOrGet::Exists(existing)) => return self.redeclare(cx, &existing, kind, &spec).await,
+            Ok(CreateOrGet::Exists(_)) => return Ok(None),
             Err(MetaError::Aborted { code: AbortCode::NoSuchVhost }) => {
                 return Err(BrokerError::NotFound(format!("no vhost '{}'", cx.vhost)));
             }
@@ -134,8 +154,8 @@ impl Broker {
             exclusive.entry(cx.connection).or_default().add(Arc::clone(&target), &self.metadata);
         }
         // Answered once the queue can be used: its group has a leader.
-        self.queue_stats(&target, QUEUE_TIMEOUT).await?;
-        Ok(QueueDeclared { name: spec.name, messages: 0, consumers: 0 })
+        self.router.renew(&target, QUEUE_TIMEOUT).await?;
+        Ok(Some(QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0 }))
     }
 
     /// Refuses what uses a deprecated feature that is denied.
@@ -161,61 +181,6 @@ impl Broker {
         let kind = of_vhost.unwrap_or(self.config.default_queue_type);
         let fits = spec.durable && !spec.exclusive && !spec.auto_delete && !spec.name.is_empty();
         if fits { kind } else { QueueKind::Classic }
-    }
-
-    async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        self.check_any(&cx.user.name, &cx.vhost, Resource::Queue(&spec.name))?;
-        let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, &spec.name)).await;
-        let queue = queue.ok_or_else(|| no_queue(&cx.vhost, &spec.name))?;
-        self.check_exclusive(cx, &queue)?;
-        self.declared(cx, spec).await
-    }
-
-    async fn redeclare(
-        &self,
-        cx: &Context,
-        existing: &Queue,
-        kind: QueueKind,
-        spec: &QueueSpec,
-    ) -> Result<QueueDeclared, BrokerError> {
-        let named = Named { vhost: &cx.vhost, name: &spec.name };
-        self.check_exclusive(cx, existing)?;
-        if existing.exclusive_owner.is_some() != spec.exclusive {
-            return Err(locked(existing));
-        }
-        let flags =
-            [("durable", spec.durable, existing.durable), ("auto_delete", spec.auto_delete, existing.auto_delete)];
-        for (field, received, current) in flags {
-            if received != current {
-                return Err(BrokerError::PreconditionFailed(format!(
-                    "inequivalent arg '{field}' for queue '{}' in vhost '{}': received '{received}' but current is \
-                     '{current}'",
-                    existing.name, existing.vhost
-                )));
-            }
-        }
-        if kind != existing.kind {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "inequivalent arg 'x-queue-type' for queue '{}' in vhost '{}': received '{}' but current is '{}'",
-                existing.name,
-                existing.vhost,
-                kind.name(),
-                existing.kind.name()
-            )));
-        }
-        let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
-        arguments::equivalent(existing.kind, &current, &spec.arguments, named)?;
-        self.declared(cx, spec).await
-    }
-
-    async fn declared(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        let name = spec.name.clone();
-        if spec.nowait {
-            return Ok(QueueDeclared { name, messages: 0, consumers: 0 });
-        }
-        let target = self.target(cx, &name)?;
-        let stats = self.queue_stats(&target, STATS_TIMEOUT).await?;
-        Ok(QueueDeclared { name, messages: stats.ready, consumers: stats.consumers.len() as u64 })
     }
 
     fn check_queue_limit(&self, vhost: &str, name: &str) -> Result<(), BrokerError> {
@@ -365,10 +330,7 @@ impl Broker {
 
     /// [`queue_purge`](Self::queue_purge) for operators.
     pub async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
-        match self.call_queue(self.nobody(), target, QueueRequest::Purge).await? {
-            QueueReply::Purged { count } => Ok(count),
-            other => Err(BrokerError::Internal(format!("the queue answered {other:?}"))),
-        }
+        self.router.purge(target).await
     }
 
     /// Deletes a queue with its bindings. Answers how many messages were ready. Deleting one that is not there is fine.

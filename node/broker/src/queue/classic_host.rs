@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queues::classic::{Attach, Command, Delivered, Effect, Effects, Queue, Reply};
-use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, StoredMessage};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, RecentPurges, StoredMessage};
 
 use super::group::refuse;
 use super::links::Links;
@@ -21,7 +21,7 @@ use super::protocol::{
     Body, ConsumerStats, ConsumerStatus, DELIVERY_BYTES, Delivery, EnqueueOutcome, QueueEvent, QueueItem, QueueReply,
     QueueRequest, QueueStats, Room, Settlement, ToQueue, ToSession,
 };
-use crate::metadata::now_ms;
+use crate::metadata::{Metadata, now_ms};
 
 /// A break between nodes that is over within this time costs publishers nothing but the wait.
 const BREAK: Duration = Duration::from_secs(2);
@@ -33,23 +33,25 @@ struct Hosted {
     sessions: BTreeSet<SessionRef>,
     /// Nobody owns it any more; its record could not be deleted yet.
     retired: bool,
+    purges: RecentPurges,
 }
 
 /// See the module's head.
 pub struct ClassicHost {
     me: NodeId,
     links: Arc<Links>,
+    metadata: Metadata,
     queues: RwLock<FxHashMap<GroupId, Arc<Mutex<Hosted>>>>,
     /// Nodes that cannot be reached, since when: sessions of theirs may have business here.
     away: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Queues whose last consumer left, for the broker to look at.
+    /// Queues for the broker to delete.
     abandoned: mpsc::UnboundedSender<GroupId>,
 }
 
 impl ClassicHost {
-    /// No queues yet. Queues that lost their last consumer are named to `abandoned`.
-    pub fn new(me: NodeId, links: Arc<Links>, abandoned: mpsc::UnboundedSender<GroupId>) -> Self {
-        ClassicHost { me, links, queues: RwLock::default(), away: Mutex::default(), abandoned }
+    /// No queues yet. Auto-delete queues that lost their last consumer are named to `abandoned`.
+    pub fn new(me: NodeId, links: Arc<Links>, metadata: Metadata, abandoned: mpsc::UnboundedSender<GroupId>) -> Self {
+        ClassicHost { me, links, metadata, queues: RwLock::default(), away: Mutex::default(), abandoned }
     }
 
     /// Starts an empty queue, unless it runs.
@@ -118,14 +120,20 @@ impl ClassicHost {
                 }
                 QueueItem::Command { correlation, request } => {
                     let reply = match request {
-                        QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. } if hosted.retired => {
+                        QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. } | QueueRequest::Probe
+                            if hosted.retired =>
+                        {
                             QueueReply::NotFound
                         }
+                        QueueRequest::PurgeOnce { id } => hosted.purge_once(id),
                         request => reply(hosted.apply(command(to.from, request))),
                     };
                     self.say(to.from, to.group, QueueEvent::Replied { correlation, reply });
                 }
-                QueueItem::Stat { correlation } => {
+                QueueItem::Stat { correlation, renew: true } if hosted.retired => {
+                    self.say(to.from, to.group, QueueEvent::Replied { correlation, reply: QueueReply::NotFound });
+                }
+                QueueItem::Stat { correlation, .. } => {
                     let stats = stats(&hosted.queue);
                     self.say(to.from, to.group, QueueEvent::Stats { correlation, stats });
                 }
@@ -222,7 +230,10 @@ impl ClassicHost {
                 }
                 Effect::Rejected { .. } => {}
                 Effect::LastConsumerGone => {
-                    let _ = self.abandoned.send(group);
+                    if self.metadata.queue_of_group(group).is_some_and(|queue| queue.auto_delete) {
+                        hosted.retired = true;
+                        let _ = self.abandoned.send(group);
+                    }
                 }
             }
         }
@@ -238,7 +249,24 @@ impl Hosted {
     fn new() -> Self {
         // Half of all numbers are left to count through.
         let last_key = getrandom::u64().map_or_else(|_| now_ms() << 16, |random| random >> 1);
-        Hosted { queue: Queue::new(now_ms(), last_key), fx: Effects::new(), sessions: BTreeSet::new(), retired: false }
+        Hosted {
+            queue: Queue::new(now_ms(), last_key),
+            fx: Effects::new(),
+            sessions: BTreeSet::new(),
+            retired: false,
+            purges: RecentPurges::default(),
+        }
+    }
+
+    fn purge_once(&mut self, id: u64) -> QueueReply {
+        if let Some(count) = self.purges.get(id) {
+            return QueueReply::Purged { count };
+        }
+        let purged = reply(self.apply(Command::Purge));
+        if let QueueReply::Purged { count } = purged {
+            self.purges.record(id, count, now_ms());
+        }
+        purged
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -292,7 +320,8 @@ fn command(from: SessionRef, request: QueueRequest) -> Command {
         QueueRequest::Cancel { tag } => {
             Command::Cancel { consumer: ConsumerRef::Id(ConsumerId { session: from, tag }) }
         }
-        QueueRequest::Purge => Command::Purge,
+        QueueRequest::Probe => Command::Continue,
+        QueueRequest::Purge | QueueRequest::PurgeOnce { .. } => Command::Purge,
         QueueRequest::SessionGone { session } => Command::SessionDown { session },
         QueueRequest::Register => Command::RegisterEnqueuer { session: from },
         // Only quorum queues keep dead messages, and nobody asks others for them.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::SessionLoss;
-use warren_queues::quorum::{Command, Config, Effect, Effects, Queue, TimerKey};
+use warren_queues::quorum::{Command, Config, Effect, Effects, Queue, Reply, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::{not_leader, refusal};
@@ -72,6 +72,16 @@ struct Awaited {
     position: u16,
     session: SessionRef,
     correlation: u64,
+    awaits: Awaits,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Awaits {
+    Reply,
+    /// The reply to a command that must not be sent twice.
+    ReplyWithoutRetry,
+    /// The queue's stats, once it is renewed.
+    Stats,
 }
 
 /// Publishes of a session in the batch that is being collected.
@@ -122,6 +132,8 @@ pub struct QuorumMachine {
     worker: Option<Worker>,
     /// Leader: when it last said that the queue is unused.
     unused_said_at: u64,
+    /// Leader: when it last appended [`Command::Expire`].
+    expiry_proposed_at: u64,
 }
 
 impl QuorumMachine {
@@ -148,6 +160,7 @@ impl QuorumMachine {
             pins: Pins::default(),
             worker: None,
             unused_said_at: 0,
+            expiry_proposed_at: 0,
         }
     }
 
@@ -231,7 +244,8 @@ impl StateMachine for QuorumMachine {
             }
         } else if cx.role == Role::Follower {
             for entry in std::mem::take(&mut self.awaited) {
-                for awaited in entry.replies {
+                // The next leader may still commit the entry, and `NotLeader` invites a retry.
+                for awaited in entry.replies.into_iter().filter(|a| a.awaits != Awaits::ReplyWithoutRetry) {
                     self.say(awaited.session, cx, not_leader(cx.leader, vec![awaited.correlation], None, false));
                 }
             }

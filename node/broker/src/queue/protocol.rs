@@ -37,10 +37,12 @@ pub enum QueueItem {
         /// What to do.
         request: QueueRequest,
     },
-    /// Asks for the queue's figures; answered without a log entry.
+    /// Asks for the queue's stats.
     Stat {
         /// Chosen by the session.
         correlation: u64,
+        /// Set by declares: restarts the queue's expiry. A queue that is being deleted replies [`QueueReply::NotFound`].
+        renew: bool,
     },
     /// Asks for the deliveries of a consumer again, from a message id on, because the session missed them. To be
     /// repeated, from behind the last id of the answer, until the answer is empty.
@@ -54,8 +56,15 @@ pub enum QueueItem {
     Ended,
 }
 
-/// A command in the form that no machine version changes. Every one is safe to apply twice; `Sent` merely lets a few more
-/// messages out.
+impl QueueItem {
+    /// Whether it may be sent again while the outcome of an earlier attempt is unknown.
+    pub fn is_idempotent(&self) -> bool {
+        !matches!(self, QueueItem::Command { request: QueueRequest::Purge, .. })
+    }
+}
+
+/// A command in the form that no machine version changes. All but `Purge` are safe to apply twice; `Sent` merely lets a few
+/// more messages out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueRequest {
     /// Subscribe, or change a subscription.
@@ -119,8 +128,15 @@ pub enum QueueRequest {
         /// The consumer's tag.
         tag: Bytes,
     },
-    /// Drop the ready messages.
+    /// Drop the ready messages. Never retried; only for queues that lack [`PurgeOnce`](Self::PurgeOnce).
     Purge,
+    /// Drop the ready messages; a repeat drops nothing and gets the first reply.
+    PurgeOnce {
+        /// Random.
+        id: u64,
+    },
+    /// Replies `NotFound` if the queue has irrevocably decided to be deleted, otherwise `Done`. Changes nothing.
+    Probe,
     /// A session ended.
     SessionGone {
         /// Which.
@@ -171,7 +187,7 @@ pub enum QueueReply {
         /// Messages dropped.
         count: u64,
     },
-    /// No such consumer.
+    /// No such consumer, or the queue is being deleted.
     NotFound,
     /// The queue's machine version does not define it; nothing changed.
     Unsupported,

@@ -43,7 +43,8 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
                 QueueItem::Command { correlation, request } => {
                     Kind::Command(peer::Command { correlation, request: Some(encode_request(request)) })
                 }
-                QueueItem::Stat { correlation } => Kind::Stat(peer::Stat { correlation }),
+                QueueItem::Stat { correlation, renew: true } => Kind::Renew(peer::Stat { correlation }),
+                QueueItem::Stat { correlation, renew: false } => Kind::Stat(peer::Stat { correlation }),
                 QueueItem::Redeliver { tag, from_msg_id } => Kind::Redeliver(peer::Redeliver { tag, from_msg_id }),
                 QueueItem::Ended => Kind::Ended(peer::Ended {}),
             };
@@ -90,7 +91,8 @@ pub fn decode_to_queue(to: peer::ToQueue) -> Result<ToQueue, WireError> {
                 correlation: c.correlation,
                 request: decode_request(c.request.ok_or(WireError("request"))?)?,
             },
-            Kind::Stat(s) => QueueItem::Stat { correlation: s.correlation },
+            Kind::Stat(s) => QueueItem::Stat { correlation: s.correlation, renew: false },
+            Kind::Renew(s) => QueueItem::Stat { correlation: s.correlation, renew: true },
             Kind::Redeliver(r) => QueueItem::Redeliver { tag: r.tag, from_msg_id: r.from_msg_id },
             Kind::Ended(_) => QueueItem::Ended,
         });
@@ -342,6 +344,8 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         QueueRequest::Sent { key, count } => Wire::Sent(peer::Sent { key: key.0, count }),
         QueueRequest::Cancel { tag } => Wire::Cancel(peer::Cancel { tag }),
         QueueRequest::Purge => Wire::Purge(peer::Purge {}),
+        QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
+        QueueRequest::Probe => Wire::Probe(peer::Probe {}),
         QueueRequest::SessionGone { session } => {
             Wire::SessionGone(peer::SessionGone { session: Some(session_id(session)) })
         }
@@ -379,6 +383,8 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         Wire::Sent(s) => QueueRequest::Sent { key: Reference(s.key), count: s.count },
         Wire::Cancel(c) => QueueRequest::Cancel { tag: c.tag },
         Wire::Purge(_) => QueueRequest::Purge,
+        Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
+        Wire::Probe(_) => QueueRequest::Probe,
         Wire::SessionGone(g) => QueueRequest::SessionGone { session: session_ref(g.session)? },
     })
 }

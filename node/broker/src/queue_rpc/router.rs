@@ -132,6 +132,11 @@ impl QueueRouter {
                     "queue '{}' in vhost '{}' has a member that does not support this yet",
                     target.name, target.vhost
                 ))),
+                QueueReply::NotFound
+                    if matches!(request, QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. }) =>
+                {
+                    Err(crate::error::no_queue(&target.vhost, &target.name))
+                }
                 reply => Ok((answer.leader, reply)),
             },
             other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
@@ -141,7 +146,8 @@ impl QueueRouter {
     /// A queue's stats from its leader.
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         let from = self.anonymous();
-        let answer = self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation }).await?;
+        let answer =
+            self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation, renew: false }).await?;
         match answer.event {
             QueueEvent::Stats { stats, .. } => Ok(stats),
             other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
@@ -150,12 +156,13 @@ impl QueueRouter {
 
     /// The leader that answers for a queue.
     pub(crate) async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
-        let answer =
-            self.ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation }).await;
+        let answer = self
+            .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew: false })
+            .await;
         answer.ok().map(|answer| answer.leader)
     }
 
-    async fn ask_queue(
+    pub(super) async fn ask_queue(
         &self,
         from: SessionRef,
         target: &QueueTarget,
@@ -172,8 +179,10 @@ impl QueueRouter {
             }
             if let Some(leader) = hint.take().or_else(|| self.find_leader(target, &mut member)) {
                 let (correlation, answer) = self.sessions.call();
-                self.links.to_queue(leader, ToQueue { group: target.group, from, items: vec![item(correlation)] });
-                let until = (tokio::time::Instant::now() + ATTEMPT_TIMEOUT).min(deadline);
+                let item = item(correlation);
+                let attempt_timeout = if item.is_idempotent() { ATTEMPT_TIMEOUT } else { timeout };
+                self.links.to_queue(leader, ToQueue { group: target.group, from, items: vec![item] });
+                let until = (tokio::time::Instant::now() + attempt_timeout).min(deadline);
                 match tokio::time::timeout_at(until, answer).await {
                     Ok(Ok(ToSession { event: QueueEvent::NotLeader { leader: other, busy, .. }, .. })) => {
                         hint = other.filter(|node| !busy && *node != leader);
@@ -201,7 +210,7 @@ impl QueueRouter {
     }
 
     /// The sender of requests that belong to no client session.
-    fn anonymous(&self) -> SessionRef {
+    pub(super) fn anonymous(&self) -> SessionRef {
         SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn start_hosts(
             quarantine.note_damage(unopened.record.group);
         }
     }
-    let classic = Arc::new(ClassicHost::new(me, Arc::clone(&links), last_consumer_left));
+    let classic = Arc::new(ClassicHost::new(me, Arc::clone(&links), metadata.clone(), last_consumer_left));
 
     let incarnation = boot.identity.incarnation;
     let hosts = Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, groups });

@@ -6,7 +6,7 @@ use warren_queues::quorum::{Command, Decoder, Effect, Meta, Reply};
 use warren_raft::machine::{Applied, GroupCx, Role};
 
 use super::delivery::Bodies;
-use super::{Awaited, QuorumMachine};
+use super::{Awaited, Awaits, QuorumMachine};
 use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueueReply};
 
 impl QuorumMachine {
@@ -36,7 +36,7 @@ impl QuorumMachine {
             let reply = match decoder.decode(bytes) {
                 Ok(command) => {
                     stale_worker |= match &command {
-                        Command::Purge => true,
+                        Command::Purge | Command::PurgeOnce { .. } => true,
                         Command::UpdateConfig(config) => config.dead_letter != self.queue.config().dead_letter,
                         _ => false,
                     };
@@ -87,6 +87,10 @@ impl QuorumMachine {
     }
 
     fn answer(&mut self, awaited: Awaited, reply: Reply, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
+        if awaited.awaits == Awaits::Stats && reply == Reply::Ok {
+            let stats = QueueEvent::Stats { correlation: awaited.correlation, stats: self.stats() };
+            return self.say(awaited.session, cx, stats);
+        }
         let reply = match reply {
             Reply::Ok | Reply::Cancelled { .. } | Reply::Retried { .. } => QueueReply::Done,
             Reply::Registered { blocked, .. } => QueueReply::Registered { reject: blocked },

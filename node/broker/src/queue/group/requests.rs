@@ -2,11 +2,11 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_queues::quorum::{Attach, Command, Encoder, Mode, Modify};
+use warren_queues::quorum::{Attach, Command, Encoder, MV3, Mode, Modify};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{GroupCx, Refusal};
 
-use super::{Awaited, AwaitedEntry, QuorumMachine, Staged};
+use super::{Awaited, AwaitedEntry, Awaits, QuorumMachine, Staged};
 use crate::queue::links::Links;
 use crate::queue::protocol::{
     EnqueueOutcome, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue, ToSession,
@@ -32,7 +32,27 @@ impl QuorumMachine {
         }
     }
 
+    fn append_awaited(
+        &mut self,
+        command: &Command,
+        (session, correlation): (SessionRef, u64),
+        awaits: Awaits,
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) {
+        match self.append(command, out) {
+            Some(position) => self.staged.push(Awaited { position, session, correlation, awaits }),
+            None => self.say(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported }),
+        }
+    }
+
+    /// Only such a queue pays a log entry for each declare.
+    fn may_expire(&self) -> bool {
+        self.appended_config.iter().chain([self.queue.config()]).any(|config| config.expires_ms.is_some())
+    }
+
     pub(super) fn item(&mut self, from: SessionRef, item: QueueItem, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let idempotent = item.is_idempotent();
         match item {
             QueueItem::Publishes { first_seq, messages } => {
                 let mut staged = Staged { session: from, first_seq, count: 0 };
@@ -55,14 +75,29 @@ impl QuorumMachine {
                 // Credit already bounds what a quorum queue has under way.
                 self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
             }
-            QueueItem::Command { correlation, request } => {
-                let command = command(from, request);
-                match self.append(&command, out) {
-                    Some(position) => self.staged.push(Awaited { position, session: from, correlation }),
-                    None => self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported }),
-                }
+            QueueItem::Command { correlation, request: QueueRequest::Probe }
+            | QueueItem::Stat { correlation, renew: true }
+                if self.queue.is_expired() =>
+            {
+                self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::NotFound });
             }
-            QueueItem::Stat { correlation } => {
+            QueueItem::Command { correlation, request: QueueRequest::Probe } => {
+                self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
+            }
+            QueueItem::Command { correlation, request } => {
+                let awaits = if idempotent { Awaits::Reply } else { Awaits::ReplyWithoutRetry };
+                let command = match command(from, request) {
+                    Command::DlxAttach { session, prefetch } if out.effective() >= MV3 => {
+                        Command::DlxPrefetch { session, prefetch }
+                    }
+                    command => command,
+                };
+                self.append_awaited(&command, (from, correlation), awaits, out, cx);
+            }
+            QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire() => {
+                self.append_awaited(&Command::Renew, (from, correlation), Awaits::Stats, out, cx);
+            }
+            QueueItem::Stat { correlation, .. } => {
                 self.say(from, cx, QueueEvent::Stats { correlation, stats: self.stats() });
             }
             QueueItem::Redeliver { tag, from_msg_id } => self.redeliver(from, tag, from_msg_id, cx),
@@ -153,7 +188,8 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
             Command::Cancel { consumer: ConsumerRef::Id(ConsumerId { session: from, tag }) }
         }
         QueueRequest::Purge => Command::Purge,
-        QueueRequest::Sent { .. } => Command::Continue,
+        QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
+        QueueRequest::Sent { .. } | QueueRequest::Probe => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
     }
 }
@@ -173,7 +209,9 @@ pub fn refuse(links: &Links, me: NodeId, to: ToQueue, leader: Option<NodeId>, bu
     for item in &to.items {
         match item {
             QueueItem::Publishes { first_seq, .. } => lowest = Some(lowest.unwrap_or(*first_seq).min(*first_seq)),
-            QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation } => correlations.push(*correlation),
+            QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation, .. } => {
+                correlations.push(*correlation)
+            }
             // Asked again by whoever needs it.
             QueueItem::Redeliver { .. } | QueueItem::Ended => {}
         }

@@ -1,7 +1,7 @@
 //! The leader's periodic work: timers, queue expiry and configuration changes.
 
 use warren_proto::batch::BatchBuilder;
-use warren_queues::quorum::{Command, TimerKey};
+use warren_queues::quorum::{Command, MV3, TimerKey};
 use warren_raft::machine::GroupCx;
 
 use super::QuorumMachine;
@@ -16,6 +16,8 @@ const RESTING_RECHECK_MS: u64 = 5_000;
 pub(super) const CONFIGURE_MS: u64 = 5_000;
 /// How often it asks other nodes for theirs: word of a session's end can be lost with a connection.
 const PING_MS: u64 = 60_000;
+/// Shortest interval between two attempts to expire the queue.
+const EXPIRY_RETRY_MS: u64 = 500;
 
 impl QuorumMachine {
     pub(super) fn on_tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
@@ -41,7 +43,7 @@ impl QuorumMachine {
             }
             self.keep_worker(cx);
         }
-        self.expire(cx);
+        self.expire(out, cx);
         if cx.now_ms >= self.configure_at {
             self.configure(out, cx);
         }
@@ -60,7 +62,7 @@ impl QuorumMachine {
         let lost_worker = self.worker.as_ref().is_some_and(|worker| !worker.is_alive());
         let at_work = self.queue.sessions().next().is_some() || lost_worker;
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
-        let unused = self.queue.expires_at().map(|at| at.max(self.unused_said_at + RESTING_RECHECK_MS));
+        let unused = self.expiry_due_at();
         let configure = self.unconfigured.then_some(self.configure_at);
         let expiry = self.outlet.is_crowded().then_some(self.rechecked_at + RECHECK_MS);
         let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
@@ -70,16 +72,30 @@ impl QuorumMachine {
         timers.min().into_iter().chain(recheck).chain(unused).chain(configure).min()
     }
 
-    /// Leader: has the queue deleted if nobody has used it for long enough.
-    pub(super) fn expire(&mut self, cx: &GroupCx<'_>) {
-        let due = self.queue.expires_at().is_some_and(|at| at <= cx.now_ms);
-        if due && cx.now_ms.saturating_sub(self.unused_said_at) >= RESTING_RECHECK_MS {
+    /// When [`expire`](Self::expire) has its next step to take.
+    fn expiry_due_at(&self) -> Option<u64> {
+        let report_at = self.unused_said_at + RESTING_RECHECK_MS;
+        if self.queue.is_expired() {
+            return Some(report_at);
+        }
+        // The policy that sets the expiry may be gone from metadata that this node has not seen yet.
+        let expires_at = self.queue.expires_at().filter(|_| !self.unconfigured)?;
+        Some(expires_at.max(report_at).max(self.expiry_proposed_at + EXPIRY_RETRY_MS))
+    }
+
+    /// Has an unused queue deleted. From machine version 3 the log decides first, so that a concurrent declare or consumer
+    /// either keeps the queue alive or learns that it is gone.
+    fn expire(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.expiry_due_at().is_none_or(|at| at > cx.now_ms) {
+            return;
+        }
+        let undecided = out.effective() >= MV3 && !self.queue.is_expired();
+        // The time of a queue that has applied nothing begins with any command.
+        if undecided || self.queue.overview().last_active_ms == 0 {
+            self.expiry_proposed_at = cx.now_ms;
+            self.append(if undecided { &Command::Expire } else { &Command::Continue }, out);
+        } else {
             self.unused_said_at = cx.now_ms;
-            if self.queue.overview().last_active_ms == 0 {
-                // Nothing was ever asked of it: its time begins with any command.
-                self.owed.push(Command::Continue);
-                return;
-            }
             let _ = self.context.unused.send((cx.group, std::time::Instant::now()));
         }
     }

@@ -1,0 +1,113 @@
+//! Declaring a queue that exists.
+//!
+//! An auto-delete, exclusive or expired queue decides to be deleted some time before its record goes. A declare in
+//! between must not succeed against it: the delete would take what is published afterwards.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Queue, QueueKind};
+use warren_proto::table::FieldTable;
+
+use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
+use crate::access::Resource;
+use crate::error::{BrokerError, no_queue};
+use crate::node::Broker;
+use crate::operations::Context;
+use crate::operations::arguments::{self, Named};
+
+/// How long a declare with `nowait` waits for an unavailable queue.
+const NOWAIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a declare waits for another connection's exclusive queue: a client can reconnect faster than its last
+/// connection is torn down.
+const OWNER_GRACE: Duration = Duration::from_millis(500);
+const OWNER_POLL: Duration = Duration::from_millis(20);
+
+impl Broker {
+    pub(super) async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
+        self.check_any(&cx.user.name, &cx.vhost, Resource::Queue(&spec.name))?;
+        let missing = || no_queue(&cx.vhost, &spec.name);
+        let target =
+            self.metadata.find(|| self.metadata.queue_target(&cx.vhost, &spec.name)).await.ok_or_else(missing)?;
+        match self.check_exclusive(cx, &target.record()) {
+            Ok(()) => self.renew(&target, spec).await?.ok_or_else(missing),
+            Err(_) if self.router.is_being_deleted(&target).await => Err(missing()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// `None` if the queue was being deleted. Its record is gone then, and the caller starts over.
+    pub(super) async fn redeclare(
+        &self,
+        cx: &Context,
+        target: &QueueTarget,
+        kind: QueueKind,
+        spec: &QueueSpec,
+    ) -> Result<Option<QueueDeclared>, BrokerError> {
+        let existing = target.record();
+        if let Err(conflict) = self.check_equivalent(cx, &existing, kind, spec) {
+            let grace = if self.check_exclusive(cx, &existing).is_err() { OWNER_GRACE } else { Duration::ZERO };
+            let deadline = Instant::now() + grace;
+            while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
+                if Instant::now() >= deadline {
+                    return Err(conflict);
+                }
+                tokio::time::sleep(OWNER_POLL).await;
+            }
+        } else if let Some(declared) = self.renew(target, spec).await? {
+            return Ok(Some(declared));
+        }
+        self.delete_queue(&existing).await?;
+        Ok(None)
+    }
+
+    async fn renew(&self, target: &QueueTarget, spec: &QueueSpec) -> Result<Option<QueueDeclared>, BrokerError> {
+        let stats = if spec.nowait {
+            self.router.renew(target, NOWAIT_TIMEOUT).await.unwrap_or_else(|_| Some(Default::default()))
+        } else {
+            self.router.renew(target, STATS_TIMEOUT).await?
+        };
+        Ok(stats.map(|stats| QueueDeclared {
+            name: spec.name.clone(),
+            messages: stats.ready,
+            consumers: stats.consumers.len() as u64,
+        }))
+    }
+
+    fn check_equivalent(
+        &self,
+        cx: &Context,
+        existing: &Queue,
+        kind: QueueKind,
+        spec: &QueueSpec,
+    ) -> Result<(), BrokerError> {
+        let named = Named { vhost: &cx.vhost, name: &spec.name };
+        self.check_exclusive(cx, existing)?;
+        if existing.exclusive_owner.is_some() != spec.exclusive {
+            return Err(locked(existing));
+        }
+        let flags =
+            [("durable", spec.durable, existing.durable), ("auto_delete", spec.auto_delete, existing.auto_delete)];
+        for (field, received, current) in flags {
+            if received != current {
+                return Err(BrokerError::PreconditionFailed(format!(
+                    "inequivalent arg '{field}' for queue '{}' in vhost '{}': received '{received}' but current is \
+                     '{current}'",
+                    existing.name, existing.vhost
+                )));
+            }
+        }
+        if kind != existing.kind {
+            return Err(BrokerError::PreconditionFailed(format!(
+                "inequivalent arg 'x-queue-type' for queue '{}' in vhost '{}': received '{}' but current is '{}'",
+                existing.name,
+                existing.vhost,
+                kind.name(),
+                existing.kind.name()
+            )));
+        }
+        let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
+        arguments::equivalent(existing.kind, &current, &spec.arguments, named)
+    }
+}

@@ -1,0 +1,78 @@
+//! Renewing, probing and purging a queue, with fallbacks while a node of Warren 0.1 may host it.
+
+use std::time::Duration;
+
+use warren_metastore::projections::QueueTarget;
+
+use super::router::{QUEUE_TIMEOUT, QueueRouter};
+use crate::capabilities::Capabilities;
+use crate::error::BrokerError;
+use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
+use crate::random::random_u64;
+
+/// A queue that does not reply to a probe within this time counts as alive.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl QueueRouter {
+    /// Tells a queue that it was declared, and returns its stats; `None` if it is deleted or about to be.
+    pub(crate) async fn renew(
+        &self,
+        target: &QueueTarget,
+        timeout: Duration,
+    ) -> Result<Option<QueueStats>, BrokerError> {
+        let renew = self.speaks_0_2(target);
+        let reply = self
+            .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew })
+            .await;
+        match reply.map(|reply| reply.event) {
+            Ok(QueueEvent::Stats { stats, .. }) => Ok(Some(stats)),
+            Ok(QueueEvent::Replied { reply: QueueReply::NotFound, .. }) => Ok(None),
+            Ok(other) => Err(unexpected(&other)),
+            Err(_) if !self.metadata.has_queue(target.group) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a queue is deleted or has irrevocably decided to be.
+    pub(crate) async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
+        let decided = self.speaks_0_2(target)
+            && matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
+        decided || !self.metadata.has_queue(target.group)
+    }
+
+    /// Drops a queue's ready messages, at most once. Returns how many.
+    pub(crate) async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
+        let mut reply = QueueReply::Unsupported;
+        if self.speaks_0_2(target) {
+            reply = self.command(target, QueueRequest::PurgeOnce { id: random_u64() }, QUEUE_TIMEOUT).await?;
+        }
+        if matches!(reply, QueueReply::Unsupported) {
+            reply = self.command(target, QueueRequest::Purge, QUEUE_TIMEOUT).await?;
+        }
+        match reply {
+            QueueReply::Purged { count } => Ok(count),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn command(
+        &self,
+        target: &QueueTarget,
+        request: QueueRequest,
+        timeout: Duration,
+    ) -> Result<QueueReply, BrokerError> {
+        let item = |correlation| QueueItem::Command { correlation, request: request.clone() };
+        match self.ask_queue(self.anonymous(), target, timeout, item).await?.event {
+            QueueEvent::Replied { reply, .. } => Ok(reply),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn speaks_0_2(&self, target: &QueueTarget) -> bool {
+        self.flags.has_warren_0_2() || (!Capabilities::of(target.kind).replicated && target.home == self.me)
+    }
+}
+
+fn unexpected(reply: &dyn std::fmt::Debug) -> BrokerError {
+    BrokerError::Internal(format!("unexpected reply from queue: {reply:?}"))
+}
