@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_queues::quorum::{MV3, PriorityMode};
 
 use crate::error::BrokerError;
 use crate::policy::locator;
@@ -46,6 +47,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-quorum-initial-group-size", No, Yes),
         ("x-quorum-target-group-size", No, Yes),
         ("x-delivery-limit", No, Yes),
+        ("x-priority-mode", No, Yes),
         ("x-member-placement-tag", No, NotYet),
         ("x-delayed-retry-type", No, Yes),
         ("x-delayed-retry-min", No, Yes),
@@ -160,6 +162,10 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             "drop-head" | "reject-publish" | "reject-publish-dlx" => Ok(()),
             _ => wrong("invalid_overflow"),
         },
+        "x-priority-mode" => match text(name, value, queue)? {
+            "strict" | "fair" => Ok(()),
+            _ => wrong("expected 'strict' or 'fair'"),
+        },
         "x-delayed-retry-type" => match text(name, value, queue)? {
             "disabled" | "all" | "failed" | "returned" => Ok(()),
             _ => wrong("invalid_delayed_retry_type"),
@@ -228,6 +234,14 @@ fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
     arguments.get(name)?.as_int().and_then(|n| usize::try_from(n).ok())
 }
 
+/// Refuses a new queue whose members are too old for its arguments.
+pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue: Named<'_>) -> Result<(), BrokerError> {
+    if crate::policy::priority_mode(arguments) == PriorityMode::Fair && machine_version < MV3.0 {
+        return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
+    }
+    Ok(())
+}
+
 /// Compares the arguments that the queue's type knows with those that it was declared with.
 pub(super) fn equivalent(
     kind: QueueKind,
@@ -240,7 +254,10 @@ pub(super) fn equivalent(
         let same = match (current, received) {
             (None, None) => true,
             (Some(a), Some(b)) => a.equivalent(b),
-            (None, Some(value)) | (Some(value), None) => *name == "x-queue-type" && value.as_str() == Some("classic"),
+            (None, Some(value)) | (Some(value), None) => matches!(
+                (*name, value.as_str()),
+                ("x-queue-type", Some("classic")) | ("x-priority-mode", Some("strict"))
+            ),
         };
         if !same {
             return Err(BrokerError::PreconditionFailed(format!(

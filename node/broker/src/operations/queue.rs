@@ -134,6 +134,7 @@ impl Broker {
             connection: cx.connection,
         });
         let queue = self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner);
+        arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let reply = match self.metadata.write(queue.create_or_get()).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),

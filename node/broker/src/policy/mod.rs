@@ -7,9 +7,11 @@ mod effective;
 mod keys;
 mod leader_locator;
 mod merge;
+mod priority_mode;
 
 pub(crate) use effective::{leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
 pub(crate) use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
+pub use priority_mode::priority_mode;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::SessionLoss;
-use warren_queues::quorum::{Command, Config, Effect, Effects, Queue, Reply, TimerKey};
+use warren_queues::quorum::{Command, Config, Effect, Effects, PriorityMode, Queue, Reply, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::{not_leader, refusal};
@@ -123,6 +123,8 @@ pub struct QuorumMachine {
     unconfigured: bool,
     /// Leader: the configuration that was appended last. The queue has it once that is applied.
     appended_config: Option<Config>,
+    /// As declared. The queue gets it through the log, since older members ignore the argument.
+    priority_mode: PriorityMode,
     force_snapshot: bool,
     /// Leader: the way of dead messages that are published once.
     outlet: Outlet,
@@ -155,6 +157,7 @@ impl QuorumMachine {
             configure_at: 0,
             unconfigured: false,
             appended_config: None,
+            priority_mode: PriorityMode::default(),
             force_snapshot: false,
             outlet: Outlet::default(),
             pins: Pins::default(),
@@ -162,6 +165,11 @@ impl QuorumMachine {
             unused_said_at: 0,
             expiry_proposed_at: 0,
         }
+    }
+
+    /// Sets the priority mode that the queue was declared with.
+    pub fn with_priority_mode(self, priority_mode: PriorityMode) -> Self {
+        QuorumMachine { priority_mode, ..self }
     }
 
     fn say(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {

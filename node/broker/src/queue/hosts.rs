@@ -161,6 +161,7 @@ impl QueueHosts {
 pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> QuorumMachine {
     let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
     QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
+        .with_priority_mode(crate::policy::priority_mode(&arguments))
 }
 
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.

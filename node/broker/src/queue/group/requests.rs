@@ -120,7 +120,7 @@ impl QuorumMachine {
                 }
             }
             Err(why) => {
-                self.appended_config = None;
+                (self.configure_at, self.appended_config) = (0, None);
                 let (leader, busy) = refusal(why);
                 for awaited in std::mem::take(&mut self.staged) {
                     self.say(awaited.session, cx, not_leader(leader, vec![awaited.correlation], None, busy));

@@ -102,6 +102,9 @@ impl QuorumMachine {
 
     /// Appends the configuration that the queue should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.queue.priority_mode() != self.priority_mode && out.effective() >= MV3 {
+            self.append(&Command::SetPriorityMode(self.priority_mode), out);
+        }
         let wanted = (self.context.configuration)(cx.group);
         self.unconfigured = wanted.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
