@@ -6,25 +6,43 @@
 //! [`worker`] publishes with confirms, and the queue keeps a message until all of its targets have confirmed it.
 
 mod deaths;
+mod drops;
+mod forwarder;
 mod once;
+mod parked;
 mod pins;
 mod source;
 mod worker;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::DeadReason;
 
 use crate::node::Broker;
 
+pub use drops::{DropCause, Drops};
 pub(crate) use once::Outlet;
+pub(crate) use parked::Kept;
 pub(crate) use pins::Pins;
-pub(crate) use worker::Worker;
+pub(crate) use worker::{Handout, Worker};
+
+/// How long shutdown waits for at-most-once dead letters to reach their targets.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const DRAIN_POLL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Booting,
+    Running,
+    Stopping,
+}
 
 /// How a dead message is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +79,10 @@ pub struct DeadLetters {
     broker: OnceLock<Weak<Broker>>,
     counts: [[AtomicU64; 3]; 4],
     confirmed: AtomicU64,
+    drops: Drops,
+    phase: watch::Sender<Phase>,
+    /// At-most-once dead letters that have left their queues and are not confirmed.
+    in_flight: Arc<AtomicUsize>,
     /// How many workers each queue's group has here.
     workers: Mutex<BTreeMap<GroupId, u32>>,
 }
@@ -91,6 +113,9 @@ impl DeadLetters {
             broker: OnceLock::new(),
             counts: Default::default(),
             confirmed: AtomicU64::new(0),
+            drops: Drops::default(),
+            phase: watch::Sender::new(Phase::Booting),
+            in_flight: Arc::default(),
             workers: Mutex::default(),
         }
     }
@@ -98,6 +123,56 @@ impl DeadLetters {
     /// Names the broker. The first call counts.
     pub fn connect(&self, broker: Weak<Broker>) {
         let _ = self.broker.set(broker);
+    }
+
+    /// Starts publishing: the metadata is current and this node's queues run.
+    pub(crate) fn start(&self) {
+        self.phase.send_replace(Phase::Running);
+    }
+
+    /// Whether dead letters can be published. Otherwise queues hold back the timers that make them.
+    pub fn is_running(&self) -> bool {
+        *self.phase.borrow() == Phase::Running
+    }
+
+    /// Stops those timers, and waits a bounded time for what has already left its queue.
+    pub(crate) async fn drain(&self) {
+        self.phase.send_replace(Phase::Stopping);
+        let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;
+        loop {
+            // First, so that an expiry that is already in a log gets applied.
+            tokio::time::sleep(DRAIN_POLL).await;
+            let count = self.in_flight.load(Ordering::Relaxed);
+            if count == 0 {
+                return;
+            }
+            if tokio::time::Instant::now() >= deadline {
+                tracing::warn!(count, "stopping with unconfirmed dead letters");
+                return;
+            }
+        }
+    }
+
+    /// Dead letters that reached no queue.
+    pub fn drops(&self) -> &Drops {
+        &self.drops
+    }
+
+    /// Counts and logs dropped dead letters of the group's queue.
+    pub(crate) fn dropped(&self, group: GroupId, cause: DropCause, count: usize) {
+        if count > 0
+            && let Some(cause) = self.drops.add(cause, count as u64)
+        {
+            let record = self.broker().and_then(|broker| broker.metadata().queue_of_group(group));
+            let (queue, vhost) = record.as_ref().map(|record| (&*record.name, &*record.vhost)).unzip();
+            tracing::warn!(queue, vhost, %group, cause, "dropping dead letters");
+        }
+    }
+
+    /// The broker, once the node has booted.
+    async fn booted(&self) -> Option<Arc<Broker>> {
+        self.phase.subscribe().wait_for(|phase| *phase != Phase::Booting).await.ok()?;
+        self.broker()
     }
 
     fn broker(&self) -> Option<Arc<Broker>> {

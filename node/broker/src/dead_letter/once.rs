@@ -9,15 +9,20 @@ use tokio::time::{Instant, MissedTickBehavior};
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DeadLetter, DeadReason};
 
+use super::deaths::Rewritten;
 use super::pins::{Pinned, Pins};
 use super::source::{Route, Source, queued, stored};
-use super::{DeadLetters, Treatment};
+use super::{DeadLetters, DropCause, Treatment};
 use crate::queue::protocol::Delivery;
 use crate::session::Session;
 use crate::session::registry::{SessionEvent, Sessions};
 
 /// How long the task waits for more before it ends.
 const IDLE: Duration = Duration::from_secs(10);
+/// How long it waits for confirms after its queue has stopped.
+const LINGER: Duration = Duration::from_secs(60);
+/// How long a message without a route waits for this node's metadata to catch up.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often its session looks at what is pending.
 const TICK: Duration = Duration::from_millis(100);
 /// Dead messages of a queue that wait to be published: beyond that, expiry and other work that can wait does.
@@ -32,11 +37,31 @@ struct Post {
     messages: Vec<Delivery>,
     /// Until the bodies are read.
     pinned: Pinned,
-    waiting: Waiting,
+    /// In the counts of the queue and of the node.
+    waiting: [Waiting; 2],
+    posted_at: Instant,
 }
 
 /// Counts messages that wait, until it is dropped.
 struct Waiting(Arc<AtomicUsize>, usize);
+
+impl Waiting {
+    fn new(total: &Arc<AtomicUsize>, count: usize) -> Self {
+        let mut waiting = Waiting(Arc::clone(total), 0);
+        waiting.add(count);
+        waiting
+    }
+
+    fn add(&mut self, count: usize) {
+        self.0.fetch_add(count, Ordering::Relaxed);
+        self.1 += count;
+    }
+
+    fn remove(&mut self, count: usize) {
+        self.0.fetch_sub(count, Ordering::Relaxed);
+        self.1 -= count;
+    }
+}
 
 impl Drop for Waiting {
     fn drop(&mut self) {
@@ -64,13 +89,13 @@ impl Outlet {
     ) {
         let count = messages.len();
         if self.waiting.load(Ordering::Relaxed) >= FULL {
-            tracing::warn!(%group, count, "dead messages are dropped: they die faster than they can be published");
+            shared.dropped(group, DropCause::Overload, count);
             shared.count(reason, Treatment::Disabled, count as u64);
             return;
         }
-        self.waiting.fetch_add(count, Ordering::Relaxed);
-        let waiting = Waiting(Arc::clone(&self.waiting), count);
-        let post = Post { reason, to: to.clone(), messages, pinned: pins.pin(indexes), waiting };
+        let waiting = [&self.waiting, &shared.in_flight].map(|total| Waiting::new(total, count));
+        let post =
+            Post { reason, to: to.clone(), messages, pinned: pins.pin(indexes), waiting, posted_at: Instant::now() };
         let rejected = match &self.sender {
             Some(sender) => sender.send(post).err().map(|error| error.0),
             None => Some(post),
@@ -83,6 +108,11 @@ impl Outlet {
         }
     }
 
+    /// Whether no message is left to be read from the queue's storage.
+    pub fn is_idle(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) == 0
+    }
+
     /// Whether so many wait that what makes more should wait as well.
     pub fn is_crowded(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) >= CROWDED
@@ -90,61 +120,123 @@ impl Outlet {
 }
 
 async fn run(shared: Arc<DeadLetters>, group: GroupId, mut posts: mpsc::UnboundedReceiver<Post>) {
-    let Some(broker) = shared.broker() else { return };
-    let Some(mut source) = Source::new(Arc::clone(&broker), group) else { return };
-    let (events, mut receiver) = Sessions::channel(broker.entry_reader());
-    let mut session = Session::open(&broker, events);
+    if let Some(source) = shared.booted().await.and_then(|broker| Source::new(broker, group)) {
+        serve(&shared, source, &mut posts).await;
+    }
+    posts.close();
+    while let Some(post) = posts.recv().await {
+        unreadable(&shared, group, post.reason, post.messages.len());
+    }
+}
+
+fn unreadable(shared: &DeadLetters, group: GroupId, reason: DeadReason, count: usize) {
+    shared.count(reason, Treatment::Disabled, count as u64);
+    shared.dropped(group, DropCause::Unreadable, count);
+}
+
+async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::UnboundedReceiver<Post>) {
+    let (events, mut receiver) = Sessions::channel(source.broker.entry_reader());
+    let mut session = Session::open(&source.broker, events);
+    // Only to count what is refused: nothing is published twice.
+    session.select_confirms();
+    let unconfirmed = Waiting::new(&shared.in_flight, 0);
+    let mut task = Task { shared, source, session, unconfirmed, fenced_at: None };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut idle_since = Instant::now();
     let mut unused = Vec::new();
-    loop {
+    let mut open = true;
+    while open || (task.unconfirmed.1 > 0 && idle_since.elapsed() < LINGER) {
         tokio::select! {
-            post = posts.recv(), if !session.is_blocked() => match post {
-                Some(post) => {
-                    publish(&shared, &mut source, &mut session, post).await;
-                    idle_since = Instant::now();
+            post = posts.recv(), if open && !task.session.is_blocked() => {
+                match post {
+                    Some(post) => task.publish(post).await,
+                    None => open = false,
                 }
-                None => break,
-            },
+                idle_since = Instant::now();
+            }
             event = receiver.recv() => match event {
-                Some(SessionEvent::Queue(to)) => session.handle(to, &mut unused),
-                Some(SessionEvent::NodeUp(node)) => session.node_up(node),
-                Some(SessionEvent::Missed { .. } | SessionEvent::Close(_)) => {}
+                Some(SessionEvent::Queue(to)) => task.session.handle(to, &mut unused),
+                Some(SessionEvent::NodeUp(node)) => task.session.node_up(node),
+                Some(_) => {}
                 None => break,
             },
-            // It runs for as long as there are messages, and a little longer.
             _ = tick.tick() => {
-                session.tick(&mut unused);
-                if idle_since.elapsed() >= IDLE && !session.is_waiting() {
+                task.session.tick(&mut unused);
+                if idle_since.elapsed() >= IDLE && !task.session.is_waiting() {
                     // What was sent meanwhile is still taken.
                     posts.close();
                 }
             }
         }
         unused.clear();
-        session.flush();
+        task.session.flush();
+        if let Some(resolved) = task.session.take_confirms() {
+            task.unconfirmed.remove(resolved.acks.len() + resolved.nacks.len());
+            shared.dropped(task.source.group, DropCause::Refused, resolved.nacks.len());
+        }
     }
-    drop(session.close());
+    shared.dropped(task.source.group, DropCause::Refused, task.unconfirmed.1);
+    drop(task.session.close());
 }
 
-async fn publish(shared: &DeadLetters, source: &mut Source, session: &mut Session, post: Post) {
-    let Post { reason, to, messages, pinned, waiting } = post;
-    let mut messages = messages.into_iter();
-    loop {
-        let Some(chunk) = source.load(&mut messages).await.filter(|chunk| !chunk.is_empty()) else { break };
-        for delivery in chunk {
-            let rewritten = stored(&delivery).and_then(|body| source.rewritten(body, reason, &to));
-            let routed = rewritten.as_ref().map(|rewritten| source.route(rewritten, reason));
-            match (rewritten, routed) {
-                (Some(rewritten), Some(Route::Queues { queues, .. })) => {
-                    session.publish(&queues, queued(&rewritten.message, delivery.delivery_count));
-                    shared.count(reason, Treatment::AtMostOnce, 1);
+struct Task<'a> {
+    shared: &'a DeadLetters,
+    source: Source,
+    session: Session,
+    unconfirmed: Waiting,
+    /// When the latest metadata fence began; it covers all earlier posts.
+    fenced_at: Option<Instant>,
+}
+
+impl Task<'_> {
+    async fn publish(&mut self, post: Post) {
+        let Post { reason, to, messages, pinned, waiting, posted_at } = post;
+        let mut unread = messages.len();
+        let mut messages = messages.into_iter();
+        while let Some(chunk) = self.source.load(&mut messages).await.filter(|chunk| !chunk.is_empty()) {
+            for delivery in chunk {
+                let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
+                else {
+                    continue;
+                };
+                unread -= 1;
+                let mut outcome = self.try_publish(&rewritten, reason, delivery.delivery_count);
+                if outcome.is_err() && self.catch_up(posted_at).await {
+                    outcome = self.try_publish(&rewritten, reason, delivery.delivery_count);
                 }
-                _ => shared.count(reason, Treatment::Disabled, 1),
+                let treatment =
+                    if outcome == Err(DropCause::NoExchange) { Treatment::Disabled } else { Treatment::AtMostOnce };
+                self.shared.count(reason, treatment, 1);
+                if let Err(cause) = outcome {
+                    self.shared.dropped(self.source.group, cause, 1);
+                }
             }
+            self.session.flush();
         }
-        session.flush();
+        unreadable(self.shared, self.source.group, reason, unread);
+        drop((pinned, waiting));
     }
-    drop((pinned, waiting));
+
+    fn try_publish(&mut self, rewritten: &Rewritten, reason: DeadReason, failed: u32) -> Result<(), DropCause> {
+        let Route::Queues { queues, cycles } = self.source.route(rewritten, reason) else {
+            return Err(DropCause::NoExchange);
+        };
+        if queues.is_empty() {
+            return Err(if cycles { DropCause::Cycle } else { DropCause::Unroutable });
+        }
+        self.unconfirmed.add(1);
+        self.session.publish(&queues, queued(&rewritten.message, failed));
+        Ok(())
+    }
+
+    /// Waits for routes that were declared through other nodes before `posted_at`. Returns whether there may be new ones.
+    async fn catch_up(&mut self, posted_at: Instant) -> bool {
+        if self.fenced_at.is_some_and(|at| at >= posted_at) {
+            return false;
+        }
+        self.fenced_at = Some(Instant::now());
+        let metadata = self.source.broker.metadata();
+        metadata.has_majority() && metadata.fence(FENCE_TIMEOUT).await.is_ok()
+    }
 }

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
-use warren_metastore::projections::{HeaderLookup, QueueTarget, Routed};
+use warren_metastore::projections::Routed;
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
@@ -24,7 +24,7 @@ const MAX_TOLD: usize = 1024;
 pub(super) struct Source {
     pub broker: Arc<Broker>,
     pub group: GroupId,
-    vhost: Arc<str>,
+    pub vhost: Arc<str>,
     pub name: Arc<str>,
     told: FxHashSet<Arc<str>>,
 }
@@ -87,9 +87,7 @@ impl Source {
                 return Route::NoExchange;
             }
             let keys: Vec<&[u8]> = rewritten.keys.iter().map(|key| &key[..]).collect();
-            let headers = message.headers();
-            let headers = headers.as_ref().map(|table| table as &dyn HeaderLookup);
-            vhost.route_into(message.exchange(), &keys, headers, &mut queues);
+            vhost.route_on(self.broker.me(), message.exchange(), &keys, Some(message), &mut queues);
         }
         let all = queues.len();
         if reason != DeadReason::Rejected {
@@ -123,9 +121,4 @@ pub(super) fn stored(delivery: &Delivery) -> Option<Bytes> {
         Body::Here(container) => Some(container.clone()),
         Body::InLog(_) | Body::Gone | Body::Unreadable => None,
     }
-}
-
-/// Whether two targets are the same queue.
-pub(super) fn same(a: &QueueTarget, b: &QueueTarget) -> bool {
-    a.group == b.group
 }

@@ -3,23 +3,18 @@
 //! One worker per queue, on its leader's node. It attaches itself by a command in the queue's log, gets messages as far as
 //! its prefetch goes, and says which have arrived. A new leader's worker gets all again that the old one had.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
-use warren_metastore::projections::{QueueTarget, Routed};
 use warren_proto::ids::{GroupId, SessionRef};
-use warren_queues::MsgIds;
-use warren_queues::quorum::{DeadLetter, DeadReason};
+use warren_queues::quorum::DeadLetter;
 
-use super::DeadLetters;
-use super::deaths::Rewritten;
-use super::source::{Route, Source, queued, same, stored};
-use crate::node::Broker;
-use crate::queue::protocol::{Delivery, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
+use super::forwarder::Forwarder;
+use super::source::Source;
+use super::{DeadLetters, Kept};
+use crate::queue::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
 use crate::session::Session;
 use crate::session::registry::{SessionEvent, Sessions};
 
@@ -27,17 +22,20 @@ use crate::session::registry::{SessionEvent, Sessions};
 const TICK: Duration = Duration::from_millis(100);
 /// Its own commands have correlations from here on, so that they are not taken for its session's.
 const OWN: u64 = 1 << 62;
-/// A command to the queue is repeated when it is not answered for this long.
-const REPEAT: Duration = Duration::from_secs(5);
+/// Commands to the queue are resent after this long without a reply.
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a queue's leader tells its worker.
-enum Post {
-    /// Messages for the worker of that session.
-    Deliver { session: SessionRef, to: DeadLetter, messages: Vec<(DeadReason, Delivery)> },
+/// Messages that a queue checked out to the worker of `session`.
+pub(crate) struct Handout {
+    pub session: SessionRef,
+    pub to: DeadLetter,
+    /// Whether the queue's machine version lets the worker raise its prefetch past unroutable messages.
+    pub may_park: bool,
+    pub messages: Vec<(Kept, Body)>,
 }
 
 /// The leader's end of its worker, which ends with it.
-pub(crate) struct Worker(mpsc::UnboundedSender<Post>);
+pub(crate) struct Worker(mpsc::UnboundedSender<Handout>);
 
 impl Worker {
     /// Starts a worker for the queue that `group` runs.
@@ -52,100 +50,61 @@ impl Worker {
         !self.0.is_closed()
     }
 
-    /// Hands it what the queue gave to `session`.
-    pub fn deliver(&self, session: SessionRef, to: DeadLetter, messages: Vec<(DeadReason, Delivery)>) {
-        let _ = self.0.send(Post::Deliver { session, to, messages });
+    /// Passes messages to the worker.
+    pub fn deliver(&self, handout: Handout) {
+        let _ = self.0.send(handout);
     }
 }
 
-/// A message on its way.
-struct Dead {
-    reason: DeadReason,
-    rewritten: Rewritten,
-    failed: u32,
-    /// Who has confirmed it.
-    confirmed: Vec<Arc<QueueTarget>>,
-    /// Who has been sent it and has not answered.
-    sent: Vec<Arc<QueueTarget>>,
-    /// When it was last tried.
-    tried: Instant,
-}
-
-/// See the module's head.
-struct State {
-    shared: Arc<DeadLetters>,
-    source: Source,
-    session: Session,
-    messages: BTreeMap<u64, Dead>,
-    /// Message id and target of each publish that is not confirmed.
-    publishes: FxHashMap<u64, (u64, Arc<QueueTarget>)>,
-    arrived: MsgIds,
-    next_correlation: u64,
-    /// The command to the queue that is not answered, and when it was sent.
-    asked: Option<(u64, QueueRequest, Instant)>,
-    /// Of the view in which routes were last looked for.
-    generation: u64,
-}
-
-async fn run(shared: Arc<DeadLetters>, group: GroupId, mut posts: mpsc::UnboundedReceiver<Post>) {
-    let Some(broker) = shared.broker() else { return };
-    let counted = Arc::clone(&shared);
-    let _working = counted.working(group);
-    let Some(source) = Source::new(Arc::clone(&broker), group) else { return };
-    let (events, mut receiver) = Sessions::channel(broker.entry_reader());
-    let mut session = Session::open(&broker, events);
-    session.select_confirms();
-    let mut state = State {
-        shared,
-        source,
-        session,
-        messages: BTreeMap::new(),
-        publishes: FxHashMap::default(),
-        arrived: MsgIds::new(),
-        next_correlation: OWN,
-        asked: None,
-        generation: 0,
-    };
-    state.ask(QueueRequest::DlxAttach { prefetch: broker.config().dead_letter_prefetch });
+async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::UnboundedReceiver<Handout>) {
+    let Some(source) = shared.booted().await.and_then(|broker| Source::new(broker, group)) else { return };
+    let _working = shared.working(group);
+    let (events, mut receiver) = Sessions::channel(source.broker.entry_reader());
+    let session = Session::open(&source.broker, events);
+    let mut forwarder = Forwarder::new(Arc::clone(&shared), source, session);
+    let mut commands = Commands { pending: Vec::new(), sent_at: Instant::now(), correlation: OWN, prefetch: 0 };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut unused = Vec::new();
-    loop {
+    let mut more = false;
+    // A worker that was replaced must not attach: it would take its successor's place.
+    while !handouts.is_closed() {
+        commands.send(&mut forwarder);
         tokio::select! {
-            post = posts.recv() => match post {
-                Some(Post::Deliver { session, to, messages }) => {
-                    if !state.take(session, &to, messages).await {
-                        // The next one gets them again.
-                        break;
-                    }
-                }
+            handout = handouts.recv() => match handout {
+                Some(handout) => forwarder.receive(handout),
                 None => break,
             },
             event = receiver.recv() => match event {
                 Some(SessionEvent::Queue(to)) if to.group == group && is_own(&to) => {
-                    if !state.answered(&to.event) {
+                    if !commands.replied(&to.event) {
                         break;
                     }
                 }
-                Some(SessionEvent::Queue(to)) => state.session.handle(to, &mut unused),
-                Some(SessionEvent::NodeUp(node)) => state.session.node_up(node),
-                Some(SessionEvent::Missed { .. } | SessionEvent::Close(_)) => {}
+                Some(SessionEvent::Queue(to)) => forwarder.session.handle(to, &mut unused),
+                Some(SessionEvent::NodeUp(node)) => forwarder.session.node_up(node),
+                Some(_) => {}
                 None => break,
             },
-            // A queue whose messages do not die costs nothing.
-            _ = tick.tick(), if state.is_at_work() => {
-                state.session.tick(&mut unused);
-                state.retry();
+            _ = tick.tick(), if forwarder.has_work() || !commands.pending.is_empty() => {
+                forwarder.session.tick(&mut unused);
+                forwarder.retry();
             }
+            () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();
-        state.session.flush();
-        state.resolve();
+        forwarder.take_confirms();
+        let Ok(took) = forwarder.fill_window().await else {
+            tracing::warn!(queue = &*forwarder.source.name, "failed to read dead letters; restarting their worker");
+            break;
+        };
+        more = took;
+        forwarder.session.flush();
     }
     // Not closed in order: what is pending is the next worker's.
 }
 
-/// Whether an event answers a command of the worker's own.
+/// Whether an event replies to a command of the worker's own.
 fn is_own(to: &ToSession) -> bool {
     match &to.event {
         QueueEvent::Replied { correlation, .. } => *correlation >= OWN,
@@ -154,163 +113,56 @@ fn is_own(to: &ToSession) -> bool {
     }
 }
 
-impl State {
-    /// Whether anything is on its way, or waits for its time.
-    fn is_at_work(&self) -> bool {
-        !self.messages.is_empty() || self.asked.is_some() || self.session.is_waiting()
+/// The worker's commands to its queue's member on this node, one request at a time.
+struct Commands {
+    pending: Vec<QueueRequest>,
+    sent_at: Instant,
+    /// Of the last command sent.
+    correlation: u64,
+    /// The last one sent.
+    prefetch: u32,
+}
+
+impl Commands {
+    fn send(&mut self, forwarder: &mut Forwarder) {
+        if self.pending.is_empty() {
+            // Before the settlement, or the queue would refill the places of messages that were parked.
+            if self.prefetch != forwarder.prefetch() {
+                self.prefetch = forwarder.prefetch();
+                self.pending.push(QueueRequest::DlxAttach { prefetch: self.prefetch });
+            }
+            if !forwarder.finished.is_empty() {
+                self.pending.push(QueueRequest::DlxSettle { ids: std::mem::take(&mut forwarder.finished) });
+            }
+        } else if self.sent_at.elapsed() < RESEND_INTERVAL {
+            return;
+        }
+        if self.pending.is_empty() {
+            return;
+        }
+        self.sent_at = Instant::now();
+        let items = self.pending.iter().cloned().map(|request| {
+            self.correlation += 1;
+            QueueItem::Command { correlation: self.correlation, request }
+        });
+        let Source { broker, group, .. } = &forwarder.source;
+        broker
+            .links()
+            .to_queue(broker.me(), ToQueue { group: *group, from: forwarder.session.id(), items: items.collect() });
     }
 
-    fn broker(&self) -> &Broker {
-        &self.source.broker
-    }
-
-    /// Sends the queue's member on this node a command.
-    fn ask(&mut self, request: QueueRequest) {
-        self.next_correlation += 1;
-        let correlation = self.next_correlation;
-        self.asked = Some((correlation, request.clone(), Instant::now()));
-        let items = vec![QueueItem::Command { correlation, request }];
-        let to = ToQueue { group: self.source.group, from: self.session.id(), items };
-        let (me, broker) = (self.broker().me(), self.broker());
-        broker.links().to_queue(me, to);
-    }
-
-    /// The queue answered. False if there is no work for this worker any more.
-    fn answered(&mut self, event: &QueueEvent) -> bool {
-        let current = self.asked.as_ref().map(|(correlation, ..)| *correlation);
+    /// Returns whether this worker is still wanted.
+    fn replied(&mut self, event: &QueueEvent) -> bool {
         match event {
             QueueEvent::Replied { correlation, reply } => {
-                if Some(*correlation) == current {
-                    self.asked = None;
+                if *correlation == self.correlation {
+                    self.pending.clear();
                 }
                 !matches!(reply, QueueReply::NotFound | QueueReply::Unsupported)
             }
             // Another leader has a worker of its own.
             QueueEvent::NotLeader { busy, .. } => *busy,
             _ => true,
-        }
-    }
-
-    /// Takes what the queue handed out. False if it cannot be read here now.
-    async fn take(&mut self, session: SessionRef, to: &DeadLetter, messages: Vec<(DeadReason, Delivery)>) -> bool {
-        if session != self.session.id() {
-            return true;
-        }
-        let reasons: Vec<DeadReason> = messages.iter().map(|(reason, _)| *reason).collect();
-        let mut reasons = reasons.into_iter();
-        let mut messages = messages.into_iter().map(|(_, message)| message);
-        loop {
-            let Some(chunk) = self.source.load(&mut messages).await else { return false };
-            if chunk.is_empty() {
-                return true;
-            }
-            for (delivery, reason) in chunk.into_iter().zip(reasons.by_ref()) {
-                let Some(body) = stored(&delivery) else {
-                    tracing::warn!(queue = %self.source.name, "a dead message cannot be read now; it is tried again");
-                    return false;
-                };
-                let Some(rewritten) = self.source.rewritten(body, reason, to) else {
-                    // Said in the log; no worker will ever be able to read it.
-                    self.arrived.push(delivery.msg_id);
-                    continue;
-                };
-                let dead = Dead {
-                    reason,
-                    rewritten,
-                    failed: delivery.delivery_count,
-                    confirmed: Vec::new(),
-                    sent: Vec::new(),
-                    tried: Instant::now(),
-                };
-                self.messages.insert(delivery.msg_id, dead);
-                self.publish(delivery.msg_id);
-            }
-        }
-    }
-
-    /// Publishes a message to those of its queues that have not confirmed it and have not been asked to.
-    fn publish(&mut self, msg_id: u64) {
-        let Some(dead) = self.messages.get_mut(&msg_id) else { return };
-        dead.tried = Instant::now();
-        let Route::Queues { queues, cycles } = self.source.route(&dead.rewritten, dead.reason) else { return };
-        let has = |known: &[Arc<QueueTarget>], queue: &QueueTarget| known.iter().any(|other| same(other, queue));
-        let due: Routed = queues.iter().filter(|q| !has(&dead.confirmed, q) && !has(&dead.sent, q)).cloned().collect();
-        if due.is_empty() && dead.sent.is_empty() && (cycles || !dead.confirmed.is_empty()) {
-            // All that are left have it, or would only send it round.
-            self.messages.remove(&msg_id);
-            self.arrived.push(msg_id);
-            return;
-        }
-        for queue in due {
-            let message = queued(&dead.rewritten.message, dead.failed);
-            dead.sent.push(Arc::clone(&queue));
-            if let Some(tag) = self.session.publish(std::slice::from_ref(&queue), message) {
-                self.publishes.insert(tag, (msg_id, queue));
-            }
-        }
-    }
-
-    /// Takes the confirms that have come, and tells the queue what has arrived.
-    fn resolve(&mut self) {
-        if let Some(resolved) = self.session.take_confirms() {
-            let (acks, nacks) = (resolved.acks.into_iter().map(|tag| (tag, true)), resolved.nacks.into_iter());
-            for (tag, taken) in acks.chain(nacks.map(|tag| (tag, false))) {
-                self.confirmed(tag, taken);
-            }
-        }
-        if self.asked.is_none() && !self.arrived.is_empty() {
-            let ids = std::mem::take(&mut self.arrived);
-            self.ask(QueueRequest::DlxSettle { ids });
-        }
-    }
-
-    fn confirmed(&mut self, tag: u64, taken: bool) {
-        let Some((msg_id, queue)) = self.publishes.remove(&tag) else { return };
-        let Some(dead) = self.messages.get_mut(&msg_id) else { return };
-        dead.sent.retain(|other| !same(other, &queue));
-        // To publishers, a queue that is deleted counts as one that has taken everything. Nothing has arrived there.
-        let deleted = !self.source.broker.metadata().has_queue(queue.group);
-        if taken && !deleted {
-            dead.confirmed.push(queue);
-        }
-        if dead.confirmed.is_empty() {
-            // Tried again when its time has come.
-            return;
-        }
-        if dead.sent.is_empty() {
-            let confirmed: FxHashSet<GroupId> = dead.confirmed.iter().map(|queue| queue.group).collect();
-            let left = match self.source.route(&dead.rewritten, dead.reason) {
-                Route::Queues { queues, .. } => queues.iter().any(|queue| !confirmed.contains(&queue.group)),
-                Route::NoExchange => false,
-            };
-            if !left {
-                self.messages.remove(&msg_id);
-                self.arrived.push(msg_id);
-                self.shared.confirmed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            }
-        }
-    }
-
-    /// Tries those again that nobody took: after a while, and those without any queue when the topology has changed.
-    fn retry(&mut self) {
-        let generation = self.broker().metadata().projections().generation();
-        let changed = std::mem::replace(&mut self.generation, generation) != generation;
-        let pause = self.broker().config().dead_letter_retry;
-        let due: Vec<u64> = self
-            .messages
-            .iter()
-            .filter(|(_, dead)| dead.sent.is_empty())
-            .filter(|(_, dead)| dead.tried.elapsed() >= pause || (changed && dead.confirmed.is_empty()))
-            .map(|(id, _)| *id)
-            .collect();
-        for msg_id in due {
-            self.publish(msg_id);
-        }
-        if let Some((_, request, at)) = &self.asked
-            && at.elapsed() >= REPEAT
-        {
-            let request = request.clone();
-            self.ask(request);
         }
     }
 }

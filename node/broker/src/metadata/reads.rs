@@ -48,6 +48,11 @@ impl Metadata {
         self.projections().peek().queue_of_group(group).is_some()
     }
 
+    /// Whether the group's queue is known to be gone. During boot, its record may merely not be replayed yet.
+    pub fn is_queue_deleted(&self, group: GroupId) -> bool {
+        self.shared.current.load(Ordering::Acquire) && !self.has_queue(group)
+    }
+
     /// The policies that apply to a queue of this name and type, whether there is one or not.
     pub fn queue_policies(&self, vhost: &str, name: &str, kind: QueueKind) -> Applied {
         let view = self.projections().peek();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::SessionLoss;
-use warren_queues::quorum::{Command, Config, Effect, Effects, PriorityMode, Queue, Reply, TimerKey};
+use warren_queues::quorum::{Command, Config, Effect, Effects, MV1, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::{not_leader, refusal};
@@ -103,6 +103,8 @@ struct AwaitedEntry {
 pub struct QuorumMachine {
     context: Arc<GroupContext>,
     queue: Queue,
+    /// The machine version of the last entry applied.
+    version: MachineVersion,
     fx: Effects,
     /// Added to the batch that is being collected.
     staged: Vec<Awaited>,
@@ -134,7 +136,7 @@ pub struct QuorumMachine {
     worker: Option<Worker>,
     /// Leader: when it last said that the queue is unused.
     unused_said_at: u64,
-    /// Leader: when it last appended [`Command::Expire`].
+    /// Leader: when it last tried to expire the queue.
     expiry_proposed_at: u64,
 }
 
@@ -144,6 +146,7 @@ impl QuorumMachine {
         QuorumMachine {
             context,
             queue: Queue::new(config),
+            version: MV1,
             fx: Effects::new(),
             staged: Vec::new(),
             staged_publishes: Vec::new(),
@@ -296,9 +299,10 @@ impl StateMachine for QuorumMachine {
         &mut self,
         state: &[u8],
         _index: u64,
-        _version: MachineVersion,
+        version: MachineVersion,
         cx: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
+        self.version = version;
         self.queue = Queue::decode_state(state).map_err(|e| RestoreError(e.to_string()))?;
         self.fx.clear();
         // Handed out between the last entry applied here and the snapshot.

@@ -94,6 +94,7 @@ impl Broker {
         broker.tasks.spawn("feature flags", Arc::clone(&broker.flags), FeatureFlags::look_after);
         progress("starting queues");
         broker.compare_queues(false).await;
+        broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
         alarms::start(&broker.alarms, &broker.tasks).await;
         broker.metadata.show_to_others(broker.transport.clone(), broker.config.visibility_wait);
@@ -111,6 +112,7 @@ impl Broker {
         while self.sessions.connection_count() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        self.dead_letters().drain().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
         let ended = tokio::task::spawn_blocking(move || {
             queues.shutdown();

@@ -51,7 +51,7 @@ pub(super) fn start_hosts(
         links: Arc::clone(&links),
         confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
-        is_deleted: Box::new(move |group| !deleted.has_queue(group)),
+        is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),

@@ -7,6 +7,7 @@ use warren_raft::machine::{Applied, GroupCx, Role};
 
 use super::delivery::Bodies;
 use super::{Awaited, Awaits, QuorumMachine};
+use crate::dead_letter::DropCause;
 use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueueReply};
 
 impl QuorumMachine {
@@ -23,7 +24,8 @@ impl QuorumMachine {
         let mut bodies = Bodies::new(cx, Some((entry.index, &entry.batch)));
         let mut confirms = Confirms::default();
         // What a worker has in hand is not true any more: the next one gets what there is.
-        let mut stale_worker = false;
+        let mut stale_worker =
+            std::mem::replace(&mut self.version, entry.version) != entry.version && self.queue.overview().dead > 0;
         let mut decoder = Decoder::new(entry.version);
         for (position, bytes) in entry.batch.iter().enumerate() {
             let meta = Meta {
@@ -40,6 +42,10 @@ impl QuorumMachine {
                         Command::UpdateConfig(config) => config.dead_letter != self.queue.config().dead_letter,
                         _ => false,
                     };
+                    if speaks && matches!(&command, Command::UpdateConfig(config) if !config.at_least_once()) {
+                        let kept = self.queue.overview().dead as usize;
+                        self.context.dead_letters.dropped(cx.group, DropCause::StrategyChanged, kept);
+                    }
                     if let Command::Enqueue(enqueue) = &command {
                         origin = enqueue.origin;
                     }

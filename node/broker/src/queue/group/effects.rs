@@ -2,12 +2,12 @@
 
 use warren_proto::batch::Batch;
 use warren_proto::ids::{Reference, SessionRef};
-use warren_queues::quorum::{DeadReason, Delivered, Effect};
+use warren_queues::quorum::{DeadReason, Delivered, Effect, MV3};
 use warren_raft::machine::{GroupCx, Role};
 
 use super::QuorumMachine;
 use super::delivery::Bodies;
-use crate::dead_letter::{Treatment, Worker};
+use crate::dead_letter::{Handout, Kept, Treatment, Worker};
 use crate::queue::protocol::QueueEvent;
 
 impl QuorumMachine {
@@ -93,8 +93,14 @@ impl QuorumMachine {
         bodies: &mut Bodies<'_>,
     ) {
         if let (Some(worker), Some(to)) = (&self.worker, &self.queue.config().dead_letter) {
-            let messages = messages.iter().map(|(reason, m)| (*reason, bodies.delivery(m))).collect();
-            worker.deliver(session, to.clone(), messages);
+            let kept = |reason, m: &Delivered| Kept {
+                msg_id: m.msg_id,
+                reason,
+                reference: m.reference,
+                delivery_count: m.delivery_count,
+            };
+            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), bodies.body(m.reference))).collect();
+            worker.deliver(Handout { session, to: to.clone(), may_park: self.version >= MV3, messages });
         }
     }
 

@@ -17,10 +17,19 @@ pub(super) const CONFIGURE_MS: u64 = 5_000;
 /// How often it asks other nodes for theirs: word of a session's end can be lost with a connection.
 const PING_MS: u64 = 60_000;
 /// Shortest interval between two attempts to expire the queue.
-const EXPIRY_RETRY_MS: u64 = 500;
+const EXPIRY_RETRY_MS: u64 = 200;
 
 impl QuorumMachine {
+    /// Any command lets messages expire. While the node boots or stops they are safer in the queue than on their way out.
+    fn is_paused(&self) -> bool {
+        self.queue.config().dead_letter.is_some() && !self.context.dead_letters.is_running()
+    }
+
     pub(super) fn on_tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.is_paused() {
+            self.rechecked_at = cx.now_ms;
+            return;
+        }
         // What expires or is dropped now only makes more dead letters; it cannot be delivered any more in any case.
         let crowded = self.outlet.is_crowded();
         let waits = crowded && !self.queue.deliveries_owed();
@@ -56,6 +65,9 @@ impl QuorumMachine {
     }
 
     pub(super) fn next_tick_at(&self) -> Option<u64> {
+        if self.is_paused() {
+            return Some(self.rechecked_at + RECHECK_MS);
+        }
         if !self.owed.is_empty() || self.configure_at == 0 {
             return Some(0);
         }
@@ -74,19 +86,25 @@ impl QuorumMachine {
 
     /// When [`expire`](Self::expire) has its next step to take.
     fn expiry_due_at(&self) -> Option<u64> {
-        let report_at = self.unused_said_at + RESTING_RECHECK_MS;
+        let report_at = (self.unused_said_at + RESTING_RECHECK_MS).max(self.expiry_proposed_at + EXPIRY_RETRY_MS);
         if self.queue.is_expired() {
             return Some(report_at);
         }
         // The policy that sets the expiry may be gone from metadata that this node has not seen yet.
         let expires_at = self.queue.expires_at().filter(|_| !self.unconfigured)?;
-        Some(expires_at.max(report_at).max(self.expiry_proposed_at + EXPIRY_RETRY_MS))
+        Some(expires_at.max(report_at))
     }
 
     /// Has an unused queue deleted. From machine version 3 the log decides first, so that a concurrent declare or consumer
     /// either keeps the queue alive or learns that it is gone.
     fn expire(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         if self.expiry_due_at().is_none_or(|at| at > cx.now_ms) {
+            return;
+        }
+        // Messages that expired first still need the queue's log on their way out.
+        let expiring = self.timers.get(&TimerKey::ExpireMessages).is_some_and(|at| *at <= cx.now_ms);
+        if expiring || self.queue.work_owed() || !self.outlet.is_idle() {
+            self.expiry_proposed_at = cx.now_ms;
             return;
         }
         let undecided = out.effective() >= MV3 && !self.queue.is_expired();

@@ -1,0 +1,218 @@
+//! Publishes at-least-once dead letters, and tracks each until all of its targets have confirmed it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rustc_hash::FxHashMap;
+use tokio::time::Instant;
+use warren_proto::ids::GroupId;
+use warren_queues::MsgIds;
+use warren_queues::quorum::DeadLetter;
+
+use super::deaths::Rewritten;
+use super::drops::WARNING_INTERVAL;
+use super::parked::{Kept, Parked};
+use super::source::{Route, Source, queued, stored};
+use super::{DeadLetters, DropCause, Handout};
+use crate::queue::protocol::{Body, Delivery};
+use crate::session::Session;
+
+/// A message in the window.
+struct InFlight {
+    kept: Kept,
+    rewritten: Rewritten,
+    confirmed: Vec<GroupId>,
+    /// Publishes of the latest attempt that are not resolved.
+    pending: usize,
+    /// Whether a target refused the latest attempt.
+    refused: bool,
+    tried_at: Instant,
+}
+
+/// A body cannot be read on this node now.
+pub(super) struct Unreadable;
+
+pub(super) struct Forwarder {
+    shared: Arc<DeadLetters>,
+    pub source: Source,
+    pub session: Session,
+    /// To be settled at the queue.
+    pub finished: MsgIds,
+    to: Option<DeadLetter>,
+    may_park: bool,
+    /// Handed out and not yet tried.
+    fresh: VecDeque<(Kept, Body)>,
+    window: BTreeMap<u64, InFlight>,
+    parked: Parked,
+    /// Message id and target by confirm tag.
+    publishes: FxHashMap<u64, (u64, GroupId)>,
+    /// The metadata generation at the latest retry.
+    generation: u64,
+    warned_at: Option<Instant>,
+}
+
+impl Forwarder {
+    pub fn new(shared: Arc<DeadLetters>, source: Source, mut session: Session) -> Self {
+        session.select_confirms();
+        Forwarder {
+            shared,
+            source,
+            session,
+            finished: MsgIds::new(),
+            to: None,
+            may_park: false,
+            fresh: VecDeque::new(),
+            window: BTreeMap::new(),
+            parked: Parked::default(),
+            publishes: FxHashMap::default(),
+            generation: 0,
+            warned_at: None,
+        }
+    }
+
+    pub fn has_work(&self) -> bool {
+        !self.window.is_empty() || !self.parked.is_empty() || self.session.is_waiting()
+    }
+
+    fn window_size(&self) -> usize {
+        self.source.broker.config().dead_letter_prefetch.max(1) as usize
+    }
+
+    /// How many messages the queue should let the worker hold.
+    pub fn prefetch(&self) -> u32 {
+        u32::try_from(self.window_size() + self.parked.len()).unwrap_or(u32::MAX)
+    }
+
+    pub fn receive(&mut self, handout: Handout) {
+        if handout.session == self.session.id() {
+            (self.to, self.may_park) = (Some(handout.to), handout.may_park);
+            self.fresh.extend(handout.messages);
+        }
+    }
+
+    /// Fills the window once; parked messages go first, since they are older. Returns whether it took any.
+    pub async fn fill_window(&mut self) -> Result<bool, Unreadable> {
+        let room = self.window_size().saturating_sub(self.window.len());
+        if room == 0 {
+            return Ok(false);
+        }
+        let swept = self.parked.sweep(self.source.broker.metadata().projections().generation(), room, Instant::now());
+        let mut next: Vec<_> = swept.into_iter().map(|kept| (kept, Body::InLog(kept.reference))).collect();
+        if next.is_empty() {
+            next.extend(self.fresh.drain(..room.min(self.fresh.len())));
+        }
+        let took = !next.is_empty();
+        let delivery = |(kept, body): (Kept, Body)| {
+            (kept, Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body })
+        };
+        let (kept, deliveries): (Vec<_>, Vec<_>) = next.into_iter().map(delivery).unzip();
+        let (mut kept, mut deliveries) = (kept.into_iter(), deliveries.into_iter());
+        while !deliveries.as_slice().is_empty() {
+            for (delivery, kept) in self.source.load(&mut deliveries).await.ok_or(Unreadable)?.iter().zip(&mut kept) {
+                let (body, to) = stored(delivery).zip(self.to.as_ref()).ok_or(Unreadable)?;
+                match self.source.rewritten(body, kept.reason, to) {
+                    Some(rewritten) => self.publish(InFlight {
+                        kept,
+                        rewritten,
+                        confirmed: Vec::new(),
+                        pending: 0,
+                        refused: false,
+                        tried_at: Instant::now(),
+                    }),
+                    // No worker will ever be able to parse it.
+                    None => self.give_up(kept, DropCause::Unreadable),
+                }
+            }
+        }
+        Ok(took)
+    }
+
+    /// Publishes a message to those of its targets that have not confirmed it.
+    fn publish(&mut self, mut message: InFlight) {
+        let kept = message.kept;
+        match self.source.route(&message.rewritten, kept.reason) {
+            // Then no other message of the queue has a route either, and parking gains nothing.
+            Route::NoExchange => self.warn_of_no_route(&message),
+            Route::Queues { queues, cycles } => {
+                for queue in queues.iter().filter(|queue| !message.confirmed.contains(&queue.group)) {
+                    let copy = queued(&message.rewritten.message, kept.delivery_count);
+                    let tag = self.session.publish(std::slice::from_ref(queue), copy);
+                    self.publishes.extend(tag.map(|tag| (tag, (kept.msg_id, queue.group))));
+                    message.pending += 1;
+                }
+                if message.pending == 0 {
+                    if !message.confirmed.is_empty() {
+                        return self.finish(kept);
+                    }
+                    if cycles {
+                        return self.give_up(kept, DropCause::Cycle);
+                    }
+                    self.warn_of_no_route(&message);
+                    if self.may_park {
+                        return self.parked.park(kept);
+                    }
+                }
+            }
+        }
+        self.window.insert(kept.msg_id, InFlight { refused: false, tried_at: Instant::now(), ..message });
+    }
+
+    fn warn_of_no_route(&mut self, message: &InFlight) {
+        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            let (queue, vhost, message) = (&*self.source.name, &*self.source.vhost, &message.rewritten.message);
+            let (exchange, routing_key) = (message.exchange(), message.routing_key_str());
+            tracing::warn!(queue, vhost, exchange, routing_key, "dead letters have no route; keeping them");
+        }
+    }
+
+    fn finish(&mut self, kept: Kept) {
+        self.finished.push(kept.msg_id);
+        self.shared.confirmed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn give_up(&mut self, kept: Kept, cause: DropCause) {
+        self.finished.push(kept.msg_id);
+        self.shared.dropped(self.source.group, cause, 1);
+    }
+
+    pub fn take_confirms(&mut self) {
+        if let Some(resolved) = self.session.take_confirms() {
+            resolved.acks.into_iter().for_each(|tag| self.resolve(tag, true));
+            resolved.nacks.into_iter().for_each(|tag| self.resolve(tag, false));
+        }
+    }
+
+    fn resolve(&mut self, tag: u64, accepted: bool) {
+        let Some((msg_id, target)) = self.publishes.remove(&tag) else { return };
+        let Some(message) = self.window.get_mut(&msg_id) else { return };
+        message.pending -= 1;
+        if !self.source.broker.metadata().has_queue(target) {
+            // Publishes to a deleted queue are confirmed, but nothing arrived. Without another target, the next tick retries.
+            self.generation = 0;
+        } else if accepted {
+            message.confirmed.push(target);
+        } else {
+            message.refused = true;
+        }
+        if message.pending == 0 && !message.refused && !message.confirmed.is_empty() {
+            let kept = message.kept;
+            self.window.remove(&msg_id);
+            self.finish(kept);
+        }
+    }
+
+    /// Retries what is stuck in the window: after the retry interval, or when the topology has changed.
+    pub fn retry(&mut self) {
+        let generation = self.source.broker.metadata().projections().generation();
+        let changed = std::mem::replace(&mut self.generation, generation) != generation;
+        let interval = self.source.broker.config().dead_letter_retry;
+        let due = self
+            .window
+            .extract_if(.., |_, message| message.pending == 0 && (changed || message.tried_at.elapsed() >= interval));
+        for (_, message) in due.collect::<Vec<_>>() {
+            self.publish(message);
+        }
+    }
+}
