@@ -117,7 +117,7 @@ def consumer_arguments(run, connection):
 
 
 def exchange_types(run, connection):
-    for kind in ("x-consistent-hash", "x-delayed-message", "x-local-random", "x-random", "bogus"):
+    for kind in ("x-delayed-message", "x-recent-history", "bogus"):
         refused(
             run,
             f"exchange type {kind}",

@@ -66,14 +66,14 @@ impl Publisher {
             }
             check_topics(vhost, &self.user, record, Permission::Write, keys)?;
         }
-        vhost.route_into(exchange, keys, headers, &mut route.queues);
+        route.repeatable = vhost.route_on(self.broker.me(), exchange, keys, headers, &mut route.queues);
         Ok(route)
     }
 
     /// Whether an identical publish may use `route` again without being checked.
     #[inline]
     pub fn may_reuse(&self, route: &Route) -> bool {
-        route.generation == self.broker.metadata().projections().generation()
+        route.repeatable && route.generation == self.broker.metadata().projections().generation()
     }
 
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an

@@ -13,6 +13,8 @@ pub struct Route {
     pub replies: Vec<ReplyAddress>,
     /// The metadata generation that routed and authorised it.
     pub generation: u64,
+    /// Whether equal keys and headers get the same route; not so through a random exchange.
+    pub repeatable: bool,
 }
 
 impl Route {

@@ -4,7 +4,6 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::{PublishOptions, QueuedMessage, Traits};
-use warren_metastore::projections::HeaderLookup;
 use warren_proto::amqp091::{
     BasicPublish, Content, Egress, FrameSink, OutgoingContent, PropertiesRef, Property, ProtocolError, PublishRef,
     ReplyCode, TableRef, write_return,
@@ -59,10 +58,7 @@ impl Channel {
             Some(last) if content.method.repeats && by_key && last.by_key && self.publisher.may_reuse(&last.route) => {
                 last.route.clone()
             }
-            _ => {
-                let headers = headers.as_ref().map(|table| table as &dyn HeaderLookup);
-                self.publisher.route(publish.exchange, &keys, headers).map_err(from_broker)?
-            }
+            _ => self.publisher.route(publish.exchange, &keys, Some(&properties)).map_err(from_broker)?,
         };
         let ttl_ms = properties.expiration().map(expiry).transpose()?;
         let traits = Traits { delivery_count: 0, priority: properties.priority(), ttl_ms };
@@ -74,7 +70,7 @@ impl Channel {
         let new = if has_bcc { Message::with_bcc } else { Message::new };
         let message = new(arena, publish.exchange, publish.routing_key.as_bytes(), &block, content.body);
         // The reply address changes with the reply consumer, so a head that holds it is not cached.
-        if properties.reply_to() != Some(REPLY_TO) && self.cache.missed() {
+        if properties.reply_to() != Some(REPLY_TO) && route.repeatable && self.cache.missed() {
             let variant = Variant {
                 block: Bytes::copy_from_slice(&content.properties),
                 head: Bytes::copy_from_slice(message.head()),

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use warren_metastore::projections::{MAX_HASH_WORDS, hash_words};
-use warren_metastore::records::{Binding, DestinationKind, ExchangeKind};
+use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_weight, hash_words};
+use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::amqp091::FieldTable;
 
@@ -11,8 +11,9 @@ use super::arguments::show;
 use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource, check_topics};
+use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, no_exchange, no_queue};
-use crate::metadata::WriteError;
+use crate::metadata::{Metadata, WriteError};
 use crate::node::Broker;
 
 /// A binding to be made or removed.
@@ -41,7 +42,7 @@ impl Broker {
         }
         self.check_binding(cx, &spec)?;
         let source = source.ok_or_else(|| no_exchange(&cx.vhost, &spec.source))?;
-        fits(&source.kind, &spec)?;
+        fits(&self.metadata, &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
         match self.metadata.write(binding.put()).await {
             Ok(_) => Ok(()),
@@ -111,11 +112,16 @@ fn missing_destination(cx: &Context, spec: &BindingSpec) -> BrokerError {
 }
 
 /// Whether an exchange of this type can have the binding.
-pub(crate) fn fits(source: &ExchangeKind, spec: &BindingSpec) -> Result<(), BrokerError> {
-    match source {
+pub(crate) fn fits(metadata: &Metadata, source: &Exchange, spec: &BindingSpec) -> Result<(), BrokerError> {
+    match source.kind {
         ExchangeKind::Topic => check_topic_key(spec),
         ExchangeKind::Headers => check_x_match(spec),
-        ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Other(_) => Ok(()),
+        ExchangeKind::Direct | ExchangeKind::Fanout => Ok(()),
+        ExchangeKind::Other(_) => match source.kind.balancing() {
+            Some(Balancing::ConsistentHash) => check_weight(spec),
+            Some(Balancing::LocalRandom) => check_local_random(metadata, &source.vhost, spec),
+            Some(Balancing::Random | Balancing::ModulusHash) | None => Ok(()),
+        },
     }
 }
 
@@ -128,6 +134,27 @@ pub(crate) fn binding(vhost: &Arc<str>, spec: &BindingSpec) -> Binding {
         key: spec.key.as_slice().into(),
         arguments: bare(&spec.arguments.sorted()),
     }
+}
+
+fn check_weight(spec: &BindingSpec) -> Result<(), BrokerError> {
+    binding_weight(&spec.key).map(drop).ok_or_else(|| {
+        BrokerError::PreconditionFailed(format!(
+            "binding key '{}' must be a weight: an integer from 1 to {MAX_WEIGHT}",
+            String::from_utf8_lossy(&spec.key)
+        ))
+    })
+}
+
+fn check_local_random(metadata: &Metadata, vhost: &str, spec: &BindingSpec) -> Result<(), BrokerError> {
+    let replicated =
+        metadata.queue_target(vhost, &spec.destination).is_some_and(|queue| Capabilities::of(queue.kind).replicated);
+    if spec.kind == DestinationKind::Queue && !replicated && spec.key.is_empty() {
+        return Ok(());
+    }
+    Err(BrokerError::PreconditionFailed(format!(
+        "exchange '{}' of type x-local-random binds only classic queues, with an empty binding key",
+        spec.source
+    )))
 }
 
 fn check_topic_key(spec: &BindingSpec) -> Result<(), BrokerError> {

@@ -1,9 +1,10 @@
 //! Declaring and deleting exchanges (spec: amqp091.md, section 5).
 
+use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
-use warren_metastore::records::{DeleteExchange, Exchange, ExchangeKind, Record};
+use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
-use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_proto::amqp091::{FieldTable, FieldValue, TableRef};
 
 use super::arguments::show;
 use super::{Context, clean_name, write_failed};
@@ -60,8 +61,9 @@ impl Broker {
             return existing.map(|_| ()).ok_or_else(|| no_exchange(&cx.vhost, &name));
         }
         let kind = ExchangeKind::from_name(&spec.kind);
-        if let ExchangeKind::Other(kind) = &kind {
-            return Err(BrokerError::PreconditionFailed(format!("unknown exchange type '{kind}'")));
+        check_type(&kind, &spec.arguments)?;
+        if kind.balancing().is_some() {
+            self.flags.require_warren_0_2(&format!("exchange type '{}'", spec.kind))?;
         }
         self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
@@ -123,6 +125,18 @@ impl Broker {
             Err(error) => Err(write_failed(error, "deleting exchange", &name)),
         }
     }
+}
+
+/// Checks that the exchange type exists and takes these arguments.
+pub(crate) fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
+    let checked = match (kind, kind.balancing()) {
+        (ExchangeKind::Other(name), None) => Err(format!("unknown exchange type '{name}'")),
+        (_, Some(Balancing::ConsistentHash)) => {
+            HashOn::from_arguments(TableRef::new(&bare(arguments))).map(drop).map_err(|error| error.to_string())
+        }
+        _ => Ok(()),
+    };
+    checked.map_err(BrokerError::PreconditionFailed)
 }
 
 /// The alternate exchange that an exchange's arguments name.

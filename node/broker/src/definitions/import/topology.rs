@@ -11,7 +11,7 @@ use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
 use crate::field_json;
 use crate::operations::arguments::{self, Named};
 use crate::operations::binding::{binding, fits};
-use crate::operations::exchange::bare;
+use crate::operations::exchange::{bare, check_type};
 use crate::operations::queue::check_quorum_flags;
 use crate::operations::{BindingSpec, QueueSpec};
 
@@ -37,10 +37,14 @@ impl Run<'_> {
             ));
             return Ok(None);
         }
-        if let ExchangeKind::Other(kind) = &kind {
-            return Err(format!("unknown exchange type '{kind}'"));
+        if kind.balancing().is_some()
+            && let Err(error) = self.broker.flags.require_warren_0_2(&of.kind)
+        {
+            self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
+            return Ok(None);
         }
         let arguments = field_json::table(&of.arguments)?;
+        check_type(&kind, &arguments).map_err(|error| error.to_string())?;
         if arguments.get("alternate-exchange").is_some_and(|value| value.as_str().is_none()) {
             return Err("its alternate-exchange is not a text".to_owned());
         }
@@ -161,7 +165,7 @@ impl Run<'_> {
             key: of.routing_key.clone().into_bytes(),
             arguments,
         };
-        fits(&source.kind, &spec).map_err(|error| error.to_string())?;
+        fits(metadata, &source, &spec).map_err(|error| error.to_string())?;
         let binding = binding(&source.vhost, &spec);
         if binding.exists(metadata.projections().peek().tree()).unwrap_or(false) {
             return Ok(None);
