@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
+use warren_proto::message::Format;
 
 use crate::access::{Permission, Resource, check_topics};
 use crate::direct_reply::ReplyAddress;
@@ -74,6 +75,12 @@ impl Publisher {
     #[inline]
     pub fn may_reuse(&self, route: &Route) -> bool {
         route.repeatable && route.generation == self.broker.metadata().projections().generation()
+    }
+
+    /// The newest message format that every node reads.
+    #[inline]
+    pub fn format(&self) -> Format {
+        if self.broker.feature_flags().has_warren_0_2() { Format::Annotated } else { Format::Legacy }
     }
 
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an

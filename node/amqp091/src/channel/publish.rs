@@ -67,8 +67,8 @@ impl Channel {
         }
 
         let block = self.stored_properties(&properties, &content.properties)?;
-        let new = if has_bcc { Message::with_bcc } else { Message::new };
-        let message = new(arena, publish.exchange, publish.routing_key.as_bytes(), &block, content.body);
+        let (format, key) = (self.publisher.format(), publish.routing_key.as_bytes());
+        let message = Message::published(format, arena, publish.exchange, key, &block, has_bcc, content.body);
         // The reply address changes with the reply consumer, so a head that holds it is not cached.
         if properties.reply_to() != Some(REPLY_TO) && route.repeatable && self.cache.missed() {
             let variant = Variant {

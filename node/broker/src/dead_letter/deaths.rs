@@ -1,8 +1,8 @@
-//! The story of a message's deaths, as its headers tell it (spec: quorum-queues.md, section 8.4).
+//! The story of a message's deaths, kept in its annotations; in the legacy formats, in its headers.
 
 use bytes::Bytes;
 use warren_proto::amqp091::{FieldTable, FieldValue, Properties, ShortStr};
-use warren_proto::message::{KeysHeader, Message};
+use warren_proto::message::{Format, KeysHeader, Message, annotations};
 use warren_queues::quorum::{DeadLetter, DeadReason};
 
 const DEATHS: &str = "x-death";
@@ -82,7 +82,6 @@ pub(super) fn rewrite(
 ) -> Option<Rewritten> {
     let mut properties = message.properties().to_properties().ok()?;
     let mut headers = properties.headers.take().unwrap_or_default();
-    let mut deaths = if message.is_dead_lettered() { known_deaths(&headers) } else { Vec::new() };
     if !message.is_dead_lettered() {
         // A client that publishes such headers tells of another message.
         [DEATHS].iter().chain(&FIRST).chain(&LAST).for_each(|name| drop(headers.remove(name)));
@@ -95,17 +94,22 @@ pub(super) fn rewrite(
         message.keys_in(KeysHeader::Bcc).into_iter().flatten().map(Bytes::copy_from_slice).collect();
     headers.remove(KeysHeader::Bcc.name());
     let expiration = properties.expiration.take();
+    let annotated = message.format() != Format::Legacy;
+    let mut annotations = message.annotations().to_table().ok()?;
+    annotations.remove(annotations::TTL);
+    let records = if annotated { &mut annotations } else { &mut headers };
+    let mut deaths = if message.is_dead_lettered() { known_deaths(records) } else { Vec::new() };
     record(&mut deaths, queue, reason, message, &own_keys, expiration, now_ms);
     // The newest first: what came before a rejection is no part of a cycle.
     let since_rejected = deaths.iter().take_while(|death| *death.reason != *b"rejected");
     let died_in = since_rejected.map(|death| death.queue.clone()).collect();
 
     let exchange = message.exchange();
-    if headers.get(FIRST[0]).is_none() {
-        tell(&mut headers, FIRST, queue, reason, exchange);
+    if !message.is_dead_lettered() {
+        tell(records, FIRST, queue, reason, exchange);
     }
-    tell(&mut headers, LAST, queue, reason, exchange);
-    headers.set(DEATHS, FieldValue::Array(deaths.into_iter().map(Death::write).collect()));
+    tell(records, LAST, queue, reason, exchange);
+    records.set(DEATHS, FieldValue::Array(deaths.into_iter().map(Death::write).collect()));
     if to.routing_key.is_some() {
         headers.remove(KeysHeader::Cc.name());
     }
@@ -117,6 +121,7 @@ pub(super) fn rewrite(
     };
     let block = Properties::to_bytes(&properties);
     let message = Message::dead_lettered(&to.exchange, &keys[0], &block, message.body().clone());
+    let message = if annotated { message.with_annotations(&annotations) } else { message };
     Some(Rewritten { message, keys, died_in })
 }
 
