@@ -1,0 +1,74 @@
+//! The command line. Results go to standard output; warnings, counts and progress to standard error.
+
+mod console;
+mod definitions;
+mod destination;
+mod mnesia;
+
+use std::sync::mpsc::Receiver;
+
+pub use console::Console;
+pub use destination::TargetOptions;
+
+use crate::Target;
+use crate::error::{Error, Result};
+
+/// The subcommands of `warren migrate`.
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Reads definitions from the data directory of a stopped RabbitMQ 3.8-3.13 node
+    Mnesia(mnesia::Options),
+    /// Copies definitions from a running RabbitMQ, once or continuously
+    Definitions(definitions::Options),
+    /// Compares the definitions of a running RabbitMQ with Warren's
+    Diff(definitions::DiffOptions),
+}
+
+impl Command {
+    /// How to reach the target.
+    pub fn target(&self) -> &TargetOptions {
+        match self {
+            Command::Mnesia(options) => &options.destination.target,
+            Command::Definitions(options) => &options.destination.target,
+            Command::Diff(options) => &options.target,
+        }
+    }
+
+    /// Whether the command runs until it is stopped.
+    pub fn follows(&self) -> bool {
+        matches!(self, Command::Definitions(options) if options.follow)
+    }
+
+    /// Runs the command and returns its exit status. `target` is used only with `--to`. A message on `stop` ends
+    /// `--follow` after the current poll.
+    pub fn run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> u8 {
+        self.try_run(target, stop, console).unwrap_or_else(|error| {
+            console.note(&format!("Error: {error}"));
+            error.status()
+        })
+    }
+
+    fn try_run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<u8> {
+        // Checked here because clap would print the value, with any password in it.
+        if self.target().to.as_ref().is_some_and(|node| node.contains('/')) {
+            return Err(Error::usage("--to", "expected a node name, as for `warren ctl -n`, not a URL"));
+        }
+        match self {
+            Command::Mnesia(options) => {
+                options.check_outputs()?;
+                options.destination.reported(console, |console, report| options.run(target, console, report))
+            }
+            Command::Definitions(options) if options.follow => options.follow(target, stop, console).map(|()| 0),
+            Command::Definitions(options) => {
+                options.destination.reported(console, |console, report| options.run(target, console, report))
+            }
+            Command::Diff(options) => options.run(target, console),
+        }
+    }
+}
+
+/// Parses `OLD=NEW`.
+pub fn mapping(text: &str) -> Result<(String, String), &'static str> {
+    let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
+    names.map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or("expected OLD=NEW")
+}

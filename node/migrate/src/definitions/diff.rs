@@ -1,0 +1,58 @@
+//! Differences between the source's definitions and the target's.
+
+use serde_json::Value;
+
+use super::{Definitions, Key, Kind};
+
+/// Fields whose values are never shown. Parameters hold the URIs of shovels and upstreams.
+const SECRET_FIELDS: [&str; 2] = ["password_hash", "value"];
+
+/// Whether the target's object is as the source describes it.
+pub fn matches(key: &Key, source: &Value, target: &Value) -> bool {
+    differing(key.kind, source, target).next().is_none()
+}
+
+/// A line for each object that the target lacks (`+`) or has in another form (`~`).
+pub fn unmatched<'a>(source: &'a Definitions, target: &'a Definitions) -> impl Iterator<Item = String> {
+    source.iter().filter_map(|(key, wanted)| match target.get(key) {
+        None => Some(format!("+ {key}")),
+        Some(found) => (!matches(key, wanted, found)).then(|| format!("~ {}", describe(key, wanted, found))),
+    })
+}
+
+/// The lines of [`unmatched`], then one for each object that only the target has (`-`).
+pub fn all<'a>(source: &'a Definitions, target: &'a Definitions) -> impl Iterator<Item = String> {
+    let extra = target.keys().filter(|key| !source.contains_key(key));
+    unmatched(source, target).chain(extra.map(|key| format!("- {key}")))
+}
+
+pub fn describe(key: &Key, source: &Value, target: &Value) -> String {
+    let fields = differing(key.kind, source, target).map(|field| {
+        if SECRET_FIELDS.contains(&field) {
+            format!("{field} differs")
+        } else {
+            format!("{field} is {} in the source, {} in the target", source[field], target[field])
+        }
+    });
+    format!("{key}: {}", fields.collect::<Vec<_>>().join("; "))
+}
+
+fn differing<'a>(kind: Kind, source: &'a Value, target: &'a Value) -> impl Iterator<Item = &'a str> {
+    let fields = source.as_object().into_iter().flatten().map(|(field, _)| field.as_str());
+    fields.filter(move |field| {
+        let (wanted, found) = (&source[field], &target[field]);
+        match (kind, *field) {
+            _ if wanted == found => false,
+            (Kind::Queue, "arguments") => without_type(wanted) != without_type(found),
+            (Kind::Vhost, "protected_from_deletion") => (*wanted == true) != (*found == true),
+            _ => true,
+        }
+    })
+}
+
+/// Brokers add `x-queue-type` as they see fit; the `type` field is compared instead.
+fn without_type(arguments: &Value) -> serde_json::Map<String, Value> {
+    let mut arguments = arguments.as_object().cloned().unwrap_or_default();
+    arguments.remove("x-queue-type");
+    arguments
+}

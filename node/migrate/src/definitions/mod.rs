@@ -1,0 +1,16 @@
+//! A cluster's definitions in a normal form, so that those of any RabbitMQ version and of Warren can be compared.
+
+pub mod diff;
+pub mod document;
+mod key;
+mod mirroring;
+pub mod normalize;
+mod obfuscate;
+mod transform;
+
+pub use key::{Key, Kind};
+pub use obfuscate::obfuscate;
+pub use transform::Transform;
+
+/// Objects, each after those it depends on. A value is a JSON object with the fields that are not in the key.
+pub type Definitions = std::collections::BTreeMap<Key, serde_json::Value>;

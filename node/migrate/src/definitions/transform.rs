@@ -1,0 +1,111 @@
+//! Changes to the source's definitions on their way to Warren.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::mirroring::{self, MirroredTo};
+use super::{Definitions, Key, Kind};
+use crate::error::{Error, Result};
+use crate::report::Report;
+
+/// Queue arguments without effect, which a redeclaration does not compare. `x-queue-version` and
+/// `x-queue-master-locator` are compared: without them, the client that declared the queue would be refused.
+const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Transformations")]
+pub struct Transform {
+    /// The type for queues that an ha-mode policy mirrors
+    #[arg(long, value_name = "TYPE", default_value = "classic")]
+    mirrored_to: MirroredTo,
+    /// Keeps the ha-* keys of policies, which Warren itself does not store
+    #[arg(long)]
+    keep_ha_keys: bool,
+    /// Keeps x-queue-mode, x-max-in-memory-* and x-queue-version 1
+    #[arg(long)]
+    keep_obsolete_arguments: bool,
+    /// Renames a virtual host; may be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = crate::cli::mapping)]
+    rename_vhost: Vec<(String, String)>,
+    /// Leaves out users and their permissions
+    #[arg(long)]
+    skip_users: bool,
+}
+
+impl Transform {
+    pub fn apply(&self, mut definitions: Definitions, report: &mut Report) -> Result<Definitions> {
+        definitions.retain(|key, _| self.includes(key));
+        if !self.rename_vhost.is_empty() {
+            self.check_renames(&definitions, report)?;
+            definitions = definitions.into_iter().map(|(key, body)| (self.rename(key), body)).collect();
+        }
+        drop_orphan_bindings(&mut definitions, report);
+        if !self.keep_obsolete_arguments {
+            for (key, queue) in definitions.iter_mut().filter(|(key, _)| key.kind == Kind::Queue) {
+                drop_obsolete_arguments(key, queue, report);
+            }
+        }
+        let policies = mirroring::Policies::of(&definitions, report);
+        if !self.keep_ha_keys {
+            mirroring::strip_policies(&mut definitions, report);
+        }
+        mirroring::convert_queues(&mut definitions, &policies, self.mirrored_to, report);
+        Ok(definitions)
+    }
+
+    /// Whether the object takes part in the migration.
+    pub fn includes(&self, key: &Key) -> bool {
+        !(self.skip_users && matches!(key.kind, Kind::User | Kind::Permission | Kind::TopicPermission))
+    }
+
+    /// The object's key in the target.
+    pub fn rename(&self, key: Key) -> Key {
+        let mut fields = key.fields();
+        let field = if key.kind == Kind::Vhost { "name" } else { "vhost" };
+        let Some((_, new)) = self.rename_vhost.iter().find(|(old, _)| fields[field] == *old) else { return key };
+        fields[field] = new.as_str().into();
+        Key::of(key.kind, &fields)
+    }
+
+    fn check_renames(&self, definitions: &Definitions, report: &mut Report) -> Result<()> {
+        let (mut old_names, mut new_names) = (BTreeSet::new(), BTreeSet::new());
+        for vhost in self.rename_vhost.iter().map(|(old, _)| Key::named(Kind::Vhost, old)) {
+            if !definitions.contains_key(&vhost) {
+                report.warn(format!("--rename-vhost: the source has no {vhost}"));
+            }
+            if let Some(vhost) = old_names.replace(vhost) {
+                return Err(Error::usage("--rename-vhost", format!("{vhost} is renamed twice")));
+            }
+        }
+        for vhost in definitions.keys().filter(|key| key.kind == Kind::Vhost) {
+            if let Some(vhost) = new_names.replace(self.rename(vhost.clone())) {
+                return Err(Error::usage("--rename-vhost", format!("two virtual hosts would become {vhost}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// RabbitMQ exports the bindings of exclusive queues without the queues.
+fn drop_orphan_bindings(definitions: &mut Definitions, report: &mut Report) {
+    let is_missing = |end: &Key| end.kind == Kind::Queue && !definitions.contains_key(end);
+    let orphans = definitions.keys().filter(|key| key.ends().is_some_and(|[_, end]| is_missing(&end)));
+    for key in orphans.cloned().collect::<Vec<_>>() {
+        report.warn(format!("{key}: skipped, because the queue is exclusive or missing"));
+        definitions.remove(&key);
+    }
+}
+
+fn drop_obsolete_arguments(key: &Key, queue: &mut Value, report: &mut Report) {
+    let Some(arguments) = queue["arguments"].as_object_mut() else { return };
+    for name in OBSOLETE_ARGUMENTS {
+        if arguments.remove(name).is_some() {
+            report.warn(format!("{key}: dropped {name}, which has no effect"));
+        }
+    }
+    if let Some(version) = arguments.get_mut("x-queue-version").filter(|version| **version == 1) {
+        *version = 2.into();
+        report.warn(format!("{key}: changed x-queue-version from 1 to 2; clients must declare it so"));
+    }
+}

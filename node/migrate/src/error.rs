@@ -1,0 +1,81 @@
+//! Why a migration stopped.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::TargetError;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{option}: {problem}")]
+    Usage { option: &'static str, problem: String },
+    #[error("cannot read {path:?}: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("cannot write {path:?}: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error("{0:?} has no schema.DAT; name a disc node's directory, such as /var/lib/rabbitmq/mnesia/rabbit@HOST")]
+    NotMnesia(PathBuf),
+    #[error(
+        "{0:?} has no virtual hosts: it is corrupt, was reset, or its metadata is in Khepri; \
+         export definitions from a running node instead"
+    )]
+    NoMetadata(PathBuf),
+    #[error("khepri_db is enabled: metadata is in Khepri; export definitions from a running node instead")]
+    Khepri,
+    #[error("{path:?} is in use by process {pid}; stop the node first")]
+    Running { path: PathBuf, pid: u32 },
+    #[error("{0:?} changed while it was read; stop the node first")]
+    Changed(PathBuf),
+    #[error(
+        "this node may be stale: it stopped before {}; use the directory of the node that stopped last, \
+         or --allow-stale", .0.join(", ")
+    )]
+    Stale(Vec<String>),
+    #[error("{0:?} and {1:?} each stopped last and differ: they were partitioned or are of two clusters; name one")]
+    Diverged(PathBuf, PathBuf),
+    #[error("{url} refused the credentials (HTTP {status}); the user needs the administrator tag")]
+    Unauthorized { url: String, status: u16 },
+    #[error("cannot fetch {url}: {reason}")]
+    Fetch { url: String, reason: String },
+    /// The parser's own message is left out: it quotes the input, which has credentials.
+    #[error("{origin} sent no valid cluster definitions (line {line}, column {column})")]
+    Document { origin: String, line: usize, column: usize },
+    #[error("objects that differ in the target: {0}; nothing was changed; choose --on-conflict=skip or replace")]
+    Conflicts(usize),
+    #[error("the {0} is not the one that was followed so far; nothing was changed; start again with a new state file")]
+    OtherCluster(&'static str),
+    #[error("objects that the target rejected: {0}; the others were imported")]
+    Rejected(usize),
+    #[error("no random numbers: {0}")]
+    Random(#[from] getrandom::Error),
+    #[error(transparent)]
+    Target(#[from] TargetError),
+}
+
+impl Error {
+    pub fn usage(option: &'static str, problem: impl Into<String>) -> Self {
+        Error::Usage { option, problem: problem.into() }
+    }
+
+    /// The exit status, from sysexits.h.
+    pub fn status(&self) -> u8 {
+        match self {
+            Error::Usage { .. } => 64,
+            Error::Read { .. }
+            | Error::NotMnesia(_)
+            | Error::NoMetadata(_)
+            | Error::Khepri
+            | Error::Running { .. }
+            | Error::Changed(_)
+            | Error::Stale(_)
+            | Error::Diverged(..)
+            | Error::Unauthorized { .. }
+            | Error::Document { .. }
+            | Error::Conflicts(_)
+            | Error::OtherCluster(_) => 65,
+            Error::Write { .. } | Error::Fetch { .. } | Error::Rejected(_) | Error::Random(_) | Error::Target(_) => 69,
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! RabbitMQ's management API as a source. Credentials are split from the URL first, so no message can have them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
+
+use crate::definitions::{Definitions, Key, Kind, document, normalize};
+use crate::error::{Error, Result};
+use crate::file;
+
+/// Limit on a response: about three million bindings.
+const MAX_RESPONSE_BYTES: u64 = 512 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+// Not `Debug`: it holds a password.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Source")]
+pub struct SourceOptions {
+    /// The management API, such as `https://USER:PASSWORD@HOST:15671`
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Reads the password from a file, which keeps it out of the process list
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Trusts these PEM certificates instead of the system's
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+}
+
+pub struct Source {
+    /// Without credentials.
+    pub url: String,
+    authorization: String,
+    agent: ureq::Agent,
+}
+
+impl Source {
+    pub fn new(options: &SourceOptions, timeout: Duration) -> Result<Self> {
+        let invalid = || Error::usage("--from", "expected http[s]://USER[:PASSWORD]@HOST[:PORT][/PREFIX]");
+        let Some((scheme @ ("http" | "https"), rest)) = options.from.split_once("://") else { return Err(invalid()) };
+        // At the last `@`, so that no part of an unescaped password is taken for the host or path.
+        let (credentials, address) = rest.rsplit_once('@').ok_or_else(invalid)?;
+        let address = address.trim_end_matches('/').trim_end_matches("/api/definitions").trim_end_matches("/api");
+        let url = format!("{scheme}://{address}");
+        let uri = url.parse::<ureq::http::Uri>().map_err(|_| invalid())?;
+        let valid_port = uri.authority().is_some_and(|at| at.port().is_some() || at.as_str() == at.host());
+        if !valid_port || address.contains(['?', '#']) {
+            return Err(invalid());
+        }
+        let mut config = ureq::Agent::config_builder()
+            .timeout_global(Some(timeout))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .http_status_as_error(false)
+            // The credentials go to the named host only.
+            .max_redirects(0)
+            .proxy(None);
+        match (scheme, &options.ca_file) {
+            ("https", ca_file) => config = config.tls_config(tls(ca_file.as_deref())?),
+            (_, Some(_)) => return Err(Error::usage("--ca-file", "needs an https URL")),
+            (_, None) => {}
+        }
+        let authorization = authorization(credentials, options.password_file.as_deref())?;
+        Ok(Source { url, authorization, agent: config.build().into() })
+    }
+
+    pub fn fetch(&self) -> Result<Definitions> {
+        let mut definitions = document::parse(&self.get("definitions")?, &self.url)?;
+        // Some versions export only the names of virtual hosts, which would lose their default queue types.
+        if definitions.iter().any(|(key, body)| key.kind == Kind::Vhost && *body == serde_json::json!({})) {
+            let vhosts: Vec<Value> = serde_json::from_slice(&self.get("vhosts")?).map_err(|error| Error::Document {
+                origin: self.url.clone(),
+                line: error.line(),
+                column: error.column(),
+            })?;
+            for vhost in vhosts {
+                definitions.entry(Key::of(Kind::Vhost, &vhost)).and_modify(|body| *body = normalize::vhost(&vhost));
+            }
+        }
+        Ok(definitions)
+    }
+
+    fn get(&self, resource: &str) -> Result<Vec<u8>> {
+        let url = format!("{}/api/{resource}", self.url);
+        let failed = |reason: String| Error::Fetch { url: url.clone(), reason };
+        let request = self.agent.get(&url).header("Authorization", &self.authorization);
+        let mut response = request.call().map_err(|error| failed(error.to_string()))?;
+        match response.status().as_u16() {
+            200 => {
+                let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES);
+                body.read_to_vec().map_err(|error| failed(error.to_string()))
+            }
+            status @ (401 | 403) => Err(Error::Unauthorized { url: self.url.clone(), status }),
+            status @ 300..=399 => Err(failed(format!("HTTP {status}; redirects are not followed"))),
+            _ => Err(failed(format!("HTTP {}", response.status()))),
+        }
+    }
+}
+
+fn authorization(credentials: &str, password_file: Option<&Path>) -> Result<String> {
+    let mut pair: Vec<u8> = percent_decode_str(credentials).collect();
+    match (credentials.contains(':'), password_file) {
+        (true, None) => {}
+        (false, Some(path)) => {
+            pair.push(b':');
+            pair.extend(file::read(path, file::SMALL)?.into_iter().take_while(|byte| !b"\r\n".contains(byte)));
+        }
+        _ => return Err(Error::usage("--from", "give the password either in the URL or with --password-file")),
+    }
+    Ok(format!("Basic {}", STANDARD.encode(pair)))
+}
+
+fn tls(ca_file: Option<&Path>) -> Result<TlsConfig> {
+    let roots: Vec<Certificate<'static>> = match ca_file {
+        Some(path) => ureq::tls::parse_pem(&file::read(path, file::SMALL)?)
+            .map_while(Result::ok)
+            .filter_map(|item| if let PemItem::Certificate(certificate) = item { Some(certificate) } else { None })
+            .collect(),
+        None => {
+            let system = rustls_native_certs::load_native_certs().certs;
+            system.iter().map(|der| Certificate::from_der(der).to_owned()).collect()
+        }
+    };
+    if roots.is_empty() {
+        return Err(Error::usage("--ca-file", "found no trusted certificates; name a PEM file that has some"));
+    }
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds much faster than aws-lc")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(provider)
+        .build())
+}

@@ -1,0 +1,22 @@
+//! `warren migrate`: moves definitions from RabbitMQ to Warren.
+//!
+//! A source (`mnesia`, a stopped node's data directory, or `http`, a running node's management API) yields a set of
+//! `definitions`. They are transformed, then written to a file or applied by `sync` to a [`Target`], which the `warren`
+//! binary implements. [`Command`] is the command line; [`erlang`] has the readers of Erlang's file formats.
+
+mod cli;
+mod definitions;
+pub mod erlang;
+mod error;
+mod file;
+mod http;
+mod mnesia;
+mod progress;
+mod report;
+mod sync;
+#[cfg(test)]
+mod tests;
+
+pub use cli::{Command, Console, TargetOptions};
+pub use definitions::Kind;
+pub use sync::{Target, TargetError};

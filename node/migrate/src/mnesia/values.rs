@@ -1,0 +1,112 @@
+//! The fields of RabbitMQ's records as JSON.
+
+use serde_json::{Number, Value};
+
+use crate::erlang::Term;
+
+/// Why a record becomes no definition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Skip {
+    #[error("built in")]
+    BuiltIn,
+    #[error("exclusive")]
+    Exclusive,
+    #[error("not UTF-8")]
+    NotUtf8,
+    #[error("unknown record layout")]
+    Malformed,
+}
+
+pub type Result<T> = std::result::Result<T, Skip>;
+
+/// Keys of shovel definitions whose value is an object. Erlang stores `{}` and `[]` alike.
+const OBJECT_SUFFIXES: [&str; 4] = ["-args", "-properties", "-annotations", "-fields"];
+
+pub fn text(term: &Term) -> Result<&str> {
+    match term {
+        Term::Binary(bytes) => std::str::from_utf8(bytes).map_err(|_| Skip::NotUtf8),
+        Term::Atom(name) => Ok(name),
+        Term::List(empty) if empty.is_empty() => Ok(""),
+        _ => Err(Skip::Malformed),
+    }
+}
+
+pub fn boolean(term: &Term) -> Result<bool> {
+    term.as_atom().and_then(|name| name.parse().ok()).ok_or(Skip::Malformed)
+}
+
+/// A value that RabbitMQ parsed from JSON. Objects are maps or property lists.
+pub fn json(term: &Term) -> Result<Value> {
+    fn pair(item: &Term) -> Option<(&Term, &Term)> {
+        if let [key, value] = item.as_tuple()? { Some((key, value)) } else { None }
+    }
+    let field = |(key, value): (&Term, &Term)| {
+        let key = text(key)?;
+        let is_object = key == "definition" || OBJECT_SUFFIXES.iter().any(|suffix| key.ends_with(suffix));
+        Ok((key.to_owned(), if is_object { object(value)? } else { json(value)? }))
+    };
+    match term {
+        Term::Int(number) => Number::from_i128(*number).map(Value::Number).ok_or(Skip::Malformed),
+        Term::Float(bits) => Ok(f64::from_bits(*bits).into()),
+        Term::Atom(name) => Ok(match &**name {
+            "null" | "undefined" => Value::Null,
+            name => boolean(term).map_or_else(|_| name.into(), Value::Bool),
+        }),
+        Term::Binary(_) => text(term).map(Value::from),
+        Term::Map(pairs) => pairs.iter().map(|(key, value)| field((key, value))).collect(),
+        Term::List(items) if items.first().and_then(pair).is_some() => {
+            items.iter().map(|item| field(pair(item).ok_or(Skip::Malformed)?)).collect()
+        }
+        Term::List(items) => items.iter().map(json).collect(),
+        Term::Tuple(_) | Term::Pid(..) | Term::Improper(..) | Term::Opaque(_) => Err(Skip::Malformed),
+    }
+}
+
+/// Like [`json`], where an empty list means an empty object.
+pub fn object(term: &Term) -> Result<Value> {
+    if term.as_list() == Some(&[]) { Ok(serde_json::json!({})) } else { json(term) }
+}
+
+/// Converts AMQP field tables, noting the types that do not survive JSON.
+#[derive(Default)]
+pub struct Arguments {
+    /// An integer becomes a `long`.
+    pub widened: bool,
+    /// A float, decimal, timestamp or byte array becomes another type.
+    pub retyped: bool,
+}
+
+impl Arguments {
+    pub fn table(&mut self, table: &Term) -> Result<Value> {
+        let fields = table.as_list().ok_or(Skip::Malformed)?.iter().map(|field| match field.as_tuple() {
+            Some([key, kind, value]) => Ok((text(key)?, self.value(kind, value)?)),
+            _ => Err(Skip::Malformed),
+        });
+        fields.collect()
+    }
+
+    fn value(&mut self, kind: &Term, value: &Term) -> Result<Value> {
+        match text(kind)? {
+            "table" => return self.table(value),
+            "array" => {
+                let items = value.as_list().ok_or(Skip::Malformed)?.iter().map(|item| match item.as_tuple() {
+                    Some([kind, value]) => self.value(kind, value),
+                    _ => Err(Skip::Malformed),
+                });
+                return items.collect();
+            }
+            "decimal" => {
+                let Some([Term::Int(scale @ 0..=255), Term::Int(digits)]) = value.as_tuple() else {
+                    return Err(Skip::Malformed);
+                };
+                self.retyped = true;
+                return Ok((*digits as f64 / 10_f64.powi(*scale as i32)).into());
+            }
+            "longstr" | "long" | "double" | "bool" | "void" => {}
+            "byte" | "short" | "signedint" | "unsignedbyte" | "unsignedshort" | "unsignedint" => self.widened = true,
+            "float" | "timestamp" | "binary" => self.retyped = true,
+            _ => return Err(Skip::Malformed),
+        }
+        json(value)
+    }
+}

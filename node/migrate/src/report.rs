@@ -1,0 +1,88 @@
+//! What a migration read, changed and left behind. `--report` writes it as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::progress::Progress;
+
+/// Limit on the text of all warnings; further ones are counted.
+const MAX_WARNING_BYTES: usize = 16 << 20;
+
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    pub source: String,
+    pub tables: BTreeMap<String, TableStats>,
+    /// By file name.
+    pub lost_bytes: BTreeMap<String, usize>,
+    pub unclear_transactions: Vec<String>,
+    pub import: Option<ImportStats>,
+    pub warnings: Vec<String>,
+    pub omitted_warnings: usize,
+    pub error: Option<String>,
+    #[serde(skip)]
+    warning_bytes: usize,
+    #[serde(skip)]
+    pub progress: Progress,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct TableStats {
+    pub read: usize,
+    /// Records that became definitions, before any transformation.
+    pub written: usize,
+    /// By reason.
+    pub skipped: BTreeMap<String, usize>,
+}
+
+/// Numbers of objects, by what the target's export shows after the import.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct ImportStats {
+    pub created: usize,
+    pub updated: usize,
+    pub unchanged: usize,
+    pub not_imported: usize,
+}
+
+impl Report {
+    pub fn warn(&mut self, warning: impl Into<String>) {
+        let warning = warning.into();
+        self.warning_bytes += warning.len();
+        if self.warning_bytes <= MAX_WARNING_BYTES {
+            self.warnings.push(warning);
+        } else {
+            self.omitted_warnings += 1;
+        }
+    }
+
+    pub fn warning_count(&self) -> usize {
+        self.warnings.len() + self.omitted_warnings
+    }
+
+    pub fn file_read(&mut self, name: &str, lost_bytes: usize) {
+        self.lost_bytes.insert(name.to_owned(), lost_bytes);
+        if lost_bytes > 0 {
+            self.warn(format!("{name} is torn or corrupt: {lost_bytes} bytes lost"));
+        }
+    }
+
+    /// The counts, as lines for a terminal.
+    pub fn summary(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if !self.tables.is_empty() {
+            lines.push(format!("{:<26} {:>8} {:>8}  skipped", "table", "read", "written"));
+            for (name, TableStats { read, written, skipped }) in &self.tables {
+                let skipped: Vec<_> = skipped.iter().map(|(reason, count)| format!("{count} ({reason})")).collect();
+                lines.push(format!("{name:<26} {read:>8} {written:>8}  {}", skipped.join(", ")).trim_end().to_owned());
+            }
+            let (lost, unclear) = (self.lost_bytes.values().sum::<usize>(), self.unclear_transactions.len());
+            lines.push(format!("{lost} bytes lost, {unclear} unclear transactions"));
+        }
+        if let Some(ImportStats { created, updated, unchanged, not_imported }) = self.import {
+            lines.push(format!(
+                "{created} created, {updated} updated, {unchanged} unchanged, {not_imported} not imported"
+            ));
+        }
+        lines
+    }
+}

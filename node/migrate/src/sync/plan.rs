@@ -1,0 +1,86 @@
+//! Decides which of the source's objects to write. Objects that match are never written again.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::definitions::{Definitions, Key, Kind, diff};
+use crate::error::{Error, Result};
+use crate::report::Report;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum OnConflict {
+    /// Change nothing
+    Refuse,
+    /// Keep the target's object
+    Skip,
+    /// Take the source's object; a queue must be empty and unused
+    Replace,
+}
+
+pub struct Plan<'a> {
+    pub(super) source: &'a Definitions,
+    pub(super) target: &'a Definitions,
+    pub(super) writes: Vec<(&'a Key, &'a Value)>,
+}
+
+impl<'a> Plan<'a> {
+    /// `is_synced` tells the target's objects that are an earlier version of the source's, and so no conflict.
+    pub fn new(
+        source: &'a Definitions,
+        target: &'a Definitions,
+        on_conflict: OnConflict,
+        is_synced: impl Fn(&Key, &Value) -> bool,
+        report: &mut Report,
+    ) -> Result<Self> {
+        let (mut writes, mut conflicts) = (Vec::new(), 0);
+        let may_replace =
+            |key, found| on_conflict == OnConflict::Replace || is_synced(key, found) || is_factory_default(key, found);
+        for (key, wanted) in source {
+            match target.get(key) {
+                Some(found) if diff::matches(key, wanted, found) => {}
+                Some(found) if !may_replace(key, found) => {
+                    report.warn(format!("conflict: {}", diff::describe(key, wanted, found)));
+                    conflicts += 1;
+                }
+                _ => writes.push((key, wanted)),
+            }
+        }
+        if conflicts > 0 && on_conflict == OnConflict::Refuse {
+            return Err(Error::Conflicts(conflicts));
+        }
+        Ok(Plan { source, target, writes })
+    }
+
+    /// A line for each write, in the form of a diff.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.writes.iter().map(|(key, wanted)| match self.target.get(key) {
+            Some(found) => format!("~ {}", diff::describe(key, wanted, found)),
+            None => format!("+ {key}"),
+        })
+    }
+}
+
+/// Whether the object is as a first boot creates it. Otherwise every import into a new cluster would conflict.
+fn is_factory_default(key: &Key, body: &Value) -> bool {
+    let fields = key.fields();
+    match (key.kind, fields["name"].as_str()) {
+        (Kind::User, Some("guest")) => {
+            body["tags"] == json!(["administrator"]) && body["limits"] == json!({}) && has_password(body, "guest")
+        }
+        (Kind::Vhost, Some("/")) => *body == json!({"description": "", "tags": []}),
+        (Kind::Permission, _) => {
+            key.with(body) == json!({"vhost": "/", "user": "guest", "configure": ".*", "write": ".*", "read": ".*"})
+        }
+        // A cluster is named after its first node.
+        (Kind::GlobalParameter, Some("cluster_name")) => body["value"].as_str().is_some_and(|name| name.contains('@')),
+        _ => false,
+    }
+}
+
+fn has_password(user: &Value, password: &str) -> bool {
+    let hash = STANDARD.decode(user["password_hash"].as_str().unwrap_or_default()).unwrap_or_default();
+    hash.split_at_checked(4)
+        .is_some_and(|(salt, digest)| Sha256::digest([salt, password.as_bytes()].concat())[..] == *digest)
+}

@@ -1,0 +1,117 @@
+use serde_json::{Value, json};
+
+use super::http::Mock;
+use super::{FakeTarget, Output, binding, definitions, document, exchange, policy, queue};
+
+/// A target and a state file, over several runs of `--follow`.
+struct Followed {
+    target: FakeTarget,
+    directory: tempfile::TempDir,
+}
+
+fn export(cluster: &str, sections: &Value) -> (u16, String) {
+    let mut sections = sections.clone();
+    sections["global_parameters"] = json!([{"name": "internal_cluster_id", "value": cluster}]);
+    (200, document(sections))
+}
+
+impl Followed {
+    fn new(target: FakeTarget) -> Self {
+        Followed { target, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn run(&mut self, options: &str, responses: Vec<(u16, String)>) -> Output {
+        let state = self.directory.path().join("state");
+        let command = format!("definitions --follow --interval 0.001 --state {} {options}", state.display());
+        Mock::start(responses).run(&command, &mut self.target)
+    }
+
+    /// Runs for one poll of each source.
+    fn polls(&mut self, sources: &[&Value]) -> Output {
+        self.run("--to w", sources.iter().map(|source| export("a", source)).collect()).expect(0, "Following")
+    }
+}
+
+fn topology(kind: &str) -> Value {
+    json!({"exchanges": [exchange("x", kind)], "queues": [queue("q")], "bindings": [binding("x", "q")]})
+}
+
+fn limit(length: u32) -> Value {
+    json!({"policies": [policy("p", ".*", 0, json!({"max-length": length}))]})
+}
+
+#[test]
+fn creations_changes_and_deletions_are_followed_across_restarts() {
+    let (mut followed, nothing) = (Followed::new(FakeTarget::default()), json!({"vhosts": []}));
+    let output = followed.polls(&[&json!({}), &topology("direct"), &topology("topic")]);
+    assert!(output.out.ends_with("updated exchange \"x\" in vhost \"v\"\n"));
+    assert_eq!(followed.target.objects, definitions(topology("topic")));
+    assert_eq!(followed.polls(&[&nothing, &nothing]).out.matches("deleted ").count(), 4);
+    assert!(followed.target.objects.is_empty());
+}
+
+#[test]
+fn an_object_that_was_there_before_is_updated_but_never_deleted() {
+    let (mut followed, nothing) = (Followed::new(FakeTarget::with(limit(1))), json!({"vhosts": []}));
+    followed.polls(&[&limit(1), &limit(2), &nothing, &nothing, &nothing]);
+    assert_eq!(followed.target.objects, definitions(limit(2)));
+}
+
+#[test]
+fn an_object_that_was_changed_in_the_target_is_left_alone() {
+    let (mut followed, empty) = (Followed::new(FakeTarget::default()), json!({}));
+    followed.polls(&[&limit(1)]);
+    followed.target.objects = definitions(limit(9));
+    followed.polls(&[&empty, &empty, &limit(2)]).expect(0, "changed in the target").expect(0, "conflict: policy");
+    assert_eq!(followed.target.objects, definitions(limit(9)));
+}
+
+#[test]
+fn a_deletion_never_cascades_to_somebody_elses_object() {
+    let (mut followed, nothing) = (Followed::new(FakeTarget::default()), json!({"vhosts": []}));
+    let (mut source, users) = (topology("direct"), json!([{"name": "u"}]));
+    source["users"] = users.clone();
+    followed.polls(&[&source]);
+    let kept = definitions(json!({
+        "users": users,
+        "exchanges": [exchange("x", "direct")],
+        "permissions": [{"vhost": "v", "user": "u"}],
+        "queues": [queue("theirs")],
+        "bindings": [binding("x", "theirs")],
+    }));
+    followed.target.objects.extend(kept.clone());
+    followed.polls(&[&nothing, &nothing]).expect(0, "depend on it");
+    assert_eq!(followed.target.objects, kept);
+}
+
+#[test]
+fn a_queue_in_use_keeps_its_bindings_and_is_reported_once() {
+    let (mut followed, empty) = (Followed::new(FakeTarget::default()), json!({}));
+    followed.target.in_use.push("q");
+    let output = followed.polls(&[&topology("direct"), &empty, &empty, &empty, &empty]);
+    assert_eq!(output.err.matches("not deleted: not empty").count(), 1);
+    assert_eq!(followed.target.objects, definitions(topology("direct")));
+    followed.target.in_use.clear();
+    followed.polls(&[&empty, &empty]);
+    assert_eq!(followed.target.objects, definitions(empty));
+}
+
+#[test]
+fn a_rejected_replacement_restores_the_object_and_is_not_repeated() {
+    let (mut followed, invalid) = (Followed::new(FakeTarget::default()), topology("invalid"));
+    followed.polls(&[&topology("direct"), &invalid, &invalid, &invalid]).expect(0, "rejected");
+    assert_eq!((followed.target.deletions, followed.target.objects), (1, definitions(topology("direct"))));
+}
+
+#[test]
+fn outages_a_single_gap_and_other_clusters_delete_nothing() {
+    let mut followed = Followed::new(FakeTarget::default());
+    let (full, gap, garbage) = (export("a", &topology("direct")), export("a", &json!({})), (200, "{}".to_owned()));
+    let responses = vec![full.clone(), (503, String::new()), garbage.clone(), garbage, gap.clone(), full, gap.clone()];
+    assert_eq!(followed.run("--to w", responses).expect(0, "retrying").err.matches("Following").count(), 2);
+    followed.run("--to w", vec![export("reset", &json!({}))]).expect(65, "source cluster is not the one");
+    followed.run("--to other", vec![gap.clone()]).expect(65, "target node is not the one");
+    std::fs::write(followed.directory.path().join("state"), "{").unwrap();
+    followed.run("--to w", vec![gap]).expect(65, "not a state file");
+    assert_eq!(followed.target.deletions, 0);
+}
