@@ -1,0 +1,23 @@
+//! Listeners and sockets for all protocols.
+//!
+//! A [`Listener`] accepts a connection within a [`ConnectionLimit`], reads its PROXY header, runs the TLS handshake and
+//! gives the resulting [`Socket`] to a [`Handler`]. The two AMQP versions share a port through [`AmqpDispatch`].
+//!
+//! [`TlsOptions`] parses the keys under a prefix such as `ssl_options`. From them come a [`TlsAcceptor`] for listeners, a
+//! [`TlsConnector`] for outgoing connections, or [`PeerTls`] for both ends of connections between nodes.
+
+mod descriptors;
+mod dispatch;
+mod listener;
+mod proxy;
+mod socket;
+mod tls;
+
+pub use descriptors::{ConnectionLimit, reserved_descriptors};
+pub use dispatch::AmqpDispatch;
+pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
+pub use socket::Socket;
+pub use tls::{
+    Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
+    TlsError, TlsInfo, TlsOptions,
+};

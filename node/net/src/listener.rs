@@ -1,0 +1,191 @@
+//! Listening sockets, and what happens to a connection before its protocol begins.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use socket2::{Domain, Protocol, SockRef, Type};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio::time::timeout_at;
+use tracing::{debug, info, warn};
+
+use crate::{ConnectionLimit, HandshakeError, Socket, TlsAcceptor, proxy};
+
+/// Pause after a failed accept, so that the loop does not spin.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Interval between log lines about connections over the limit.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// TCP options of a listener (`tcp_listen_options.*`).
+#[derive(Debug, Clone)]
+pub struct TcpOptions {
+    /// Connections that wait to be accepted.
+    pub backlog: u32,
+    /// Whether small segments go out at once.
+    pub nodelay: bool,
+    /// Whether the kernel probes idle peers.
+    pub keepalive: bool,
+    /// The kernel's send buffer in bytes; `None` lets it choose.
+    pub sndbuf: Option<usize>,
+    /// The kernel's receive buffer in bytes; `None` lets it choose.
+    pub recbuf: Option<usize>,
+}
+
+impl Default for TcpOptions {
+    fn default() -> Self {
+        TcpOptions { backlog: 128, nodelay: true, keepalive: false, sndbuf: None, recbuf: None }
+    }
+}
+
+impl TcpOptions {
+    fn apply(&self, stream: &TcpStream) -> io::Result<()> {
+        stream.set_nodelay(self.nodelay)?;
+        let socket = SockRef::from(stream);
+        socket.set_keepalive(self.keepalive)?;
+        if let Some(bytes) = self.sndbuf {
+            socket.set_send_buffer_size(bytes)?;
+        }
+        if let Some(bytes) = self.recbuf {
+            socket.set_recv_buffer_size(bytes)?;
+        }
+        Ok(())
+    }
+}
+
+/// How a listener treats its connections.
+#[derive(Debug, Clone)]
+pub struct ListenerOptions {
+    /// Socket options.
+    pub tcp: TcpOptions,
+    /// Whether every connection must begin with a PROXY header, version 1 or 2.
+    pub proxy_protocol: bool,
+    /// Makes it a TLS listener.
+    pub tls: Option<TlsAcceptor>,
+    /// Time for the PROXY header and the TLS handshake together.
+    pub handshake_timeout: Duration,
+    /// Connections beyond it are closed at once.
+    pub limit: ConnectionLimit,
+}
+
+impl Default for ListenerOptions {
+    fn default() -> Self {
+        ListenerOptions {
+            tcp: TcpOptions::default(),
+            proxy_protocol: false,
+            tls: None,
+            handshake_timeout: Duration::from_secs(5),
+            limit: ConnectionLimit::clients(),
+        }
+    }
+}
+
+/// Serves the connections of one protocol, each in a task of its own.
+#[derive(Clone)]
+pub struct Handler(Arc<dyn Fn(Socket) + Send + Sync>);
+
+impl Handler {
+    /// A handler that runs `serve` for each connection.
+    pub fn new<F>(serve: impl Fn(Socket) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        Handler(Arc::new(move |socket| drop(tokio::spawn(serve(socket)))))
+    }
+
+    /// Starts the task for a connection.
+    pub fn spawn(&self, socket: Socket) {
+        (self.0)(socket);
+    }
+}
+
+/// A bound socket.
+#[derive(Debug)]
+pub struct Listener {
+    listener: TcpListener,
+    options: Arc<ListenerOptions>,
+}
+
+impl Listener {
+    /// Binds an address. Must be called inside a tokio runtime.
+    pub fn bind(address: SocketAddr, options: ListenerOptions) -> io::Result<Self> {
+        let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        if address.is_ipv6() {
+            // `[::]` serves IPv4 clients too.
+            socket.set_only_v6(false)?;
+        }
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(i32::try_from(options.tcp.backlog).unwrap_or(i32::MAX))?;
+        Ok(Listener { listener: TcpListener::from_std(socket.into())?, options: Arc::new(options) })
+    }
+
+    /// The address it is bound to.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Accepts connections until the returned task is aborted. Accepted connections outlive it.
+    pub fn serve(self, handler: Handler) -> JoinHandle<()> {
+        tokio::spawn(self.accept(handler))
+    }
+
+    async fn accept(self, handler: Handler) {
+        let mut refused = 0_u64;
+        let mut next_log = Instant::now();
+        loop {
+            let (stream, peer) = match self.listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    warn!(%error, "failed to accept connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let Some(permit) = self.options.limit.try_acquire() else {
+                refused += 1;
+                if Instant::now() >= next_log {
+                    next_log = Instant::now() + REFUSAL_LOG_INTERVAL;
+                    let limit = self.options.limit.max();
+                    warn!(%peer, limit, refused, "connection refused: socket limit reached; raise `ulimit -n`");
+                }
+                continue;
+            };
+            if let Err(error) = self.options.tcp.apply(&stream) {
+                info!(%peer, %error, "failed to set TCP option");
+            }
+            // Fails only if the client has reset the connection already.
+            if let Ok(socket) = Socket::new(stream) {
+                tokio::spawn(establish(socket.holding(permit), Arc::clone(&self.options), handler.clone()));
+            }
+        }
+    }
+}
+
+async fn establish(mut socket: Socket, options: Arc<ListenerOptions>, handler: Handler) {
+    let deadline = socket.opened_at() + options.handshake_timeout;
+    if options.proxy_protocol {
+        let peer = socket.peer_addr();
+        match timeout_at(deadline, proxy::read_header(&mut socket)).await {
+            Ok(Ok(addresses)) => socket.set_proxied(addresses),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                return warn!(%peer, %error, "invalid PROXY header");
+            }
+            Ok(Err(error)) => return debug!(%peer, %error, "connection closed before the PROXY header"),
+            Err(_) => return info!(%peer, "PROXY header timed out"),
+        }
+    }
+    if let Some(tls) = &options.tls {
+        let peer = socket.peer_addr();
+        socket = match timeout_at(deadline, tls.accept(socket)).await {
+            Ok(Ok(socket)) => socket,
+            Ok(Err(HandshakeError::Closed)) => return debug!(%peer, "connection closed without a byte"),
+            Ok(Err(HandshakeError::NotTls)) => return warn!(%peer, "a client without TLS connected to a TLS port"),
+            Ok(Err(error)) => return warn!(%peer, %error, "TLS handshake failed"),
+            Err(_) => return info!(%peer, "TLS handshake timed out"),
+        };
+    }
+    handler.spawn(socket);
+}

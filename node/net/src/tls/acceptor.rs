@@ -1,0 +1,77 @@
+//! The server side of TLS.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use arc_swap::ArcSwap;
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, ServerConnection};
+
+use super::files::Material;
+use super::{CertificateFile, HandshakeError, TlsConnector, TlsError, TlsOptions, reload, verifier};
+use crate::Socket;
+
+/// One generation of a listener's files.
+pub(super) struct Loaded {
+    config: Arc<ServerConfig>,
+    pub material: Material,
+    /// Set where the same files also serve outgoing connections.
+    pub connector: Option<TlsConnector>,
+}
+
+impl Loaded {
+    pub fn new(options: &TlsOptions) -> Result<Self, TlsError> {
+        let material = Material::load(options)?;
+        let identity = material.identity.clone().ok_or(TlsError::Missing("certfile"))?;
+        let mut config = ServerConfig::builder_with_provider(material.provider.clone())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier::of_clients(options, &material)?)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+        config.ignore_client_order = options.honor_cipher_order;
+        // A resumed session would skip the check that the client's certificate is still valid.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Loaded { config: Arc::new(config), material, connector: None })
+    }
+}
+
+/// Accepts TLS connections. Changed files apply to new connections within seconds. Clones share them.
+#[derive(Clone)]
+pub struct TlsAcceptor(pub(super) Arc<ArcSwap<Loaded>>);
+
+impl fmt::Debug for TlsAcceptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TlsAcceptor").finish_non_exhaustive()
+    }
+}
+
+impl TlsAcceptor {
+    /// Loads and checks the files, and starts watching them.
+    pub fn new(options: &TlsOptions) -> Result<Self, TlsError> {
+        reload::watch(options.clone(), Loaded::new).map(TlsAcceptor)
+    }
+
+    /// Runs the handshake. The caller bounds its time.
+    pub async fn accept(&self, socket: Socket) -> Result<Socket, HandshakeError> {
+        let connection = ServerConnection::new(self.0.load().config.clone())?;
+        socket.start_tls(connection.into()).await
+    }
+
+    /// Whether `time` is within the validity period of the listener's own certificate.
+    pub fn is_valid_at(&self, time: SystemTime) -> bool {
+        let own = self.certfile().and_then(|file| file.certificates.into_iter().next());
+        own.is_some_and(|own| (own.not_before()..=own.not_after()).contains(&time))
+    }
+
+    /// The certificates in use from `certfile`, the listener's own first.
+    pub fn certfile(&self) -> Option<CertificateFile> {
+        self.0.load().material.certfile.clone()
+    }
+
+    /// The certificates in use from `cacertfile`.
+    pub fn cacertfile(&self) -> Option<CertificateFile> {
+        self.0.load().material.cacertfile.clone()
+    }
+}

@@ -1,0 +1,24 @@
+//! TLS 1.2 and 1.3 by rustls, configured with RabbitMQ's keys.
+
+mod acceptor;
+mod certificate;
+mod connector;
+mod error;
+mod files;
+mod key;
+mod options;
+mod peer;
+mod reload;
+mod session;
+mod suites;
+mod verifier;
+
+pub use acceptor::TlsAcceptor;
+pub use certificate::{Certificate, LoginFrom, SanType};
+pub use connector::TlsConnector;
+pub use error::{HandshakeError, TlsError};
+pub use files::CertificateFile;
+pub use options::{Applied, TlsOptions};
+pub use peer::PeerTls;
+pub(crate) use session::Session;
+pub use session::TlsInfo;
