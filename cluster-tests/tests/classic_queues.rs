@@ -91,6 +91,8 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
     cluster.restart(0);
     runtime.block_on(async {
         publish(&far, "q", "new").await;
+        let again = next(&mut consumer).await;
+        assert!(again.redelivered && again.data == b"old");
         assert_eq!(next(&mut consumer).await.data, b"new");
         old.acker.ack(BasicAckOptions::default()).await.unwrap();
         connection.close(200, "".into()).await.unwrap();
@@ -100,7 +102,7 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
             assert!(Instant::now() < deadline, "the answer to the old message took the new one");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(amqp::drain(&home, "q").await.unwrap(), [b"new"]);
+        assert_eq!(amqp::drain(&home, "q").await.unwrap(), [b"old", b"new"]);
     });
 }
 

@@ -5,16 +5,17 @@ import pika
 import scenario
 
 CLASSIC = {}
-NOT_YET_CLASSIC = {
-    "x-expires": 60_000,
-    "x-message-ttl": 60_000,
-    "x-dead-letter-exchange": "amq.fanout",
-    "x-dead-letter-routing-key": "k",
-    "x-max-length": 5,
-    "x-max-length-bytes": 5,
-    "x-overflow": "reject-publish",
-    "x-single-active-consumer": True,
-    "x-max-priority": 5,
+INVALID_CLASSIC = {
+    "x-expires": 0,
+    "x-message-ttl": -1,
+    "x-dead-letter-exchange": 5,
+    "x-dead-letter-routing-key": "without an exchange",
+    "x-max-length": -5,
+    "x-max-length-bytes": "5",
+    "x-overflow": "drop-tail",
+    "x-single-active-consumer": "yes",
+    "x-max-priority": 256,
+    "x-consumer-timeout": "1s",
 }
 QUORUM_ONLY = {
     "x-delivery-limit": 5,
@@ -22,7 +23,6 @@ QUORUM_ONLY = {
     "x-delayed-retry-type": "all",
     "x-delayed-retry-min": 1,
     "x-delayed-retry-max": 1,
-    "x-consumer-timeout": 60_000,
     "x-consumer-disconnected-timeout": 60_000,
 }
 REFUSED_QUORUM = {
@@ -83,7 +83,7 @@ def refused(run, what, connection, ask, code, named):
 
 
 def queue_arguments(run, connection):
-    classic = NOT_YET_CLASSIC | QUORUM_ONLY | STREAM_ONLY
+    classic = INVALID_CLASSIC | QUORUM_ONLY | STREAM_ONLY
     quorum = REFUSED_QUORUM | STREAM_ONLY
     invalid = {"x-queue-type": "bogus", "x-queue-version": 1}
     for base, arguments in ((CLASSIC, classic | invalid | {"x-queue-mode": "busy"}), (scenario.QUORUM, quorum)):

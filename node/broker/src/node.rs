@@ -24,7 +24,7 @@ use crate::limits::{Admission, ConnectionLimits};
 use crate::metadata::Metadata;
 use crate::operations::queue::OwnQueues;
 pub use crate::policy::LeaderLocator;
-use crate::queue::classic_host::ClassicHost;
+use crate::queue::classic::ClassicHost;
 use crate::queue::group::QuorumMachine;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;

@@ -117,7 +117,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("raft.snapshot_chunk_size", size, Why::NotYet),
     ("raft.adaptive_failure_detector.**", any, Why::NoMeaning),
     ("raft.**", any, Why::NoMeaning),
-    ("classic_queue.fsync", boolean, Why::NotYet),
     ("classic_queue.**", any, Why::NoMeaning),
     ("collect_statistics", any, Why::NotYet),
     ("collect_statistics_interval", time, Why::NotYet),

@@ -300,6 +300,7 @@ pub const KEYS: &[(&str, Apply)] = &[
         let limit = value::integer(v, oldest.into()..=newest.into())?;
         set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(|e| e.to_string()))
     }),
+    ("classic_queue.fsync", |d, _, v| set(&mut d.settings.queues.classic_fsync, value::boolean(v))),
     ("quorum_queue.continuous_membership_reconciliation.enabled", |d, _, v| {
         set(&mut d.settings.queues.reconciliation.enabled, value::boolean(v))
     }),

@@ -265,6 +265,8 @@ pub struct Queues {
     pub consumer_disconnected_timeout: Duration,
     /// Dead messages of one queue that may be on their way to queues that confirm them.
     pub dead_letter_prefetch: u64,
+    /// Whether classic queues sync before they confirm.
+    pub classic_fsync: bool,
     /// Pause before such a message that was refused, or had no queue to go to, is tried again.
     pub dead_letter_retry: Duration,
     /// Where a new queue's leader is placed.
@@ -460,6 +462,7 @@ impl Default for Settings {
                 consumer_timeout: Duration::from_secs(30 * 60),
                 consumer_disconnected_timeout: Duration::from_secs(60),
                 dead_letter_prefetch: 32,
+                classic_fsync: false,
                 dead_letter_retry: Duration::from_secs(180),
                 commands_soft_limit: 32,
                 leader_locator: LeaderLocator::ClientLocal,

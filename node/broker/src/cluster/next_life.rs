@@ -66,7 +66,7 @@ pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
     // As strict as with the file that it becomes.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
     let [metadata, queues] = database_paths(data, queues_data);
-    for old in [metadata, queues, queues_data.join("quarantine")] {
+    for old in [metadata, queues, data.join("classic"), queues_data.join("quarantine")] {
         match fs::remove_dir_all(&old) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -115,6 +115,8 @@ pub struct NodeConfig {
     pub dead_letter_retry: Duration,
     /// Members of a new quorum queue.
     pub quorum_size: u32,
+    /// Whether classic queues sync a persistent message before they confirm it.
+    pub classic_fsync: bool,
     /// Queue type where neither the client nor the vhost names one.
     pub default_queue_type: QueueKind,
     /// Whether definitions are imported at boot: then a new cluster begins without the default user and virtual host.

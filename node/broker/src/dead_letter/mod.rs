@@ -1,4 +1,4 @@
-//! Dead letters of quorum queues: what left its queue unconsumed is published where the queue's configuration says (spec:
+//! Dead letters: what left its queue unconsumed is published where the queue's configuration says (spec:
 //! quorum-queues.md, section 8).
 //!
 //! The queue's leader asks for it; bodies are read, and messages rewritten and routed, by a task of the queue's own, so that
@@ -133,6 +133,11 @@ impl DeadLetters {
     /// Whether dead letters can be published. Otherwise queues hold back the timers that make them.
     pub fn is_running(&self) -> bool {
         *self.phase.borrow() == Phase::Running
+    }
+
+    /// Whether the node is shutting down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.phase.borrow() == Phase::Stopping
     }
 
     /// Stops those timers, and waits a bounded time for what has already left its queue.

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
+use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DeadLetter, DeadReason};
 
 use super::deaths::Rewritten;
-use super::pins::{Pinned, Pins};
+use super::pins::Pins;
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
 use crate::queue::protocol::Delivery;
@@ -35,8 +36,8 @@ struct Post {
     reason: DeadReason,
     to: DeadLetter,
     messages: Vec<Delivery>,
-    /// Until the bodies are read.
-    pinned: Pinned,
+    /// Lets the queue's storage go of the messages.
+    published: Box<dyn FnOnce() + Send>,
     /// In the counts of the queue and of the node.
     waiting: [Waiting; 2],
     posted_at: Instant,
@@ -74,9 +75,15 @@ impl Drop for Waiting {
 pub(crate) struct Outlet {
     sender: Option<mpsc::UnboundedSender<Post>>,
     waiting: Arc<AtomicUsize>,
+    record: Option<Arc<Stored<Queue>>>,
 }
 
 impl Outlet {
+    /// For a queue whose dead letters can still be read after it is deleted.
+    pub fn outliving(record: Arc<Stored<Queue>>) -> Self {
+        Outlet { record: Some(record), ..Outlet::default() }
+    }
+
     /// Publishes messages of the queue that `group` runs. `indexes`: where they lie in its log, ascending or not.
     pub fn publish(
         &mut self,
@@ -93,9 +100,23 @@ impl Outlet {
             shared.count(reason, Treatment::Disabled, count as u64);
             return;
         }
+        let pinned = pins.pin(indexes);
+        self.publish_then(shared, group, reason, to, messages, move || drop(pinned));
+    }
+
+    /// Publishes messages, then calls `published` on the outlet's task. The caller bounds what waits.
+    pub fn publish_then(
+        &mut self,
+        shared: &Arc<DeadLetters>,
+        group: GroupId,
+        reason: DeadReason,
+        to: &DeadLetter,
+        messages: Vec<Delivery>,
+        published: impl FnOnce() + Send + 'static,
+    ) {
+        let (count, published) = (messages.len(), Box::new(published));
         let waiting = [&self.waiting, &shared.in_flight].map(|total| Waiting::new(total, count));
-        let post =
-            Post { reason, to: to.clone(), messages, pinned: pins.pin(indexes), waiting, posted_at: Instant::now() };
+        let post = Post { reason, to: to.clone(), messages, published, waiting, posted_at: Instant::now() };
         let rejected = match &self.sender {
             Some(sender) => sender.send(post).err().map(|error| error.0),
             None => Some(post),
@@ -104,7 +125,7 @@ impl Outlet {
             let (sender, receiver) = mpsc::unbounded_channel();
             let _ = sender.send(post);
             self.sender = Some(sender);
-            shared.runtime.spawn(run(Arc::clone(shared), group, receiver));
+            shared.runtime.spawn(run(Arc::clone(shared), group, self.record.clone(), receiver));
         }
     }
 
@@ -119,8 +140,17 @@ impl Outlet {
     }
 }
 
-async fn run(shared: Arc<DeadLetters>, group: GroupId, mut posts: mpsc::UnboundedReceiver<Post>) {
-    if let Some(source) = shared.booted().await.and_then(|broker| Source::new(broker, group)) {
+async fn run(
+    shared: Arc<DeadLetters>,
+    group: GroupId,
+    record: Option<Arc<Stored<Queue>>>,
+    mut posts: mpsc::UnboundedReceiver<Post>,
+) {
+    let source = shared.booted().await.and_then(|broker| match &record {
+        Some(record) => Some(Source::of(broker, record)),
+        None => Source::new(broker, group),
+    });
+    if let Some(source) = source {
         serve(&shared, source, &mut posts).await;
     }
     posts.close();
@@ -191,7 +221,7 @@ struct Task<'a> {
 
 impl Task<'_> {
     async fn publish(&mut self, post: Post) {
-        let Post { reason, to, messages, pinned, waiting, posted_at } = post;
+        let Post { reason, to, messages, published, waiting, posted_at } = post;
         let mut unread = messages.len();
         let mut messages = messages.into_iter();
         while let Some(chunk) = self.source.load(&mut messages).await.filter(|chunk| !chunk.is_empty()) {
@@ -215,7 +245,8 @@ impl Task<'_> {
             self.session.flush();
         }
         unreadable(self.shared, self.source.group, reason, unread);
-        drop((pinned, waiting));
+        published();
+        drop(waiting);
     }
 
     fn try_publish(&mut self, rewritten: &Rewritten, reason: DeadReason, failed: u32) -> Result<(), DropCause> {

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use warren_metastore::projections::Routed;
+use warren_metastore::records::Queue;
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
@@ -41,8 +42,13 @@ impl Source {
     /// `None` if the queue is gone.
     pub fn new(broker: Arc<Broker>, group: GroupId) -> Option<Self> {
         let record = broker.metadata().queue_of_group(group)?;
-        let (vhost, name) = (record.vhost.clone(), record.name.clone());
-        Some(Source { broker, group, vhost, name, told: FxHashSet::default() })
+        Some(Source::of(broker, &record))
+    }
+
+    /// For a queue that may be gone.
+    pub fn of(broker: Arc<Broker>, queue: &Queue) -> Self {
+        let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
+        Source { broker, group: queue.group, vhost, name, told: FxHashSet::default() }
     }
 
     /// Reads the bodies of the first of `messages`, as many as are to be in memory at a time. `None` if that went wrong.
@@ -54,7 +60,7 @@ impl Source {
             bytes += message.body.len();
             chunk.push(message);
         }
-        if chunk.iter().any(|message| message.body.in_log().is_some()) {
+        if chunk.iter().any(|message| message.body.needs_read()) {
             let (entries, group) = (self.broker.entry_reader(), self.group);
             let loading = tokio::task::spawn_blocking(move || {
                 load_bodies(group, &mut chunk, &entries);
@@ -119,6 +125,6 @@ pub(super) fn queued(message: &Message, failed: u32) -> QueuedMessage {
 pub(super) fn stored(delivery: &Delivery) -> Option<Bytes> {
     match &delivery.body {
         Body::Here(container) => Some(container.clone()),
-        Body::InLog(_) | Body::Gone | Body::Unreadable => None,
+        Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => None,
     }
 }

@@ -10,6 +10,7 @@ use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_queues::quorum::{MV3, PriorityMode};
 
 use crate::error::BrokerError;
+use crate::feature_flags::FeatureFlags;
 use crate::policy::locator;
 
 /// How a queue type takes an argument.
@@ -17,6 +18,8 @@ use crate::policy::locator;
 enum Support {
     /// It means something, and is compared when the queue is declared again.
     Yes,
+    /// The same, once the feature flag `warren_0.2.0` says that every node acts on it.
+    Flagged,
     /// It is accepted and does nothing, as in RabbitMQ.
     Ignored,
     /// The type has it, Warren does not yet.
@@ -27,19 +30,19 @@ enum Support {
 
 /// Name, for classic, for quorum queues. Arguments that are not here are stored and mean nothing.
 const ARGUMENTS: &[(&str, Support, Support)] = {
-    use Support::{Ignored, No, NotYet, Yes};
+    use Support::{Flagged, Ignored, No, NotYet, Yes};
     &[
         ("x-queue-type", Yes, Yes),
-        ("x-expires", NotYet, Yes),
-        ("x-message-ttl", NotYet, Yes),
-        ("x-dead-letter-exchange", NotYet, Yes),
-        ("x-dead-letter-routing-key", NotYet, Yes),
+        ("x-expires", Flagged, Yes),
+        ("x-message-ttl", Flagged, Yes),
+        ("x-dead-letter-exchange", Flagged, Yes),
+        ("x-dead-letter-routing-key", Flagged, Yes),
         ("x-dead-letter-strategy", No, Yes),
-        ("x-max-length", NotYet, Yes),
-        ("x-max-length-bytes", NotYet, Yes),
-        ("x-overflow", NotYet, Yes),
-        ("x-max-priority", NotYet, No),
-        ("x-single-active-consumer", NotYet, Yes),
+        ("x-max-length", Flagged, Yes),
+        ("x-max-length-bytes", Flagged, Yes),
+        ("x-overflow", Flagged, Yes),
+        ("x-max-priority", Flagged, No),
+        ("x-single-active-consumer", Flagged, Yes),
         ("x-queue-mode", Ignored, No),
         ("x-queue-version", Yes, No),
         ("x-queue-leader-locator", Yes, Yes),
@@ -52,7 +55,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-delayed-retry-type", No, Yes),
         ("x-delayed-retry-min", No, Yes),
         ("x-delayed-retry-max", No, Yes),
-        ("x-consumer-timeout", No, Yes),
+        ("x-consumer-timeout", Flagged, Yes),
         ("x-consumer-disconnected-timeout", No, Yes),
         ("x-max-in-memory-length", No, Ignored),
         ("x-max-in-memory-bytes", No, Ignored),
@@ -104,7 +107,7 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
     for (name, value) in arguments.iter() {
         match support(kind, name) {
             None => {}
-            Some(Support::Yes | Support::Ignored) => check_value(name, value, arguments, queue)?,
+            Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
             Some(Support::NotYet) => {
                 return Err(invalid(name, queue, "not available in this version of Warren"));
             }
@@ -119,6 +122,12 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
         }
     }
     Ok(())
+}
+
+/// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
+pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Result<(), BrokerError> {
+    let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
+    flagged.try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))
 }
 
 /// Arguments whose meaning Warren does not have yet for the type.
@@ -139,6 +148,7 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
         | "x-max-in-memory-bytes"
         | "x-consumer-timeout"
         | "x-consumer-disconnected-timeout" => integer(name, value, queue, 0..=i64::MAX),
+        "x-max-priority" => integer(name, value, queue, 0..=u8::MAX.into()),
         "x-message-ttl" => integer(name, value, queue, 0..=MAX_EXPIRY),
         "x-expires" => integer(name, value, queue, 1..=MAX_EXPIRY),
         "x-delayed-retry-min" | "x-delayed-retry-max" => integer(name, value, queue, 1..=i64::MAX),
@@ -249,7 +259,9 @@ pub(super) fn equivalent(
     wanted: &FieldTable,
     queue: Named<'_>,
 ) -> Result<(), BrokerError> {
-    for (name, ..) in ARGUMENTS.iter().filter(|(name, ..)| support(kind, name) == Some(Support::Yes)) {
+    for (name, ..) in
+        ARGUMENTS.iter().filter(|(name, ..)| matches!(support(kind, name), Some(Support::Yes | Support::Flagged)))
+    {
         let (current, received) = (existing.get(name), wanted.get(name));
         let same = match (current, received) {
             (None, None) => true,
@@ -303,7 +315,7 @@ mod tests {
     #[test]
     fn an_argument_that_has_no_effect_yet_is_refused() {
         assert!(
-            error(QueueKind::Classic, &FieldTable::new().with("x-max-length", FieldValue::I64(5)))
+            error(QueueKind::Quorum, &FieldTable::new().with("x-member-placement-tag", FieldValue::text("a")))
                 .contains("not available")
         );
     }

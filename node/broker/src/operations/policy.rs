@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{
-    ApplyTo, Definition, GlobalParameter, OperatorPolicy, Parameter, Policy, QueueKind, Unknown, User, Vhost,
+    ApplyTo, Definition, GlobalParameter, OperatorPolicy, Parameter, Policy, Unknown, User, Vhost,
 };
 use warren_metastore::tree::{AbortCode, MetaError};
 
@@ -34,9 +34,6 @@ const MAX_CHANNELS: &str = "max-channels";
 pub(super) const MAX_QUEUES: &str = "max-queues";
 /// All limits of a user, where they are cleared.
 const ALL: &str = "all";
-
-/// Keys of policies that classic queues act upon in this version; all others wait for it.
-const CLASSIC: &[&str] = &["queue-leader-locator", "queue-master-locator", "queue-mode", "queue-version"];
 
 /// A policy to be, as it was asked for.
 #[derive(Debug, Clone)]
@@ -104,7 +101,6 @@ impl Broker {
         tracing::info!(
             ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
-        self.warn_of_classic_queues(&policy);
         Ok(())
     }
 
@@ -267,26 +263,6 @@ impl Broker {
                 Err(WriteError::Refused(MetaError::MismatchingNode { .. })) if attempts < ATTEMPTS => {}
                 Err(error) => return Err(SetError::of_write(error, name)),
             }
-        }
-    }
-
-    /// Classic queues do not act on policies yet, which nobody should find out by a full disk.
-    fn warn_of_classic_queues(&self, policy: &Policy) {
-        let view = self.metadata.projections().load();
-        let without_effect = policy.definition.keys().filter(|key| !CLASSIC.contains(&key.as_str()));
-        let keys: Vec<&String> = without_effect.collect();
-        let Some(vhost) = view.vhost(&policy.vhost).filter(|_| !keys.is_empty()) else { return };
-        let applies = |name: &str| {
-            let applied = vhost.policies().of_queue(name, QueueKind::Classic);
-            let mut both = applied.policy.iter().chain(&applied.operator_policy);
-            both.any(|applied| applied.record == *policy)
-        };
-        let queues = vhost.queues().filter(|q| q.kind == QueueKind::Classic && applies(&q.name)).count();
-        if queues > 0 {
-            tracing::warn!(
-                policy = %policy.name, vhost = %policy.vhost, queues, ?keys,
-                "the policy applies to classic queues, which do not act on these keys in this version of Warren"
-            );
         }
     }
 }

@@ -116,6 +116,7 @@ impl Broker {
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
         arguments::check(kind, &spec.arguments, named)?;
+        arguments::check_flags(kind, &spec.arguments, &self.flags)?;
         if kind == QueueKind::Quorum {
             check_quorum_flags(spec, named)?;
         }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use warren_metastore::records::Definition;
 use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_queues::classic;
 use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
 
 use super::LeaderLocator;
@@ -69,6 +70,27 @@ pub(crate) fn quorum_config(arguments: &FieldTable, policies: &Definition, defau
         single_active: sources.argument("single-active-consumer").and_then(FieldValue::as_bool).unwrap_or_default(),
         dead_letter: dead_letter(&sources),
         delayed_retry: delayed_retry(&sources),
+    }
+}
+
+/// The configuration of a classic queue's machine. `policies` is its [effective definition](super::merged).
+pub(crate) fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic::Config {
+    let sources = Sources { arguments, policies };
+    let shared = quorum_config(arguments, policies, &Config::default());
+    classic::Config {
+        max_length: shared.max_length,
+        max_length_bytes: shared.max_length_bytes,
+        overflow: match sources.argument_first("overflow") {
+            Some("reject-publish") => classic::Overflow::RejectPublish,
+            Some("reject-publish-dlx") => classic::Overflow::RejectPublishDlx,
+            _ => classic::Overflow::DropHead,
+        },
+        message_ttl_ms: shared.message_ttl_ms,
+        expires_ms: shared.expires_ms,
+        dead_letter: shared.dead_letter,
+        max_priority: sources.numbers("max-priority").0.and_then(|n| u8::try_from(n).ok()).unwrap_or(0),
+        single_active: shared.single_active,
+        consumer_timeout_ms: shared.consumer_timeout_ms,
     }
 }
 

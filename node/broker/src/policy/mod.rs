@@ -9,7 +9,9 @@ mod leader_locator;
 mod merge;
 mod priority_mode;
 
-pub(crate) use effective::{leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
+pub(crate) use effective::{
+    classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback,
+};
 pub(crate) use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;

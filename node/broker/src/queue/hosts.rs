@@ -11,7 +11,7 @@ use warren_raft::driver::{GroupSpec, GroupStatus, OpenError};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::runtime::{CreateError, Host, HostError};
 
-use super::classic_host::ClassicHost;
+use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
 use super::links::{Links, LocalQueues};
 use super::protocol::ToQueue;
@@ -118,6 +118,7 @@ impl QueueHosts {
     /// Flushes pending writes and stops the hosts' threads. Blocks.
     pub fn shutdown(&self) {
         self.quorum.shutdown();
+        self.classic.shutdown();
     }
 
     fn broadcast(&self, request: impl Fn() -> GroupRequest) {
@@ -185,9 +186,9 @@ impl Observer for QueueHosts {
 impl LocalQueues for QueueHosts {
     fn accept(&self, to: ToQueue) {
         let group = to.group;
-        if self.classic.contains(group) {
-            self.classic.accept(to);
-        } else if let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to)) {
+        if let Err(to) = self.classic.accept(to)
+            && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
+        {
             // There is no member here, or its mailbox is full. The session retries in either case.
             refuse(&self.links, self.me, to, None, self.quorum.has_group(group));
         }

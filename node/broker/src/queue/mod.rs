@@ -1,6 +1,6 @@
 //! Queues as sessions reach them.
 
-pub mod classic_host;
+pub mod classic;
 pub(crate) mod feature_usage;
 pub mod group;
 pub(crate) mod hosts;

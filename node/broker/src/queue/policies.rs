@@ -1,4 +1,4 @@
-//! Tells quorum queues that their policies changed.
+//! Tells queues that their policies changed.
 //!
 //! Whoever becomes a queue's leader compares the queue's configuration with what the metadata says, and does so again now and
 //! then ([`QuorumMachine`](super::group::QuorumMachine)). Most queues sleep, so a change of policies is brought to those
@@ -34,7 +34,10 @@ pub(crate) async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
     let mut known = Known::new();
     loop {
         changes.mark_unchanged();
-        let doubtful = doubtful(&hosts.metadata.projections().load(), &mut known);
+        let mut doubtful = doubtful(&hosts.metadata.projections().load(), &mut known);
+        for (queue, ..) in doubtful.extract_if(.., |(queue, ..)| !Capabilities::of(queue.kind).replicated) {
+            hosts.classic.reconfigure(queue.group);
+        }
         if !doubtful.is_empty() {
             may_grow.notify_one();
             hosts.tell(doubtful).await;
@@ -45,7 +48,7 @@ pub(crate) async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
     }
 }
 
-/// The quorum queues of the vhosts whose policies changed. From now on those of the view are known.
+/// The queues of the vhosts whose policies changed. From now on those of the view are known.
 fn doubtful(view: &View, known: &mut Known) -> Vec<Doubtful> {
     let mut found = Vec::new();
     let mut now = Known::new();
@@ -57,8 +60,7 @@ fn doubtful(view: &View, known: &mut Known) -> Vec<Doubtful> {
         if Arc::ptr_eq(&before, policies) || (before.is_empty() && policies.is_empty()) {
             continue;
         }
-        let quorum = vhost.queues().filter(|queue| Capabilities::of(queue.kind).replicated);
-        found.extend(quorum.map(|queue| (Arc::clone(queue), Arc::clone(&before), Arc::clone(policies))));
+        found.extend(vhost.queues().map(|queue| (Arc::clone(queue), Arc::clone(&before), Arc::clone(policies))));
     }
     *known = now;
     found

@@ -384,10 +384,18 @@ pub enum Body {
     Here(Bytes),
     /// To be read from this node's log.
     InLog(Reference),
+    /// To be read from a queue of this node, at this position.
+    InStore(Arc<dyn BodySource>, u64),
     /// It is no longer stored: the message was settled meanwhile.
     Gone,
     /// This node's log has it and cannot be read: whoever is to deliver it has to get it elsewhere.
     Unreadable,
+}
+
+/// A queue that keeps its messages outside the Raft log.
+pub trait BodySource: std::fmt::Debug + Send + Sync {
+    /// Replaces each [`Body::InStore`] by its content. Blocks on disk reads.
+    fn load(self: Arc<Self>, bodies: &mut [&mut Body]);
 }
 
 /// A queue's figures as its leader knows them.
@@ -421,6 +429,14 @@ pub struct QueueStats {
     pub delayed_until: Option<(u64, u64)>,
     /// Failed deliveries after which a message leaves the queue; `None` = none.
     pub delivery_limit: Option<u32>,
+    /// Messages that would not survive a restart.
+    pub transient: u64,
+    /// Bytes of their bodies.
+    pub transient_bytes: u64,
+    /// Messages whose content is in memory (classic queues).
+    pub in_memory: u64,
+    /// Bytes that they take there.
+    pub memory_bytes: u64,
 }
 
 /// One consumer of a queue.
@@ -449,6 +465,10 @@ pub fn load_bodies(group: GroupId, messages: &mut [Delivery], entries: &Arc<dyn 
 }
 
 fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>) {
+    let source = bodies.iter().find_map(|body| if let Body::InStore(source, _) = body { Some(source) } else { None });
+    if let Some(source) = source.cloned() {
+        return source.load(bodies);
+    }
     let mut indexes: Vec<u64> = bodies.iter().filter_map(|b| b.in_log()).map(Reference::index).collect();
     indexes.sort_unstable();
     indexes.dedup();
@@ -482,7 +502,7 @@ impl Body {
     pub fn len(&self) -> usize {
         match self {
             Body::Here(container) => container.len(),
-            Body::InLog(_) | Body::Gone | Body::Unreadable => 0,
+            Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => 0,
         }
     }
 
@@ -491,11 +511,16 @@ impl Body {
         self.len() == 0
     }
 
+    /// Whether it has yet to be read from storage.
+    pub fn needs_read(&self) -> bool {
+        matches!(self, Body::InLog(_) | Body::InStore(..))
+    }
+
     /// Where it is in the log, if it is only there.
     pub fn in_log(&self) -> Option<Reference> {
         match self {
             Body::InLog(reference) => Some(*reference),
-            Body::Here(_) | Body::Gone | Body::Unreadable => None,
+            Body::Here(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => None,
         }
     }
 }
@@ -512,8 +537,8 @@ impl QueueEvent {
     /// Whether a body has to be read before a client can have it.
     pub fn needs_bodies(&self) -> bool {
         match self {
-            QueueEvent::Deliver { messages, .. } => messages.iter().any(|m| m.body.in_log().is_some()),
-            QueueEvent::Replied { reply: QueueReply::Got { message, .. }, .. } => message.body.in_log().is_some(),
+            QueueEvent::Deliver { messages, .. } => messages.iter().any(|m| m.body.needs_read()),
+            QueueEvent::Replied { reply: QueueReply::Got { message, .. }, .. } => message.body.needs_read(),
             _ => false,
         }
     }

@@ -153,6 +153,10 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
             next_delayed_at: stats.delayed_until.map(|(next, _)| next),
             last_delayed_at: stats.delayed_until.map(|(_, last)| last),
             delivery_limit: stats.delivery_limit,
+            transient: stats.transient,
+            transient_bytes: stats.transient_bytes,
+            in_memory: stats.in_memory,
+            memory_bytes: stats.memory_bytes,
             consumer_infos: stats
                 .consumers
                 .into_iter()
@@ -175,7 +179,7 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
 fn container(body: Body) -> Bytes {
     match body {
         Body::Here(bytes) => bytes,
-        Body::InLog(_) | Body::Gone | Body::Unreadable => Bytes::new(),
+        Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => Bytes::new(),
     }
 }
 
@@ -241,6 +245,10 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                     .collect(),
                 delayed_until: s.next_delayed_at.zip(s.last_delayed_at),
                 delivery_limit: s.delivery_limit,
+                transient: s.transient,
+                transient_bytes: s.transient_bytes,
+                in_memory: s.in_memory,
+                memory_bytes: s.memory_bytes,
                 consumers: s
                     .consumer_infos
                     .into_iter()

@@ -148,9 +148,7 @@ impl Broker {
         for queue in self.metadata.queues() {
             self.follow_members(queue.group).await;
         }
-        for group in self.classic.groups().into_iter().filter(|group| !self.exists(*group)) {
-            self.classic.stop(group);
-        }
+        self.classic.quarantine_unknown();
         self.quarantine_unknown(settled).await;
     }
 }

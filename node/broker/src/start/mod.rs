@@ -60,6 +60,7 @@ impl Broker {
 
         progress("recovering");
         let (meta_store, queue_store) = stores::open(&boot.config).await?;
+        let classic_store = stores::open_classic(&boot.config).await?;
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
@@ -67,7 +68,7 @@ impl Broker {
         boot.metadata.observe(Arc::new(supervisor.clone()));
         stores::watch_corruption(&meta_store, &queue_store, &quarantine, supervisor);
         let meta_host = raft::start_metadata_host(&boot, meta_store.clone())?;
-        let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), &quarantine)?;
+        let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), classic_store, &quarantine)?;
         boot.metadata.connect(meta_host.clone(), boot.transport.clone());
         let router = queues::connect(&boot, &hosts);
         raft::receive_frames(&boot.transport, &meta_host, &hosts);
@@ -93,6 +94,7 @@ impl Broker {
         broker.flags.agree().await?;
         broker.tasks.spawn("feature flags", Arc::clone(&broker.flags), FeatureFlags::look_after);
         progress("starting queues");
+        broker.classic.serve(leftovers.iter().copied());
         broker.compare_queues(false).await;
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);

@@ -14,7 +14,7 @@ use super::{Boot, StartError, raft};
 use crate::dead_letter::DeadLetters;
 use crate::fault_injection::Fault;
 use crate::operations::forget::Unreachable;
-use crate::queue::classic_host::ClassicHost;
+use crate::queue::classic::{self, ClassicHost};
 use crate::queue::group::GroupContext;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
@@ -34,6 +34,7 @@ pub(super) struct QueueReports {
 pub(super) fn start_hosts(
     boot: &Boot,
     store: Arc<dyn LogStore>,
+    (classic_store, recovered): (warren_classic_store::Store, classic::Machines),
     quarantine: &Quarantine,
 ) -> Result<(Arc<QueueHosts>, QueueReports), StartError> {
     let Boot { config, sessions, metadata, transport, .. } = boot;
@@ -67,7 +68,17 @@ pub(super) fn start_hosts(
             quarantine.note_damage(unopened.record.group);
         }
     }
-    let classic = Arc::new(ClassicHost::new(me, Arc::clone(&links), metadata.clone(), last_consumer_left));
+    let context = classic::Context {
+        me,
+        store: classic_store,
+        links: Arc::clone(&links),
+        metadata: metadata.clone(),
+        flags: Arc::clone(&boot.flags),
+        dead_letters: Arc::clone(&groups.dead_letters),
+        runtime: Handle::current(),
+        abandoned: last_consumer_left,
+    };
+    let classic = Arc::new(ClassicHost::new(context, recovered));
 
     let incarnation = boot.identity.incarnation;
     let hosts = Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, groups });

@@ -1,9 +1,10 @@
-//! Opens and maintains the Raft log databases.
+//! Opens and maintains the Raft log databases and the store of classic queues.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use warren_classic_store as classic_store;
 use warren_raft::log_store::{LogStore, StoreError};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
@@ -12,6 +13,7 @@ use crate::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
 use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
+use crate::queue::classic;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_supervisor::QueueChange;
 
@@ -49,6 +51,21 @@ pub(super) async fn open(config: &NodeConfig) -> Result<(Arc<RocksStore>, Arc<Ro
     });
     let (metadata, queues) = opened.await.map_err(|e| StoreError::Read(e.to_string()))??;
     Ok((Arc::new(metadata), Arc::new(queues)))
+}
+
+/// Opens the store of classic queues and recovers them.
+pub(super) async fn open_classic(config: &NodeConfig) -> Result<(classic_store::Store, classic::Machines), StoreError> {
+    let path = config.data.join("classic");
+    let fsync = config.classic_fsync && !config.faults.has(Fault::NoFsync);
+    let settings = classic_store::StoreConfig { fsync, ..Default::default() };
+    let opened = tokio::task::spawn_blocking(move || {
+        classic::recover(&path, settings, |error| log_write_failed("classic", StoreError::Write(error.to_string())))
+    });
+    opened.await.map_err(|e| StoreError::Read(e.to_string()))?.map_err(|error| match error {
+        classic_store::StoreError::Io { .. } => StoreError::Read(error.to_string()),
+        classic_store::StoreError::Corrupt { .. } => StoreError::Corrupt(error.to_string()),
+        classic_store::StoreError::UnknownFormat { .. } => StoreError::Newer(error.to_string()),
+    })
 }
 
 /// Has members with corrupt data stopped and replaced. Corrupt metadata exits the process.

@@ -117,6 +117,9 @@ impl Run<'_> {
             let idle = idle.join(", ");
             return left_out(format!("{} queues do not have {idle} in this version", kind.name()));
         }
+        if let Err(error) = arguments::check_flags(kind, &spec.arguments, &self.broker.flags) {
+            return left_out(error.to_string());
+        }
         arguments::check(kind, &spec.arguments, named).map_err(|error| error.to_string())?;
         if kind == QueueKind::Quorum {
             check_quorum_flags(&spec, named).map_err(|error| error.to_string())?;

@@ -22,6 +22,10 @@ impl QuorumMachine {
             by_priority: self.queue.ready_by_priority().collect(),
             delayed_until: self.queue.delayed_until(),
             delivery_limit: self.queue.config().delivery_limit,
+            transient: 0,
+            transient_bytes: 0,
+            in_memory: 0,
+            memory_bytes: 0,
             consumers: self
                 .queue
                 .consumers()

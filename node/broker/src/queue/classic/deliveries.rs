@@ -1,0 +1,126 @@
+//! Getting messages, with their content, to consumers and to the dead-letter exchange.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_classic_store::{Reader, StoreError};
+use warren_proto::ids::Reference;
+use warren_queues::classic::{Assigned, Machine};
+use warren_queues::{ConsumerId, ConsumerRef, Deliver};
+
+use super::queue::{ClassicQueue, State};
+use crate::dead_letter::Treatment;
+use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
+
+/// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
+const EAGER_BYTES: usize = 2 << 20;
+/// Bytes of messages that are being dead-lettered at a time.
+const DEAD_LETTER_BYTES: usize = 1 << 20;
+/// Pause after a failed read: the session asks again at once.
+const READ_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Attaches content to messages where that is cheap, and otherwise says where it is.
+pub(super) struct Bodies<'a> {
+    queue: &'a Arc<ClassicQueue>,
+    reader: Reader<'a>,
+    budget: usize,
+}
+
+impl Bodies<'_> {
+    pub fn delivery(&mut self, Assigned { msg_id, entry }: Assigned) -> Delivery {
+        let size = entry.size() as usize;
+        let cached = if size <= self.budget.min(DELIVERY_BYTES) { self.reader.cached(entry.position) } else { None };
+        // The neighbours of a message that is not cached are not either, as a rule.
+        self.budget = if cached.is_some() { self.budget - size } else { 0 };
+        let body = cached.map_or_else(|| Body::InStore(self.queue.clone(), entry.position), Body::Here);
+        Delivery { msg_id, acquired_count: entry.redelivered.into(), delivery_count: entry.delivery_count, body }
+    }
+}
+
+impl ClassicQueue {
+    pub(super) fn bodies<'a>(self: &'a Arc<Self>) -> Bodies<'a> {
+        Bodies { queue: self, reader: self.cx.store.reader(self.record.group), budget: EAGER_BYTES }
+    }
+
+    pub(super) fn deliver(&self, deliver: Deliver<Assigned>, bodies: &mut Bodies<'_>) {
+        if self.cx.links.is_crowded(deliver.session.node) {
+            bodies.budget = 0;
+        }
+        let mut rest = &deliver.messages[..];
+        while !rest.is_empty() {
+            let mut room = Room::new(DELIVERY_BYTES);
+            let (now, later) = rest.split_at(rest.iter().take_while(|message| room.take(message.entry.size())).count());
+            let messages = now.iter().map(|message| bodies.delivery(*message)).collect();
+            let (tag, key) = (deliver.tag.clone(), Reference(deliver.key.0));
+            self.send(deliver.session, QueueEvent::Deliver { tag, key, messages, again: false });
+            rest = later;
+        }
+    }
+
+    /// Sends what a consumer holds again, as far as one event goes.
+    pub(super) fn redeliver(self: &Arc<Self>, machine: &Machine, id: ConsumerId, from_msg_id: u64) {
+        let consumer = ConsumerRef::Id(id.clone());
+        let key = Reference(machine.subscription(&consumer).map_or(0, |key| key.0));
+        let (mut room, mut bodies) = (Room::new(DELIVERY_BYTES), self.bodies());
+        let held = machine.held(&consumer, from_msg_id).take_while(|message| room.take(message.entry.size()));
+        let messages = held.map(|message| bodies.delivery(message)).collect();
+        self.send(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
+    }
+
+    /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until they are published.
+    pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State, bodies: &mut Bodies<'_>) {
+        while state.machine.has_dead_letters() && state.dead_lettering.is_empty() && !self.cx.dead_letters.is_stopping()
+        {
+            let mut room = Room::new(DEAD_LETTER_BYTES);
+            let Some((reason, entries)) = state.machine.take_dead_letters(|entry| room.take(entry.size())) else {
+                return;
+            };
+            let positions = entries.iter().map(|entry| entry.position).collect();
+            let Some(to) = &state.machine.config().dead_letter else {
+                // The policy was cleared while they waited.
+                self.cx.dead_letters.count(reason, Treatment::Disabled, entries.len() as u64);
+                self.cx.store.remove(self.record.group, &positions);
+                continue;
+            };
+            state.dead_lettering = positions;
+            let messages = entries.into_iter().map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect();
+            let queue = Arc::clone(self);
+            let published = move || {
+                let (store, group) = (&queue.cx.store, queue.record.group);
+                queue.update(|state, _| store.remove(group, &std::mem::take(&mut state.dead_lettering)));
+            };
+            state.outlet.publish_then(&self.cx.dead_letters, self.record.group, reason, to, messages, published);
+        }
+    }
+}
+
+impl BodySource for ClassicQueue {
+    fn load(self: Arc<Self>, bodies: &mut [&mut Body]) {
+        let mut reader = self.cx.store.reader(self.record.group);
+        let (mut lost, mut corruption, mut failure) = (Vec::new(), None, None);
+        for body in bodies {
+            let Body::InStore(_, position) = **body else { continue };
+            **body = match reader.read(position) {
+                Ok(content) => content.map_or(Body::Gone, Body::Here),
+                Err(error @ StoreError::Corrupt { .. }) => {
+                    lost.push(position);
+                    corruption = Some(error);
+                    Body::Gone
+                }
+                Err(error) => {
+                    failure = Some(error);
+                    Body::Unreadable
+                }
+            };
+        }
+        let (queue, vhost) = (&*self.record.name, &*self.record.vhost);
+        if let Some(error) = corruption {
+            tracing::error!(queue, vhost, messages = lost.len(), %error, "dropped corrupt messages");
+            self.update(|state, _| state.machine.forget(&lost, &mut state.events));
+        }
+        if let Some(error) = failure {
+            tracing::error!(queue, vhost, %error, "failed to read messages");
+            std::thread::sleep(READ_BACKOFF);
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Starts, finds and stops classic queues.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use rustc_hash::FxHashMap;
+use warren_classic_store::{Recovered, Store, StoreConfig, StoreError, StoreStats};
+use warren_metastore::records::Queue;
+use warren_proto::amqp091::FieldTable;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queues::classic::{Config, Machine};
+
+use super::context::{Context, now_ms};
+use super::queue::{ClassicQueue, State};
+use crate::policy;
+use crate::queue::protocol::{QueueEvent, ToQueue};
+use crate::random::random_u64;
+
+/// A peer that is unreachable for less than this costs publishers nothing but the wait.
+const SHORT_OUTAGE: Duration = Duration::from_secs(2);
+
+/// Queues as the store has them, by group.
+pub(crate) type Machines = FxHashMap<GroupId, Machine>;
+
+/// Opens the store and rebuilds its queues. Blocks.
+pub(crate) fn recover(
+    path: &Path,
+    config: StoreConfig,
+    on_failure: impl FnOnce(StoreError) + Send + 'static,
+) -> Result<(Store, Machines), StoreError> {
+    let mut machines = Machines::default();
+    let restore = |Recovered { queue, entries, next_position }: Recovered<'_>| {
+        machines.entry(queue).or_insert_with(new_machine).restore(entries, next_position);
+    };
+    Ok((Store::open(path, config, restore, on_failure)?, machines))
+}
+
+fn new_machine() -> Machine {
+    // Half of all consumer keys are left to count through.
+    Machine::new(now_ms(), random_u64() >> 1)
+}
+
+#[derive(Default)]
+struct Queues {
+    /// From the end of boot to shutdown. Outside of that no queue runs, and sessions are told to retry.
+    serving: bool,
+    running: FxHashMap<GroupId, Arc<ClassicQueue>>,
+    /// Wait for the metadata to say what they are.
+    recovered: Machines,
+}
+
+/// The classic queues of this node.
+pub struct ClassicHost {
+    cx: Arc<Context>,
+    queues: RwLock<Queues>,
+    /// Peers that are unreachable, and since when.
+    unreachable: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl ClassicHost {
+    pub(crate) fn new(cx: Context, recovered: Machines) -> Self {
+        let queues = RwLock::new(Queues { recovered, ..Queues::default() });
+        ClassicHost { cx: Arc::new(cx), queues, unreachable: Mutex::default() }
+    }
+
+    /// Lets queues start. The metadata has to be current: they act on their policies at once. `retired`: transient
+    /// queues of the last process whose records could not be deleted yet.
+    pub(crate) fn serve(&self, retired: impl Iterator<Item = GroupId>) {
+        self.queues.write().serving = true;
+        for group in retired {
+            self.start(group);
+            self.retire(group);
+        }
+        if let Err(reason) = self.cx.flags.require_warren_0_2("keeping classic queue messages across a restart") {
+            tracing::warn!("{reason}");
+        }
+    }
+
+    /// Starts a queue with the messages that the store has of it. One that is running checks its policies.
+    pub(crate) fn start(&self, group: GroupId) {
+        // The metadata is read under the lock, so that neither a deletion nor a new policy is missed.
+        let mut queues = self.queues.write();
+        if !queues.serving || queues.running.contains_key(&group) {
+            drop(queues);
+            return self.reconfigure(group);
+        }
+        let Some(record) = self.cx.metadata.queue_of_group(group) else { return };
+        let mut machine = queues.recovered.remove(&group).unwrap_or_else(new_machine);
+        machine.configure(now_ms(), self.config_of(&record));
+        let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
+        queues.running.insert(group, Arc::clone(&queue));
+        drop(queues);
+        queue.update(|_, _| {});
+    }
+
+    /// Applies the queue's current policies.
+    pub(crate) fn reconfigure(&self, group: GroupId) {
+        if let Some(queue) = self.get(group) {
+            queue.update(|state, now_ms| state.machine.configure(now_ms, self.config_of(&queue.record)));
+        }
+    }
+
+    fn config_of(&self, queue: &Queue) -> Config {
+        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+        let policies = self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind);
+        policy::classic_config(&arguments, &policy::merged(&policies))
+    }
+
+    /// The queue was deleted: tells its sessions and deletes its messages.
+    pub(crate) fn stop(&self, group: GroupId) {
+        let mut queues = self.queues.write();
+        let (running, recovered) = (queues.running.remove(&group), queues.recovered.remove(&group));
+        drop(queues);
+        if let Some(queue) = running {
+            queue.delete();
+        } else if recovered.is_some() {
+            self.cx.store.delete_queue(group);
+        }
+    }
+
+    /// Stops the queues that the metadata lacks although their deletion was not seen. Their messages are quarantined.
+    pub(crate) fn quarantine_unknown(&self) {
+        let is_unknown = |group: &GroupId| !self.cx.metadata.has_queue(*group);
+        let unknown: Vec<GroupId> = {
+            let queues = self.queues.read();
+            queues.running.keys().chain(queues.recovered.keys()).copied().filter(is_unknown).collect()
+        };
+        for group in unknown {
+            let segments = self.cx.store.quarantine_queue(group);
+            if segments > 0 {
+                tracing::warn!(%group, segments, "quarantined the messages of a classic queue that no longer exists");
+            }
+            self.stop(group);
+        }
+    }
+
+    /// Until its record is deleted, the queue keeps nothing and takes no consumers. Publishes are confirmed, as they
+    /// are when a queue is deleted meanwhile.
+    pub(crate) fn retire(&self, group: GroupId) {
+        if let Some(queue) = self.get(group) {
+            queue.update(|state, _| state.retire());
+        }
+    }
+
+    /// Carries out a session's request, or returns it if no such queue runs here.
+    pub(crate) fn accept(&self, to: ToQueue) -> Result<(), ToQueue> {
+        match self.get(to.group) {
+            Some(queue) => queue.accept(to),
+            None => Err(to),
+        }
+    }
+
+    /// Disk and memory that the messages of all classic queues take.
+    pub fn store_stats(&self) -> StoreStats {
+        self.cx.store.stats()
+    }
+
+    /// A peer became unreachable: what its sessions hold is requeued, and they get nothing until it is back.
+    pub(crate) fn node_down(&self, node: NodeId) {
+        self.unreachable.lock().insert(node, Instant::now());
+        self.update_queues_of(node, |_, state, now_ms| state.machine.node_down(now_ms, node, &mut state.events));
+    }
+
+    /// Whether a peer has been unreachable for longer than a short outage.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        self.unreachable.lock().get(&node).is_some_and(|since| since.elapsed() >= SHORT_OUTAGE)
+    }
+
+    /// A peer is reachable again, or traffic to it may be lost. Its sessions ask for what they missed, and the peer
+    /// reports those that have ended.
+    pub(crate) fn node_up(&self, node: NodeId) {
+        self.unreachable.lock().remove(&node);
+        self.update_queues_of(node, |queue, state, _| {
+            for session in state.sessions.iter().filter(|session| session.node == node) {
+                queue.send(*session, QueueEvent::LeaderChanged);
+            }
+            state.machine.node_up(node);
+        });
+    }
+
+    /// Ends the sessions of peers that are unreachable and have left the cluster.
+    pub(crate) fn end_those_that(&self, have_left: impl Fn(NodeId) -> bool) {
+        let gone: Vec<_> = self.unreachable.lock().extract_if(.., |node, _| have_left(*node)).collect();
+        for (node, _) in gone {
+            self.update_queues_of(node, |_, state, now_ms| state.machine.node_gone(now_ms, node, &mut state.events));
+        }
+    }
+
+    /// Stops all queues and closes the store. Blocks.
+    pub(crate) fn shutdown(&self) {
+        let Queues { running, recovered, .. } = std::mem::take(&mut *self.queues.write());
+        let mut delivered: Vec<_> = running.iter().map(|(group, queue)| (*group, queue.close())).collect();
+        delivered.extend(recovered.iter().map(|(group, machine)| (*group, machine.delivered_positions().collect())));
+        if let Err(error) = self.cx.store.close(delivered) {
+            tracing::error!(%error, "failed to close the classic queue store");
+        }
+    }
+
+    fn get(&self, group: GroupId) -> Option<Arc<ClassicQueue>> {
+        self.queues.read().running.get(&group).cloned()
+    }
+
+    fn update_queues_of(&self, node: NodeId, change: impl Fn(&ClassicQueue, &mut State, u64)) {
+        let all: Vec<_> = self.queues.read().running.values().cloned().collect();
+        for queue in all {
+            queue.update(|state, now_ms| {
+                if state.sessions.iter().any(|session| session.node == node) {
+                    change(&queue, state, now_ms);
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Enqueuing, storing and confirming publishes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use smallvec::SmallVec;
+use warren_classic_store::NewMessage;
+use warren_proto::ids::SessionRef;
+use warren_proto::message::head_is_durable;
+use warren_queues::Origin;
+use warren_queues::classic::{Content, Published};
+
+use super::queue::{ClassicQueue, State};
+use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
+
+/// First and last sequence number of each run of publishes with the same outcome.
+type Outcomes = SmallVec<[(u64, u64, EnqueueOutcome); 1]>;
+
+impl ClassicQueue {
+    /// Takes messages with consecutive sequence numbers from `first` on.
+    pub(super) fn publish(self: &Arc<Self>, state: &mut State, now_ms: u64, first: Origin, messages: &[QueuedMessage]) {
+        // Until the flag is enabled the node may be rolled back to a release that does not read the store.
+        let durable_queue = self.record.durable && self.cx.flags.has_warren_0_2();
+        let (mut outcomes, mut content) = (Outcomes::new(), Vec::with_capacity(messages.len()));
+        for (seq, QueuedMessage { head, body, traits }) in (first.seq..).zip(messages) {
+            let (origin, durable) = (Some(Origin { seq, ..first }), durable_queue && head_is_durable(head));
+            let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
+            let outcome = match state.machine.publish(now_ms, origin, message, traits, &mut state.events) {
+                Published::Enqueued(entry) => {
+                    content.push(NewMessage { entry, head, body });
+                    EnqueueOutcome::Enqueued
+                }
+                Published::DeadLettered(entry) => {
+                    content.push(NewMessage { entry, head, body });
+                    EnqueueOutcome::Rejected
+                }
+                Published::Duplicate => EnqueueOutcome::Enqueued,
+                Published::Rejected => EnqueueOutcome::Rejected,
+                Published::OutOfSequence { .. } => EnqueueOutcome::OutOfSequence,
+                Published::UnknownEnqueuer => EnqueueOutcome::UnknownEnqueuer,
+            };
+            match outcomes.last_mut() {
+                Some((_, last_seq, same)) if *same == outcome => *last_seq = seq,
+                _ => outcomes.push((seq, seq, outcome)),
+            }
+            // A message that a consumer takes at once leaves room for the next one.
+            state.advance(now_ms);
+        }
+        let must_wait = self.cx.store.append(self.record.group, &content);
+        if !must_wait && self.awaiting_writes.load(Ordering::Acquire) == 0 {
+            return self.confirm(first.session, outcomes);
+        }
+        self.awaiting_writes.fetch_add(1, Ordering::Relaxed);
+        let queue = Arc::clone(self);
+        self.cx.store.after_writes(move || {
+            queue.confirm(first.session, outcomes);
+            queue.awaiting_writes.fetch_sub(1, Ordering::Release);
+        });
+    }
+
+    fn confirm(&self, session: SessionRef, outcomes: Outcomes) {
+        for (first_seq, last_seq, outcome) in outcomes {
+            self.send(session, QueueEvent::Enqueued { first_seq, last_seq, outcome });
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! One running queue: its life cycle, its timer, and the events of its machine.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+use warren_metastore::records::{Queue, Stored};
+use warren_proto::ids::{Reference, SessionRef};
+use warren_queues::classic::{Event, Events, Machine};
+use warren_queues::{MsgIds, RecentPurges};
+
+use super::context::{Context, now_ms};
+use crate::dead_letter::{Outlet, Treatment};
+use crate::queue::protocol::{QueueEvent, ToSession};
+
+/// A deleted queue with more messages is emptied on another thread than the metadata's.
+const LONG_QUEUE: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum Phase {
+    #[default]
+    Running,
+    /// Its record is about to be deleted; nothing can revive it.
+    Retired,
+    /// Only pending dead letters and deliveries keep it.
+    Deleted,
+    /// The node stops.
+    Closed,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub machine: Machine,
+    pub events: Events,
+    pub phase: Phase,
+    /// Sessions that publish or consume here.
+    pub sessions: BTreeSet<SessionRef>,
+    pub purges: RecentPurges,
+    pub outlet: Outlet,
+    /// The positions that the outlet is dead-lettering.
+    pub dead_lettering: MsgIds,
+    timer: Option<Timer>,
+}
+
+impl State {
+    pub fn retire(&mut self) {
+        self.phase = self.phase.max(Phase::Retired);
+    }
+
+    /// Does what follows from the last operation, as far as the machine goes.
+    pub fn advance(&mut self, now_ms: u64) {
+        if self.phase != Phase::Running {
+            self.machine.purge();
+        }
+        self.machine.advance(now_ms, &mut self.events);
+        while self.machine.work_owed() {
+            self.machine.advance(now_ms, &mut self.events);
+        }
+    }
+}
+
+struct Timer {
+    due_ms: u64,
+    task: AbortHandle,
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+pub(super) struct ClassicQueue {
+    pub cx: Arc<Context>,
+    pub record: Arc<Stored<Queue>>,
+    pub state: Mutex<State>,
+    /// Requests whose confirms wait for the store. Later confirms must not overtake them.
+    pub awaiting_writes: AtomicUsize,
+}
+
+impl ClassicQueue {
+    pub fn new(cx: Arc<Context>, record: Arc<Stored<Queue>>, machine: Machine) -> Arc<Self> {
+        let state = Mutex::new(State { machine, outlet: Outlet::outliving(Arc::clone(&record)), ..State::default() });
+        Arc::new(ClassicQueue { cx, record, state, awaiting_writes: AtomicUsize::new(0) })
+    }
+
+    /// Changes the state at the current time, and does what follows.
+    pub fn update(self: &Arc<Self>, change: impl FnOnce(&mut State, u64)) {
+        let state = &mut *self.state.lock();
+        if state.phase != Phase::Closed {
+            let now_ms = now_ms();
+            change(state, now_ms);
+            self.follow_up(state, now_ms);
+        }
+    }
+
+    /// Advances the machine and carries out what it asks for.
+    pub fn follow_up(self: &Arc<Self>, state: &mut State, now_ms: u64) {
+        state.advance(now_ms);
+        let mut unused = state.machine.expires_at().is_some_and(|due_ms| due_ms <= now_ms);
+        let mut bodies = self.bodies();
+        for event in state.events.drain() {
+            match event {
+                Event::Deliver(deliver) => self.deliver(deliver, &mut bodies),
+                Event::Monitor(session) => _ = state.sessions.insert(session),
+                Event::Demonitor(session) => _ = state.sessions.remove(&session),
+                Event::Dropped { reason, count } => self.cx.dead_letters.count(reason, Treatment::Disabled, count),
+                Event::TimedOut { consumer, key, ids, dequeue } => {
+                    let event = QueueEvent::Released { tag: consumer.tag, key: Reference(key.0), ids, dequeue };
+                    self.send(consumer.session, event);
+                }
+                Event::LastConsumerGone => {
+                    unused |= self.record.auto_delete && state.machine.consumers().next().is_none();
+                }
+            }
+        }
+        if unused && state.phase == Phase::Running {
+            state.retire();
+            state.machine.purge();
+            let _ = self.cx.abandoned.send(self.record.group);
+        }
+        self.remove_content(state);
+        self.dead_letter(state, &mut bodies);
+        self.arm_timer(state, now_ms);
+    }
+
+    /// Removes the messages that have left the machine from the store.
+    pub fn remove_content(&self, state: &mut State) {
+        let removed = state.machine.take_removed();
+        if !removed.is_empty() {
+            self.cx.store.remove(self.record.group, &removed);
+        }
+    }
+
+    /// A timer that goes off early does no harm, so it is set again only when something is due sooner.
+    fn arm_timer(self: &Arc<Self>, state: &mut State, now_ms: u64) {
+        let Some(due_ms) = state.machine.next_timer().filter(|_| state.phase == Phase::Running) else { return };
+        if state.timer.as_ref().is_some_and(|timer| timer.due_ms <= due_ms) {
+            return;
+        }
+        let queue = Arc::downgrade(self);
+        let task = self.cx.runtime.spawn(async move {
+            tokio::time::sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))).await;
+            if let Some(queue) = queue.upgrade() {
+                queue.update(|state, _| state.timer = None);
+            }
+        });
+        state.timer = Some(Timer { due_ms, task: task.abort_handle() });
+    }
+
+    pub fn send(&self, session: SessionRef, event: QueueEvent) {
+        self.cx.links.to_session(ToSession { session, group: self.record.group, leader: self.cx.me, event });
+    }
+
+    /// Tells the sessions that the queue is gone, and drops its ready messages.
+    pub fn delete(self: Arc<Self>) {
+        let mut state = self.state.lock();
+        state.phase = Phase::Deleted;
+        state.sessions.iter().for_each(|session| self.send(*session, QueueEvent::Eol));
+        if state.machine.overview().messages > LONG_QUEUE {
+            let queue = Arc::clone(&self);
+            self.cx.runtime.spawn_blocking(move || queue.update(|_, _| {}));
+        } else {
+            self.follow_up(&mut state, now_ms());
+        }
+    }
+
+    /// Freezes the queue, and returns the positions that consumers may have seen.
+    pub fn close(&self) -> MsgIds {
+        let mut state = self.state.lock();
+        state.phase = Phase::Closed;
+        let mut delivered = std::mem::take(&mut state.dead_lettering);
+        state.machine.delivered_positions().for_each(|position| delivered.push(position));
+        delivered
+    }
+}
+
+impl Drop for ClassicQueue {
+    fn drop(&mut self) {
+        if self.state.get_mut().phase == Phase::Deleted {
+            self.cx.store.delete_queue(self.record.group);
+        }
+    }
+}
+
+impl std::fmt::Debug for ClassicQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ClassicQueue").field(&self.record.name).finish()
+    }
+}

@@ -1,0 +1,150 @@
+//! Translates the requests of sessions for the machine, and its replies back.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_proto::ids::{Reference, SessionRef};
+use warren_queues::classic::{Attach, ConsumerTimeout, Response};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
+
+use super::context::now_ms;
+use super::queue::{ClassicQueue, Phase, State};
+use super::stats::stats;
+use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
+
+impl ClassicQueue {
+    /// Carries out a request item by item, or returns it if the queue has stopped.
+    pub(super) fn accept(self: &Arc<Self>, to: ToQueue) -> Result<(), ToQueue> {
+        let state = &mut *self.state.lock();
+        if state.phase >= Phase::Deleted {
+            return Err(to);
+        }
+        let (now_ms, session) = (now_ms(), to.from);
+        // The timer may be late.
+        state.advance(now_ms);
+        for item in to.items {
+            match item {
+                QueueItem::Publishes { first_seq, messages } => {
+                    self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages);
+                }
+                QueueItem::Command { correlation, request } => {
+                    let response = execute(state, now_ms, session, request);
+                    self.reply(state, session, correlation, response);
+                }
+                QueueItem::Stat { correlation, renew: true } if state.phase == Phase::Retired => {
+                    self.reply(state, session, correlation, Response::NotFound);
+                }
+                QueueItem::Stat { correlation, renew } => {
+                    let mut stats = stats(&state.machine);
+                    if renew {
+                        state.machine.renew(now_ms);
+                    } else {
+                        (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
+                    }
+                    self.send(session, QueueEvent::Stats { correlation, stats });
+                }
+                QueueItem::Redeliver { tag, from_msg_id } => {
+                    self.redeliver(&state.machine, ConsumerId { session, tag }, from_msg_id);
+                }
+                QueueItem::Ended => state.machine.session_down(now_ms, session, &mut state.events),
+            }
+            self.follow_up(state, now_ms);
+        }
+        Ok(())
+    }
+
+    fn reply(self: &Arc<Self>, state: &mut State, session: SessionRef, correlation: u64, response: Response) {
+        let reply = match response {
+            Response::Purged { count: count @ 1.. } if self.record.durable => {
+                // Purged messages must not come back with a crash.
+                self.remove_content(state);
+                let (queue, reply) = (Arc::clone(self), QueueReply::Purged { count });
+                let send = move || queue.send(session, QueueEvent::Replied { correlation, reply });
+                return self.cx.store.after_removals(send);
+            }
+            Response::Purged { count } => QueueReply::Purged { count },
+            Response::Attached { key, .. } => QueueReply::Attached { key: Reference(key.0) },
+            Response::Got { key, message, ready } => {
+                QueueReply::Got { key: Reference(key.0), message: self.bodies().delivery(message), ready }
+            }
+            Response::Empty => QueueReply::Empty,
+            Response::NotFound => QueueReply::NotFound,
+            Response::ExclusiveUse => QueueReply::ExclusiveUse,
+            Response::Registered { blocked, .. } => QueueReply::Registered { reject: blocked },
+            Response::SingleActive => QueueReply::SingleActive,
+            Response::Ok | Response::Cancelled { .. } | Response::Retried { .. } => QueueReply::Done,
+            Response::Unsupported
+            | Response::AlreadyApplied
+            | Response::IdInUse
+            | Response::OutOfSequence { .. }
+            | Response::UnknownEnqueuer => QueueReply::Unsupported,
+        };
+        self.send(session, QueueEvent::Replied { correlation, reply });
+    }
+}
+
+fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRequest) -> Response {
+    let State { machine, events, purges, phase, .. } = state;
+    match request {
+        QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. } | QueueRequest::Probe
+            if *phase == Phase::Retired =>
+        {
+            Response::NotFound
+        }
+        QueueRequest::Attach {
+            tag,
+            no_ack,
+            exclusive,
+            prefetch,
+            priority,
+            arguments,
+            user,
+            timeout_ms,
+            default_timeout_ms,
+        } => {
+            let meta = ConsumerMeta { ack: !no_ack, args: arguments, username: Bytes::from(user) };
+            let attach = Attach { consumer: ConsumerId { session, tag }, exclusive, prefetch, priority, meta };
+            machine.attach(
+                now_ms,
+                &attach,
+                ConsumerTimeout { own_ms: timeout_ms, default_ms: default_timeout_ms },
+                events,
+            )
+        }
+        QueueRequest::Dequeue { tag, default_timeout_ms } => {
+            let timeout = ConsumerTimeout { own_ms: None, default_ms: default_timeout_ms };
+            machine.dequeue(now_ms, &ConsumerId { session, tag }, false, timeout, events)
+        }
+        QueueRequest::Settle { key, settlement, ids } => {
+            let consumer = ConsumerKey(key.0).into();
+            match settlement {
+                Settlement::Ack => machine.acknowledge(&consumer, &ids, events),
+                Settlement::Requeue { failed } => machine.requeue(&consumer, &ids, failed, events),
+                Settlement::Discard { failed } => machine.reject(&consumer, &ids, failed, events),
+            }
+            Response::Ok
+        }
+        QueueRequest::Sent { key, count } => {
+            machine.sent(&ConsumerKey(key.0).into(), count);
+            Response::Ok
+        }
+        QueueRequest::Cancel { tag } => machine.cancel(now_ms, &ConsumerId { session, tag }.into(), events),
+        QueueRequest::Purge => Response::Purged { count: machine.purge() },
+        QueueRequest::PurgeOnce { id } => {
+            let count = purges.get(id).unwrap_or_else(|| {
+                let count = machine.purge();
+                purges.record(id, count, now_ms);
+                count
+            });
+            Response::Purged { count }
+        }
+        QueueRequest::SessionGone { session } => {
+            machine.session_down(now_ms, session, events);
+            Response::Ok
+        }
+        QueueRequest::Register => machine.register(session, events),
+        QueueRequest::Probe => Response::Ok,
+        // Only quorum queues keep dead letters for a worker.
+        QueueRequest::DlxAttach { .. } | QueueRequest::DlxSettle { .. } => Response::Unsupported,
+    }
+}

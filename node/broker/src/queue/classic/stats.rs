@@ -1,0 +1,35 @@
+//! What listings show of a classic queue.
+
+use warren_queues::classic::Machine;
+
+use crate::queue::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
+
+pub(super) fn stats(machine: &Machine) -> QueueStats {
+    let overview = machine.overview();
+    let consumers = machine.consumers().map(|consumer| ConsumerStats {
+        tag: consumer.id.tag,
+        session: consumer.id.session,
+        ack_required: consumer.meta.ack,
+        prefetch: consumer.prefetch,
+        status: match machine.active_consumer() {
+            _ if consumer.cut_off => ConsumerStatus::Suspected,
+            Some(active) if active == consumer.key => ConsumerStatus::SingleActive,
+            Some(_) => ConsumerStatus::Waiting,
+            None => ConsumerStatus::Up,
+        },
+        priority: consumer.priority,
+        user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
+    });
+    let (transient, transient_bytes) = machine.transient();
+    QueueStats {
+        transient,
+        transient_bytes,
+        ready: overview.ready,
+        unacknowledged: overview.unacked,
+        ready_bytes: overview.bytes_ready,
+        unacknowledged_bytes: overview.bytes_unacked,
+        publishers: overview.publishers,
+        consumers: consumers.collect(),
+        ..QueueStats::default()
+    }
+}
