@@ -5,6 +5,7 @@ mod backlog;
 mod boot;
 mod busy_channels;
 mod channels;
+mod classic;
 mod classic_queues;
 mod clients;
 mod command_line;

@@ -1,0 +1,75 @@
+use serde_json::json;
+use warren_cluster_tests::{Cluster, Program, rounds, wait_for};
+
+use super::*;
+
+#[test]
+fn every_argument_works_through_any_node() {
+    let cluster = Cluster::start(3);
+    Program::python("classic_arguments.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings() {
+    let cluster = Cluster::start(1);
+    Program::python("default_workers.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages() {
+    let cluster = Cluster::start(1);
+    let (node, file) = (&cluster[0], cluster.folder().join("definitions.json"));
+    let queue = |name, arguments| json!({"vhost": "/", "name": name, "durable": true, "arguments": arguments});
+    let definitions = json!({
+        "policies": [{"vhost": "/", "name": "two", "pattern": "^mail$", "definition": {"max-length": 2}}],
+        "queues": [queue("mail", json!({})), queue("long", json!({"x-dead-letter-exchange": "amq.fanout"}))],
+    });
+    std::fs::write(&file, definitions.to_string()).unwrap();
+    node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
+    let client = Client::of(node);
+    client.publish(("", "mail"), 0..5, 4, PERSISTENT);
+    client.expect("mail", 3..5);
+
+    client.declare("dead", &[]);
+    client.bind("dead", "amq.fanout");
+    client.publish(("", "long"), 0..1000, 3000, PERSISTENT);
+    node.ctl_ok(&["set_policy", "short", "^long", r#"{"max-length": 100}"#]);
+    client.expect("dead", 0..900);
+    node.ctl_ok(&["set_operator_policy", "shorter", "^long", r#"{"max-length": 5}"#]);
+    client.expect("dead", 900..995);
+    node.ctl_ok(&["clear_operator_policy", "shorter"]);
+    wait_for("the policy's own limit", amqp::ANSWER_LIMIT, || {
+        client.publish(("", "long"), 0..200, 4, PERSISTENT);
+        (client.ready("long") == 100).then_some(())
+    });
+    client.declare("long-with-argument", &[("x-max-length", 3.into())]);
+    client.publish(("", "long-with-argument"), 0..10, 4, PERSISTENT);
+    client.expect("long-with-argument", 7..10);
+}
+
+#[test]
+fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
+    let count = 10_000 * rounds(2) as u32;
+    let cluster = Cluster::start(1);
+    let (publisher, consumer) = (Client::of(&cluster[0]), Client::of(&cluster[0]));
+    publisher.declare("q", &[("x-max-length", 12.into()), ("x-overflow", text("reject-publish"))]);
+    let mut confirmed = publisher.try_publish(("", "q"), 0..100, 4, PERSISTENT);
+    assert_eq!(confirmed, Vec::from_iter(0..12));
+    let consuming = std::thread::spawn(move || {
+        let (mut delivered, channel) = (Vec::new(), &consumer.channel);
+        consumer.runtime.block_on(async {
+            channel.basic_qos(5, Default::default()).await.unwrap();
+            let subscribe = channel.basic_consume("q".into(), "".into(), Default::default(), Default::default());
+            let mut deliveries = subscribe.await.unwrap();
+            while let Some(delivery) = deliveries.next().await.map(Result::unwrap).filter(|d| number(d) < count) {
+                delivery.acker.ack(Default::default()).await.unwrap();
+                delivered.push(number(&delivery));
+            }
+        });
+        delivered
+    });
+    confirmed.extend(publisher.try_publish(("", "q"), 100..count, 4, PERSISTENT));
+    let last = || publisher.try_publish(("", "q"), count..count + 1, 4, PERSISTENT).pop();
+    wait_for("room for the last message", amqp::ANSWER_LIMIT, last);
+    assert!(consuming.join().unwrap() == confirmed);
+}

@@ -1,0 +1,146 @@
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use warren_cluster_tests::process::resident_megabytes;
+use warren_cluster_tests::{Cluster, DiskFault, Setup, Stop, wait_for};
+
+use super::*;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+fn segments(node: &Node) -> Vec<PathBuf> {
+    let files = fs::read_dir(node.database("classic")).unwrap().map(|file| file.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "seg")).collect()
+}
+
+fn disk_bytes(node: &Node) -> u64 {
+    segments(node).iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+}
+
+fn restart(cluster: &mut Cluster, how: Stop) -> Client {
+    cluster[0].stop(how);
+    cluster.restart(0);
+    Client::of(&cluster[0])
+}
+
+#[test]
+fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
+    let mut cluster = Cluster::start(1);
+    let client = Client::of(&cluster[0]);
+    let dead_letters = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("expired"))];
+    client.declare("expiring", &[&dead_letters[..], &[("x-message-ttl", 500.into())]].concat());
+    client.declare("expired", &[]);
+    client.declare("q", &[]);
+    client.bind("q", "amq.fanout");
+    let transient = client.channel.queue_declare("transient".into(), Default::default(), Default::default());
+    client.runtime.block_on(transient).unwrap();
+    for (numbers, size, mode) in [(0..3, 4, PERSISTENT), (3..5, 4, TRANSIENT), (5..6, 200_000, PERSISTENT)] {
+        client.publish(("", "q"), numbers, size, mode);
+    }
+    let (_held, acknowledged) = (client.get("q"), client.get("q"));
+    client.runtime.block_on(acknowledged.acker.ack(Default::default())).unwrap();
+    client.publish(("", "expiring"), 0..100, 4, PERSISTENT);
+
+    let client = restart(&mut cluster, Stop::Terminate);
+    client.publish(("amq.fanout", ""), 6..7, 4, PERSISTENT);
+    let found = [(); 4].map(|()| client.get("q")).map(|delivery| (number(&delivery), delivery.redelivered));
+    assert_eq!((found, client.ready("q")), ([(0, true), (2, false), (5, false), (6, false)], 0));
+    client.expect("expired", 0..100);
+    assert!(client.runtime.block_on(amqp::ready(&client.channel, "transient")).is_err());
+}
+
+#[test]
+fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or_deleted() {
+    let mut cluster = Cluster::start(1);
+    let (client, publisher) = (Client::of(&cluster[0]), Client::of(&cluster[0]));
+    for queue in ["q", "purged", "deleted"] {
+        client.declare(queue, &[]);
+        client.publish(("", queue), 0..10, 100, PERSISTENT);
+    }
+    let publishing = std::thread::spawn(move || publisher.try_publish(("", "q"), 10..u32::MAX, 100, PERSISTENT));
+    wait_for("a backlog", LIMIT, || (client.ready("q") > 5000).then_some(()));
+    client.runtime.block_on(client.channel.queue_delete("deleted".into(), Default::default())).unwrap();
+    client.runtime.block_on(client.channel.queue_purge("purged".into(), Default::default())).unwrap();
+    let client = restart(&mut cluster, Stop::Kill);
+    let (confirmed, stored) = (publishing.join().unwrap(), client.ready("q"));
+    assert!(*confirmed.last().unwrap() < stored);
+    client.expect("q", 0..stored);
+    client.declare("deleted", &[]);
+    assert_eq!((client.ready("purged"), client.ready("deleted")), (0, 0));
+}
+
+#[test]
+fn a_torn_tail_and_a_corrupt_record_are_logged_and_cost_no_other_message() {
+    let mut cluster = Cluster::start(1);
+    let client = Client::of(&cluster[0]);
+    for queue in ["corrupt", "intact", "torn"] {
+        client.declare(queue, &[]);
+        (1..4).for_each(|n| client.publish(("", queue), n..n + 1, 400, PERSISTENT));
+    }
+    cluster[0].stop(Stop::Kill);
+    let segment = &segments(&cluster[0])[0];
+    let data = fs::read(segment).unwrap();
+    fs::write(segment, &data[..data.len() - 7]).unwrap();
+    cluster.restart(0);
+    let mut data = fs::read(segment).unwrap();
+    let second = data.windows(400).position(|bytes| bytes == body(2, 400)).unwrap();
+    data[second + 9] ^= 1;
+    fs::write(segment, data).unwrap();
+
+    let client = Client::of(&cluster[0]);
+    client.expect("torn", 1..3);
+    client.expect("intact", 1..4);
+    client.expect("corrupt", [1, 3]);
+    for line in ["truncated the torn tail", "dropped corrupt messages"] {
+        wait_for(line, LIMIT, || cluster[0].log().contains(line).then_some(()));
+    }
+}
+
+#[test]
+fn a_fanout_from_another_node_is_stored_once_and_its_space_comes_back() {
+    const COUNT: u32 = 400;
+    const SIZE: usize = 100 << 10;
+    let cluster = Cluster::start(3);
+    let (home, remote) = (Client::of(&cluster[0]), Client::of(&cluster[1]));
+    let queues: Vec<String> = (0..10).map(|n| format!("q{n}")).collect();
+    for queue in &queues {
+        home.declare(queue, &[]);
+        remote.bind(queue, "amq.fanout");
+    }
+    remote.publish(("amq.fanout", ""), 0..COUNT, SIZE, PERSISTENT);
+    let (stored, one_copy) = (disk_bytes(&cluster[0]), u64::from(COUNT) * SIZE as u64);
+    assert!((one_copy..one_copy * 12 / 10).contains(&stored), "{stored} bytes");
+    queues[1..].iter().for_each(|queue| home.expect(queue, 0..COUNT));
+    remote.expect(&queues[0], 0..COUNT);
+    wait_for("the space to come back", LIMIT, || (disk_bytes(&cluster[0]) < 2 << 20).then_some(()));
+}
+
+#[test]
+fn a_transient_backlog_waits_on_disk() {
+    const COUNT: u32 = 8000;
+    let cluster = Cluster::start(1);
+    let client = Client::of(&cluster[0]);
+    client.declare("q", &[]);
+    let resident = || resident_megabytes(cluster[0].pid().unwrap());
+    let before = resident();
+    client.publish(("", "q"), 0..COUNT, 50_000, TRANSIENT);
+    assert!(resident() - before < 150.0, "400 MB of messages: from {before} MB to {} MB", resident());
+    client.expect("q", 0..COUNT);
+}
+
+#[test]
+fn a_failed_write_or_sync_confirms_nothing_and_stops_the_node() {
+    let mut cluster = Setup::new().line("classic_queue.fsync = true").faulty_disks().start(1);
+    for (queue, fault) in [("sync", DiskFault::FailOneSync), ("write", DiskFault::Full)] {
+        let client = Client::of(&cluster[0]);
+        client.declare(queue, &[]);
+        client.publish(("", queue), 0..1, 4, PERSISTENT);
+        cluster[0].break_disk(fault);
+        assert!(client.try_publish(("", queue), 1..2, 4, PERSISTENT).is_empty());
+        assert_eq!(wait_for("the node to stop", LIMIT, || cluster[0].exited()).code(), Some(74));
+        cluster[0].mend_disk();
+        cluster.restart(0);
+        assert_eq!(number(&Client::of(&cluster[0]).get(queue)), 0);
+    }
+}
