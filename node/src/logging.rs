@@ -5,8 +5,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -184,7 +184,7 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let time = Timestamp::now();
+        let time = timestamp(Timestamp::now());
         let level = *event.metadata().level();
         match self.format {
             LogFormat::Plain => {
@@ -267,36 +267,9 @@ impl Visit for Fields {
     }
 }
 
-/// `2026-01-31 10:44:33.654123+00:00`.
-#[derive(Clone, Copy, Debug)]
-struct Timestamp {
-    seconds: u64,
-    micros: u32,
-}
-
-impl Timestamp {
-    fn now() -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Timestamp { seconds: since.as_secs(), micros: since.subsec_micros() }
-    }
-}
-
-impl fmt::Display for Timestamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, second) = (self.seconds / 86_400, self.seconds % 86_400);
-        // Days to a date, in eras of 400 years that start in March.
-        let shifted = days + 719_468;
-        let era = shifted / 146_097;
-        let day_of_era = shifted % 146_097;
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-        let year = year_of_era + era * 400 + u64::from(month <= 2);
-        let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-        write!(f, "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{:06}+00:00", self.micros)
-    }
+/// Formats a time as `2026-01-31 10:44:33.654123+00:00`.
+fn timestamp(time: Timestamp) -> impl fmt::Display {
+    time.strftime("%Y-%m-%d %H:%M:%S%.6f+00:00")
 }
 
 #[cfg(test)]
@@ -305,7 +278,7 @@ mod tests {
 
     #[test]
     fn times_are_dates_in_utc() {
-        let text = |seconds| Timestamp { seconds, micros: 654_123 }.to_string();
+        let text = |seconds| timestamp(Timestamp::new(seconds, 654_123_999).unwrap()).to_string();
         assert_eq!(text(0), "1970-01-01 00:00:00.654123+00:00");
         assert_eq!(text(951_782_400), "2000-02-29 00:00:00.654123+00:00");
         assert_eq!(text(1_769_856_273), "2026-01-31 10:44:33.654123+00:00");

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `warren server`, `rabbitmq-server` | [`server`] |
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; answered by [`admin`] |
-//! | `warren perf` | [`perf`] |
+//! | `warren perf` | [`warren_perf`] |
 
 #[macro_use]
 mod output;
@@ -21,7 +21,6 @@ mod listeners;
 mod logging;
 mod memory;
 mod notify;
-mod perf;
 mod processor;
 mod sealed;
 mod secrets;
@@ -68,9 +67,9 @@ enum Command {
 #[derive(Subcommand)]
 enum Perf {
     /// Drives a broker over AMQP 0-9-1
-    Amqp091(perf::Options),
+    Amqp091(warren_perf::Options),
     /// Declares, binds and deletes queues over AMQP 0-9-1
-    Declarations(perf::declarations::Options),
+    Declarations(warren_perf::declarations::Options),
 }
 
 /// Everything that follows, whatever it looks like: these tools have rules of their own.
@@ -111,8 +110,8 @@ fn run() -> Exit {
     match Warren::try_parse_from(arguments) {
         Ok(warren) => match warren.command {
             Command::Server(options) => server::run(options),
-            Command::Perf(Perf::Amqp091(options)) => perf::run(options),
-            Command::Perf(Perf::Declarations(options)) => perf::declarations::run(options),
+            Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(options)),
+            Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
             Command::Queues(Words { words }) => cli::run(Tool::Queues, words),
@@ -121,6 +120,22 @@ fn run() -> Exit {
         Err(error) => {
             let _ = error.print();
             if error.use_stderr() { Exit::Usage } else { Exit::Ok }
+        }
+    }
+}
+
+fn print_report(result: Result<warren_perf::Report, warren_perf::Error>) -> Exit {
+    match result {
+        Ok(report) => {
+            output::print(&report.output);
+            if report.failed { Exit::Unavailable } else { Exit::Ok }
+        }
+        Err(error) => {
+            complain!("Error: {error}");
+            match error {
+                warren_perf::Error::Usage(_) => Exit::Usage,
+                warren_perf::Error::Io(_) => Exit::Unavailable,
+            }
         }
     }
 }

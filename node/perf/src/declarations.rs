@@ -14,7 +14,7 @@ use super::measure::Latencies;
 use super::options::QueueKind;
 use super::report::grouped;
 use super::uri::Uri;
-use crate::exit::Exit;
+use crate::{Error, Report};
 
 /// More than this is a typing error, not a load.
 const MOST: usize = 1_000_000;
@@ -82,15 +82,9 @@ impl Measured {
     }
 }
 
-/// Runs the phases and prints the result.
-pub fn run(options: Options) -> Exit {
-    let uris = match checked(&options) {
-        Ok(uris) => uris,
-        Err(why) => {
-            complain!("Error: {why}");
-            return Exit::Usage;
-        }
-    };
+/// Runs all phases. Blocks until they end.
+pub fn run(options: Options) -> Result<Report, Error> {
+    let uris = checked(&options).map_err(Error::Usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.and_then(|runtime| {
         runtime.block_on(async {
@@ -100,29 +94,19 @@ pub fn run(options: Options) -> Exit {
             }
         })
     });
-    match result {
-        Ok(measured) if options.json => {
-            let phases: serde_json::Map<String, Value> =
-                measured.iter().map(|m| (m.phase.done().to_owned(), as_json(m))).collect();
-            say!("{}", Value::Object(phases));
-            Exit::Ok
-        }
-        Ok(measured) => {
-            for m in &measured {
-                let [p50, p99, max] = milliseconds(&m.latencies);
-                say!(
-                    "{:<9} {:>9}/s  p50 {p50:.3}  p99 {p99:.3}  max {max:.3} ms",
-                    m.phase.done(),
-                    grouped(m.rate() as u64)
-                );
-            }
-            Exit::Ok
-        }
-        Err(error) => {
-            complain!("Error: {error}");
-            Exit::Unavailable
-        }
-    }
+    let measured = result?;
+    let output = if options.json {
+        let phases = measured.iter().map(|m| (m.phase.done().to_owned(), as_json(m)));
+        format!("{}\n", Value::Object(phases.collect()))
+    } else {
+        let lines = measured.iter().map(|m| {
+            let [p50, p99, max] = milliseconds(&m.latencies);
+            let rate = grouped(m.rate() as u64);
+            format!("{:<9} {rate:>9}/s  p50 {p50:.3}  p99 {p99:.3}  max {max:.3} ms\n", m.phase.done())
+        });
+        lines.collect()
+    };
+    Ok(Report { output, failed: false })
 }
 
 fn checked(options: &Options) -> Result<Vec<Uri>, String> {

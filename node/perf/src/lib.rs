@@ -27,7 +27,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::exit::Exit;
 use connection::Connection;
 use measure::{Run, Snapshot};
 pub use options::Options;
@@ -41,15 +40,29 @@ const DRAIN: Duration = Duration::from_secs(20);
 /// Consumers that get nothing for this long after the producers' end are done.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Runs the load and prints the result.
-pub fn run(options: Options) -> Exit {
-    let plan = match options.plan() {
-        Ok(plan) => plan,
-        Err(why) => {
-            complain!("Error: {why}");
-            return Exit::Usage;
-        }
-    };
+/// Why a run produced no report.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The options are invalid or contradict each other.
+    #[error("{0}")]
+    Usage(String),
+    /// The broker is unreachable or refused a request, or the run was interrupted.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Report {
+    /// Text or JSON for standard output.
+    pub output: String,
+    /// Whether a connection failed and reconnecting was not allowed.
+    pub failed: bool,
+}
+
+/// Publishes and consumes as the options say. Blocks until the run ends.
+pub fn run(options: Options) -> Result<Report, Error> {
+    let plan = options.plan().map_err(Error::Usage)?;
     let runtime = match plan.threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -62,24 +75,13 @@ pub fn run(options: Options) -> Exit {
             }
         })
     });
-    match result {
-        Ok(outcome) => {
-            if plan.json {
-                say!("{}", report::json(&plan, &outcome));
-            } else {
-                crate::output::print(&report::text(&plan, &outcome));
-            }
-            if outcome.end.errors > 0 && !plan.reconnect { Exit::Unavailable } else { Exit::Ok }
-        }
-        Err(error) => {
-            complain!("Error: {error}");
-            Exit::Unavailable
-        }
-    }
+    let outcome = result?;
+    let output = if plan.json { format!("{}\n", report::json(&plan, &outcome)) } else { report::text(&plan, &outcome) };
+    Ok(Report { output, failed: outcome.end.errors > 0 && !plan.reconnect })
 }
 
 /// What a run gave.
-pub struct Outcome {
+struct Outcome {
     run: Arc<Run>,
     /// At the end of the warm-up.
     start: Snapshot,
