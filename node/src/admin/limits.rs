@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::definitions::export::limits;
+use warren_broker::operations::Actor;
 use warren_broker::operations::policy::{LIMITS, SetError, VHOST_LIMITS};
 use warren_metastore::records::{User, Vhost};
 
@@ -13,13 +14,13 @@ use super::{Answer, Outcome, done, row, unreadable, users, vhosts};
 /// `set_vhost_limits`.
 pub async fn set_of_vhost(broker: &Broker, request: &Request) -> Outcome {
     let value = document(request, "definition")?;
-    broker.set_parameter(&request.vhost, VHOST_LIMITS, LIMITS, value).await?;
+    broker.set_parameter(&Actor::Operator, &request.vhost, VHOST_LIMITS, LIMITS, value).await?;
     done()
 }
 
 /// `clear_vhost_limits`. To clear none is no error.
 pub async fn clear_of_vhost(broker: &Broker, request: &Request) -> Outcome {
-    match broker.clear_parameter(&request.vhost, VHOST_LIMITS, LIMITS).await {
+    match broker.clear_parameter(&Actor::Operator, &request.vhost, VHOST_LIMITS, LIMITS).await {
         Ok(()) | Err(SetError::NotFound) => done(),
         Err(error) => Err(error.into()),
     }
@@ -48,13 +49,13 @@ pub fn list_of_vhosts(broker: &Broker, request: &Request) -> Outcome {
 /// `set_user_limits`.
 pub async fn set_of_user(broker: &Broker, request: &Request) -> Outcome {
     let value = document(request, "definition")?;
-    broker.set_user_limits(request.text("user"), &value).await?;
+    broker.set_user_limits(&Actor::Operator, request.text("user"), &value).await?;
     done()
 }
 
 /// `clear_user_limits`.
 pub async fn clear_of_user(broker: &Broker, request: &Request) -> Outcome {
-    broker.clear_user_limits(request.text("user"), request.text("limit")).await?;
+    broker.clear_user_limits(&Actor::Operator, request.text("user"), request.text("limit")).await?;
     done()
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::definitions::export::IMPORTED_HASH;
+use warren_broker::operations::Actor;
 use warren_broker::operations::policy::OPERATOR_POLICY;
 use warren_metastore::records::{GlobalParameter, OperatorPolicy, Parameter};
 
@@ -13,13 +14,15 @@ use super::{Answer, Outcome, done, row, unreadable, vhosts};
 /// `set_parameter`.
 pub async fn set(broker: &Broker, request: &Request) -> Outcome {
     let value = document(request, "value")?;
-    broker.set_parameter(&request.vhost, request.text("component"), request.text("name"), value).await?;
+    broker
+        .set_parameter(&Actor::Operator, &request.vhost, request.text("component"), request.text("name"), value)
+        .await?;
     done()
 }
 
 /// `clear_parameter`.
 pub async fn clear(broker: &Broker, request: &Request) -> Outcome {
-    broker.clear_parameter(&request.vhost, request.text("component"), request.text("name")).await?;
+    broker.clear_parameter(&Actor::Operator, &request.vhost, request.text("component"), request.text("name")).await?;
     done()
 }
 
@@ -49,13 +52,13 @@ pub fn list(broker: &Broker, request: &Request) -> Outcome {
 /// `set_global_parameter`.
 pub async fn set_global(broker: &Broker, request: &Request) -> Outcome {
     let value = document(request, "value")?;
-    broker.set_global_parameter(request.text("name"), value).await?;
+    broker.set_global_parameter(&Actor::Operator, request.text("name"), value).await?;
     done()
 }
 
 /// `clear_global_parameter`.
 pub async fn clear_global(broker: &Broker, request: &Request) -> Outcome {
-    broker.clear_global_parameter(request.text("name")).await?;
+    broker.clear_global_parameter(&Actor::Operator, request.text("name")).await?;
     done()
 }
 

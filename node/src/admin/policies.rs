@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
+use warren_broker::operations::Actor;
 use warren_broker::operations::policy::{PolicySpec, SetError};
 use warren_broker::policy::Kind;
 use warren_metastore::records::{OperatorPolicy, Policy};
@@ -27,13 +28,13 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
         priority,
         definition: document(request, "definition")?,
     };
-    broker.set_policy(kind, spec).await?;
+    broker.set_policy(&Actor::Operator, kind, spec).await?;
     done()
 }
 
 /// `clear_policy`, `clear_operator_policy`.
 pub async fn clear(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
-    broker.clear_policy(kind, &request.vhost, request.text("name")).await?;
+    broker.clear_policy(&Actor::Operator, kind, &request.vhost, request.text("name")).await?;
     done()
 }
 
@@ -79,6 +80,7 @@ impl From<SetError> for Refusal {
             SetError::Invalid(_) | SetError::OtherWay(_) => Refusal::new(Code::Invalid, text),
             SetError::NoSuchVhost(name) => no_vhost(&name),
             SetError::NoSuchUser(name) => no_user(&name),
+            SetError::Denied(_) => Refusal::new(Code::AccessRefused, text),
             SetError::NotFound => Refusal::new(Code::NotFound, text),
             SetError::Write(error) => error.into(),
         }

@@ -1,6 +1,8 @@
 //! What clients declare, bind and delete. Every operation checks names and permissions itself; a frontend only
 //! translates.
 
+mod actor;
+pub mod admin;
 pub(crate) mod arguments;
 pub(crate) mod binding;
 pub(crate) mod exchange;
@@ -12,6 +14,7 @@ pub(crate) mod orphans;
 pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
+pub mod rules;
 pub mod vhost;
 
 use std::sync::Arc;
@@ -22,6 +25,7 @@ use warren_metastore::tree::MetaError;
 use crate::error::BrokerError;
 use crate::metadata::WriteError;
 
+pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
 pub use exchange::ExchangeSpec;
 pub use queue::{QueueDeclared, QueueSpec};

@@ -7,17 +7,15 @@ use warren_metastore::records::{
 };
 use warren_metastore::tree::{AbortCode, MetaError};
 
+use super::rules::{ATTEMPTS, MAX_NAME};
+use super::{Actor, Denied};
 use crate::feature_flags::Feature;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::policy::{Kind, problems, term};
 
-/// Octets of a name, at most.
-const MAX_NAME: usize = 255;
 /// Octets of a definition or value as JSON, at most.
 const MAX_VALUE: usize = 64 * 1024;
-/// A record that others keep changing is read again this often.
-const ATTEMPTS: usize = 10;
 
 /// The component of operator policies among the runtime parameters.
 pub const OPERATOR_POLICY: &str = "operator_policy";
@@ -70,6 +68,9 @@ pub enum SetError {
     /// There is none of that name.
     #[error("Parameter does not exist")]
     NotFound,
+    /// The actor may not do this.
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// The metadata did not take it.
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -88,7 +89,8 @@ impl SetError {
 
 impl Broker {
     /// Sets a policy or an operator policy, whatever was there under its name.
-    pub async fn set_policy(&self, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
+    pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
+        self.authorise_policy(actor, kind, &spec.vhost)?;
         let policy = checked(kind, spec)?;
         self.must_exist(&policy.vhost)?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why]))?;
@@ -99,7 +101,7 @@ impl Broker {
         };
         self.metadata.write(write).await.map_err(|error| SetError::of_write(error, &vhost))?;
         tracing::info!(
-            ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
+            %actor, ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
         Ok(())
     }
@@ -113,7 +115,8 @@ impl Broker {
     }
 
     /// Removes a policy or an operator policy.
-    pub async fn clear_policy(&self, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
+    pub async fn clear_policy(&self, actor: &Actor, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
+        self.authorise_policy(actor, kind, vhost)?;
         self.must_exist(vhost)?;
         let tree = self.metadata.tree();
         let (there, write) = match kind {
@@ -127,15 +130,23 @@ impl Broker {
             return Err(SetError::NotFound);
         }
         self.metadata.write(write).await?;
-        tracing::info!(?kind, policy = name, vhost, "a policy was cleared");
+        tracing::info!(%actor, ?kind, policy = name, vhost, "a policy was cleared");
         Ok(())
     }
 
     /// Sets a runtime parameter. The components are those of parts that Warren has.
-    pub async fn set_parameter(&self, vhost: &str, component: &str, name: &str, value: Value) -> Result<(), SetError> {
+    pub async fn set_parameter(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        component: &str,
+        name: &str,
+        value: Value,
+    ) -> Result<(), SetError> {
+        actor.require_administrator()?;
         match component {
             POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
-            OPERATOR_POLICY => self.set_policy(Kind::Operator, operator_policy(vhost, name, &value)?).await,
+            OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
             VHOST_LIMITS => {
                 let limits = vhost_limits(name, &value)?;
                 self.write_limits(vhost, Some(value), limits).await
@@ -145,11 +156,18 @@ impl Broker {
     }
 
     /// Removes a runtime parameter.
-    pub async fn clear_parameter(&self, vhost: &str, component: &str, name: &str) -> Result<(), SetError> {
+    pub async fn clear_parameter(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        component: &str,
+        name: &str,
+    ) -> Result<(), SetError> {
+        actor.require_administrator()?;
         self.must_exist(vhost)?;
         match component {
             POLICY => return Err(SetError::OtherWay("policies may not be cleared using this method")),
-            OPERATOR_POLICY => return self.clear_policy(Kind::Operator, vhost, name).await,
+            OPERATOR_POLICY => return self.clear_policy(actor, Kind::Operator, vhost, name).await,
             _ => {}
         }
         let there = Parameter::get(&self.metadata.tree(), vhost, component, name).map(|p| p.is_some());
@@ -164,7 +182,8 @@ impl Broker {
     }
 
     /// Sets the limits that the object names, and leaves a user's others as they are.
-    pub async fn set_user_limits(&self, name: &str, value: &Value) -> Result<(), SetError> {
+    pub async fn set_user_limits(&self, actor: &Actor, name: &str, value: &Value) -> Result<(), SetError> {
+        actor.require_administrator()?;
         let limits = limits(name, value, &[MAX_CONNECTIONS, MAX_CHANNELS])?;
         let limit = |key: &str, old: Option<i64>| limits.get(key).and_then(Value::as_i64).or(old);
         self.change_user(name, |user| {
@@ -175,7 +194,8 @@ impl Broker {
     }
 
     /// Takes a user's limit away: `max-connections`, `max-channels` or `all`.
-    pub async fn clear_user_limits(&self, name: &str, limit: &str) -> Result<(), SetError> {
+    pub async fn clear_user_limits(&self, actor: &Actor, name: &str, limit: &str) -> Result<(), SetError> {
+        actor.require_administrator()?;
         if ![MAX_CONNECTIONS, MAX_CHANNELS, ALL].contains(&limit) {
             let fault = format!(
                 "'{limit}' is no limit of users: there are {MAX_CONNECTIONS} and {MAX_CHANNELS}, and '{ALL}' for both"
@@ -209,7 +229,8 @@ impl Broker {
     }
 
     /// Sets a parameter of the cluster.
-    pub async fn set_global_parameter(&self, name: &str, value: Value) -> Result<(), SetError> {
+    pub async fn set_global_parameter(&self, actor: &Actor, name: &str, value: Value) -> Result<(), SetError> {
+        actor.require_administrator()?;
         let mut faults = Vec::new();
         faults.extend(name_fault(name));
         faults.extend(value_fault("value", &value));
@@ -224,12 +245,20 @@ impl Broker {
     }
 
     /// Removes a parameter of the cluster.
-    pub async fn clear_global_parameter(&self, name: &str) -> Result<(), SetError> {
+    pub async fn clear_global_parameter(&self, actor: &Actor, name: &str) -> Result<(), SetError> {
+        actor.require_administrator()?;
         if !GlobalParameter::get(&self.metadata.tree(), name).map(|p| p.is_some()).unwrap_or(true) {
             return Err(SetError::NotFound);
         }
         self.metadata.write(GlobalParameter::clear(name)).await?;
         Ok(())
+    }
+
+    fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
+        match kind {
+            Kind::Policy => actor.require_policymaker(self.metadata(), vhost),
+            Kind::Operator => actor.require_administrator(),
+        }
     }
 
     fn must_exist(&self, vhost: &str) -> Result<(), SetError> {

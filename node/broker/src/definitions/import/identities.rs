@@ -3,25 +3,20 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
 use super::{Made, Run, is_nothing, lines, name};
 use crate::access;
 use crate::definitions::document::{self, tags};
 use crate::operations::policy::limits;
-
-/// Tags of a user, at most.
-const MAX_TAGS: usize = 32;
+use crate::operations::rules;
 
 impl Run<'_> {
     pub(super) fn user(&self, of: &document::User) -> Made {
         name(&of.name)?;
         let mut user =
             records::User { name: of.name.as_str().into(), tags: tags(&of.tags)?, ..records::User::default() };
-        if user.tags.len() > MAX_TAGS {
-            return Err(format!("it has more than {MAX_TAGS} tags"));
-        }
+        rules::user_tags(&user.tags).map_err(|error| error.to_string())?;
         match (&of.password_hash, &of.password) {
             (Some(hash), _) => {
                 let hash = STANDARD
@@ -34,7 +29,7 @@ impl Run<'_> {
                 };
                 if !records::User::is_hash(algorithm, &hash) {
                     return Err(format!(
-                        "its password_hash has {} octets, and none of {}",
+                        "its password_hash has {} bytes, which is wrong for {}",
                         hash.len(),
                         algorithm.name()
                     ));
@@ -88,10 +83,5 @@ impl Run<'_> {
 }
 
 fn expressions(all: &[&str]) -> Result<(), String> {
-    for expression in all {
-        if let Some(fault) = ResourcePattern::fault(expression) {
-            return Err(format!("invalid regular expression '{expression}': {fault}"));
-        }
-    }
-    Ok(())
+    rules::patterns(all).map_err(|error| error.to_string())
 }

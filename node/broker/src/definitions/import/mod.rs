@@ -22,11 +22,10 @@ use crate::metadata::WriteError;
 use crate::metadata::batch::{Item, MANY, Refused, write_all};
 use crate::node::Broker;
 use crate::operations::policy::{SetError, VHOST_LIMITS};
+use crate::operations::{Actor, rules};
 
 /// Who is said to have declared what was imported.
 const USER: &str = "definitions";
-/// Octets of a name, at most.
-const MAX_NAME: usize = 255;
 /// Notices that are kept; further ones are counted.
 const MAX_NOTICES: usize = 1000;
 
@@ -217,8 +216,13 @@ impl<'a> Run<'a> {
             document.parameters.iter().partition(|parameter| parameter.component == VHOST_LIMITS);
         self.each(&others, |of| what(of), |parameter| self.parameter(parameter)).await?;
         for parameter in vhost_limits {
-            let set =
-                self.broker.set_parameter(&parameter.vhost, VHOST_LIMITS, &parameter.name, parameter.value.clone());
+            let set = self.broker.set_parameter(
+                &Actor::Operator,
+                &parameter.vhost,
+                VHOST_LIMITS,
+                &parameter.name,
+                parameter.value.clone(),
+            );
             set.await.map_err(|error| Why::from(error).of(what(parameter)))?;
             self.count.add(1);
         }
@@ -352,10 +356,7 @@ fn lines(error: &SetError) -> String {
 }
 
 fn name(name: &str) -> Result<(), String> {
-    match name.len() {
-        1..=MAX_NAME => Ok(()),
-        _ => Err(format!("a name has 1 to {MAX_NAME} bytes")),
-    }
+    rules::name(name).map_err(|error| error.to_string())
 }
 
 /// Some versions write an empty list where they mean an empty object.

@@ -8,15 +8,15 @@ use super::{Made, Run, Why, is_nothing, lines, name};
 use crate::definitions::document::{self, tags};
 use crate::definitions::unsupported::{KEPT_POLICY_KEYS, kept_component, queue_type, take_mirroring};
 use crate::metadata::WriteError;
+use crate::operations::Actor;
 use crate::operations::policy::{
     LIMITS, OPERATOR_POLICY, POLICY, PolicySpec, VHOST_LIMITS, checked_except, operator_policy,
 };
+use crate::operations::rules::{self, ATTEMPTS};
 use crate::policy::Kind;
 
 /// The cluster's own id: that of another cluster means nothing here.
 const CLUSTER_ID: &str = "internal_cluster_id";
-/// A record that others keep changing is read again this often.
-const ATTEMPTS: usize = 10;
 
 impl Run<'_> {
     pub(super) async fn vhost(&self, of: &document::Vhost) -> Result<(), Why> {
@@ -40,12 +40,14 @@ impl Run<'_> {
             let kind = of.default_queue_type.clone().or_else(|| text("default_queue_type"));
             match kind.as_deref().map(queue_type) {
                 None | Some("" | "undefined" | "null") => {}
-                Some(kind @ ("classic" | "quorum")) => vhost.default_queue_type = Some(kind.to_owned()),
                 Some("stream") => self.notice(format!(
                     "virtual host '{}': its default queue type is left out: streams are not available in this version",
                     of.name
                 )),
-                Some(other) => return Err(format!("'{other}' is not a queue type").into()),
+                Some(name) => {
+                    let kind = rules::default_queue_type(name).map_err(|error| error.to_string())?;
+                    vhost.default_queue_type = Some(kind.name().to_owned());
+                }
             }
             if let Some(protected) = of.protected_from_deletion.or_else(|| flag("protected_from_deletion")) {
                 vhost.protected_from_deletion = protected;
@@ -57,7 +59,7 @@ impl Run<'_> {
                 Some(stored) if stored.record == vhost => break,
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
-                    self.check_vhost_limit()?;
+                    self.broker.check_vhost_limit(&of.name).map_err(|error| error.to_string())?;
                     self.broker.new_vhost(vhost)
                 }
             };
@@ -68,18 +70,9 @@ impl Run<'_> {
             }
         }
         if !is_nothing(&of.limits) {
-            self.broker.set_parameter(&of.name, VHOST_LIMITS, LIMITS, of.limits.clone()).await?;
+            self.broker.set_parameter(&Actor::Operator, &of.name, VHOST_LIMITS, LIMITS, of.limits.clone()).await?;
         }
         Ok(())
-    }
-
-    fn check_vhost_limit(&self) -> Result<(), String> {
-        match self.broker.config.limits.vhosts {
-            Some(limit) if self.broker.metadata.projections().load().vhosts().count() >= limit => {
-                Err(format!("vhost limit of {limit} is reached"))
-            }
-            _ => Ok(()),
-        }
     }
 
     pub(super) fn global_parameter(&self, of: &document::GlobalParameter) -> Made {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-use super::{MAX_NAME, Made, Run, name, named_binding, vhost_of};
+use super::{Made, Run, name, named_binding, vhost_of};
 use crate::definitions::document;
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
 use crate::field_json;
@@ -13,6 +13,7 @@ use crate::operations::arguments::{self, Named};
 use crate::operations::binding::{binding, fits};
 use crate::operations::exchange::{bare, check_type};
 use crate::operations::queue::check_quorum_flags;
+use crate::operations::rules::MAX_NAME;
 use crate::operations::{BindingSpec, QueueSpec};
 
 impl Run<'_> {

@@ -1,0 +1,99 @@
+//! Who asks for an administrative change, and what their tags allow.
+
+use std::fmt;
+use std::sync::Arc;
+
+use warren_metastore::records::{Stored, User};
+
+use crate::metadata::Metadata;
+
+const ADMINISTRATOR: &str = "administrator";
+const POLICYMAKER: &str = "policymaker";
+
+/// On whose behalf an administrative operation runs.
+#[derive(Debug, Clone)]
+pub enum Actor {
+    /// Whoever has the admin socket or the cluster secret: the command line, a peer, the node itself. May do anything.
+    Operator,
+    /// An authenticated user, limited by tags and permissions.
+    User(Arc<Stored<User>>),
+}
+
+/// The actor may not do this.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    /// The user lacks this tag.
+    #[error("access refused: this operation requires the {0} tag")]
+    Tag(&'static str),
+    /// The user has no permissions in this virtual host.
+    #[error("access to vhost '{0}' refused")]
+    Vhost(String),
+}
+
+impl Actor {
+    /// Admits operators and administrators.
+    pub fn require_administrator(&self) -> Result<(), Denied> {
+        match self {
+            Actor::Operator => Ok(()),
+            Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
+            Actor::User(_) => Err(Denied::Tag(ADMINISTRATOR)),
+        }
+    }
+
+    /// Also admits policymakers who have permissions in the virtual host.
+    pub fn require_policymaker(&self, metadata: &Metadata, vhost: &str) -> Result<(), Denied> {
+        self.policymaker_in(vhost, |user| metadata.projections().peek().permission(vhost, user).is_some())
+    }
+
+    fn policymaker_in(&self, vhost: &str, has_access: impl Fn(&str) -> bool) -> Result<(), Denied> {
+        match self {
+            Actor::Operator => Ok(()),
+            Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
+            Actor::User(user) if !user.has_tag(POLICYMAKER) => Err(Denied::Tag(POLICYMAKER)),
+            Actor::User(user) if has_access(&user.name) => Ok(()),
+            Actor::User(_) => Err(Denied::Vhost(vhost.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for Actor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Actor::Operator => f.write_str("operator"),
+            Actor::User(user) => write!(f, "user:{}", user.name.escape_debug()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::machine::{Machine, Meta};
+    use warren_proto::ids::Reference;
+
+    use super::*;
+
+    fn tagged(tag: &str) -> Actor {
+        let mut machine = Machine::default();
+        let meta = Meta { reference: Reference::new(1, 0), ts_ms: 0, version: *Machine::VERSIONS.start() };
+        let user = User::with_password("ada", b"secret", [1; 4], vec![tag.to_owned()]);
+        machine.apply(meta, &user.create().to_bytes(None)).reply.unwrap();
+        Actor::User(Arc::new(User::get(&machine.tree(), "ada").unwrap().unwrap()))
+    }
+
+    #[test]
+    fn operators_and_administrators_need_no_permissions() {
+        for actor in [Actor::Operator, tagged(ADMINISTRATOR)] {
+            assert_eq!(actor.require_administrator(), Ok(()));
+            assert_eq!(actor.policymaker_in("shop", |_| false), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_policymaker_is_confined_to_policies_of_its_vhosts() {
+        let actor = tagged(POLICYMAKER);
+        assert_eq!(actor.require_administrator(), Err(Denied::Tag(ADMINISTRATOR)));
+        assert_eq!(actor.policymaker_in("shop", |user| user == "ada"), Ok(()));
+        assert_eq!(actor.policymaker_in("shop", |_| false), Err(Denied::Vhost("shop".to_owned())));
+        assert_eq!(tagged("monitoring").policymaker_in("shop", |_| true), Err(Denied::Tag(POLICYMAKER)));
+    }
+}

@@ -1,0 +1,53 @@
+//! Administrative changes to users, permissions, virtual hosts and queues.
+//!
+//! Each operation takes an [`Actor`](super::Actor), authorises it, validates its input and logs the change.
+
+mod permission;
+mod queue;
+mod user;
+mod vhost;
+
+use warren_metastore::records;
+
+use super::Denied;
+use super::rules::Invalid;
+use crate::error::BrokerError;
+use crate::metadata::WriteError;
+
+pub use queue::DeleteConditions;
+pub use user::Password;
+pub use vhost::VhostChange;
+
+/// Why an administrative change was not made.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum AdminError {
+    #[error("User \"{0}\" does not exist")]
+    NoSuchUser(String),
+    #[error("User \"{0}\" already exists")]
+    UserExists(String),
+    #[error("Virtual host '{0}' does not exist")]
+    NoSuchVhost(String),
+    #[error("cannot create vhost '{name}': vhost limit of {limit} is reached")]
+    VhostLimit { name: String, limit: usize },
+    #[error("Cannot delete this virtual host: '{0}' is protected from deletion")]
+    VhostProtected(String),
+    #[error("Queue '{name}' in vhost '{vhost}' does not exist")]
+    NoSuchQueue { vhost: String, name: String },
+    #[error("Queue '{name}' in vhost '{vhost}' is not empty")]
+    QueueNotEmpty { vhost: String, name: String },
+    #[error("Queue '{name}' in vhost '{vhost}' is in use")]
+    QueueInUse { vhost: String, name: String },
+    #[error("'{0}' is being modified concurrently: try again")]
+    Contended(String),
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Record(#[from] records::Invalid),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}

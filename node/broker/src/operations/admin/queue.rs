@@ -1,0 +1,84 @@
+//! Purging and deleting queues from outside a client connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_metastore::projections::QueueTarget;
+
+use super::AdminError;
+use crate::access::{Permission, Resource};
+use crate::node::Broker;
+use crate::operations::Actor;
+use crate::queue::protocol::QueueStats;
+
+/// What must hold for a queue to be deleted.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DeleteConditions {
+    /// It has no ready messages.
+    pub if_empty: bool,
+    /// It has no consumers.
+    pub if_unused: bool,
+}
+
+impl Broker {
+    /// Looks up a queue that must exist.
+    pub fn existing_queue(&self, vhost: &str, name: &str) -> Result<Arc<QueueTarget>, AdminError> {
+        self.existing_vhost(vhost)?;
+        let missing = || AdminError::NoSuchQueue { vhost: vhost.to_owned(), name: name.to_owned() };
+        self.metadata().queue_target(vhost, name).ok_or_else(missing)
+    }
+
+    /// Drops a queue's ready messages and returns their number. A user needs read permission.
+    pub async fn purge_queue_as(&self, actor: &Actor, vhost: &str, name: &str) -> Result<u64, AdminError> {
+        let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
+        let messages = self.purge(&queue).await?;
+        tracing::info!(%actor, queue = name, vhost, messages, "queue purged");
+        Ok(messages)
+    }
+
+    /// Deletes a queue and returns its number of ready messages, waiting up to `timeout` for that count. A user needs
+    /// configure permission.
+    pub async fn delete_queue_as(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        name: &str,
+        conditions: DeleteConditions,
+        timeout: Duration,
+    ) -> Result<u64, AdminError> {
+        let queue = self.authorised_queue(actor, Permission::Configure, vhost, name)?;
+        let stats = match self.queue_stats(&queue, timeout).await {
+            Ok(stats) => stats,
+            Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
+            // A queue without a leader can still be deleted unconditionally.
+            Err(_) => QueueStats::default(),
+        };
+        if conditions.if_empty && stats.ready > 0 {
+            return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
+        }
+        if conditions.if_unused && !stats.consumers.is_empty() {
+            return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
+        }
+        self.delete_queue(&queue.record()).await?;
+        tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
+        Ok(stats.ready)
+    }
+
+    fn authorised_queue(
+        &self,
+        actor: &Actor,
+        permission: Permission,
+        vhost: &str,
+        name: &str,
+    ) -> Result<Arc<QueueTarget>, AdminError> {
+        match actor {
+            Actor::Operator => {}
+            Actor::User(user) => self.check(&user.name, vhost, permission, Resource::Queue(name))?,
+        }
+        let queue = self.existing_queue(vhost, name)?;
+        if queue.record().exclusive_owner.is_some() {
+            actor.require_administrator()?;
+        }
+        Ok(queue)
+    }
+}
