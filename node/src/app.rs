@@ -11,32 +11,14 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use warren_management::App;
+
 /// Set in the environment of a process whose app is stopped.
 const STOPPED: &str = "WARREN_APP_STOPPED";
 
-/// Whether a process has its app.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum App {
-    /// The node starts as usual.
-    Started,
-    /// Only operators are answered.
-    Stopped,
-}
-
-/// What somebody wants of a running process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// That it ends.
-    End,
-    /// That it goes on with its app in that state, from the beginning.
-    Again(App),
-}
-
-impl App {
-    /// What this process was started with.
-    pub fn of_process() -> App {
-        if std::env::var_os(STOPPED).is_some() { App::Stopped } else { App::Started }
-    }
+/// The state of the app that this process was started with.
+pub fn of_process() -> App {
+    if std::env::var_os(STOPPED).is_some() { App::Stopped } else { App::Started }
 }
 
 /// Runs this program again in place of this process; answers why that did not work.

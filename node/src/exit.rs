@@ -1,6 +1,8 @@
-//! Exit codes, the same numbers as rabbitmqctl's (sysexits.h), so that existing scripts keep working.
+//! Exit statuses, the same numbers as rabbitmqctl's (sysexits.h), so that existing scripts keep working.
 
 use std::process::ExitCode;
+
+use warren_management::Code;
 
 /// How a command ended, as the shell sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,7 +10,7 @@ use std::process::ExitCode;
 pub enum Exit {
     /// Success; a check that passed.
     Ok = 0,
-    /// Wrong arguments, options, columns, verb or formatter.
+    /// Wrong arguments, options, columns, command or formatter.
     Usage = 64,
     /// A bad argument value, an object that does not exist, an unreadable file, a failed authentication.
     Data = 65,
@@ -22,8 +24,21 @@ pub enum Exit {
     Io = 74,
     /// Time ran out, including the wait for a majority.
     Timeout = 75,
-    /// The server cannot start until somebody does something: a configuration error, or damaged data.
+    /// The server cannot start until somebody does something: a configuration error, or corrupt data.
     Config = 78,
+}
+
+impl From<Code> for Exit {
+    fn from(code: Code) -> Exit {
+        match code {
+            Code::NotFound | Code::NoSuchVhost | Code::AccessRefused | Code::Invalid => Exit::Data,
+            Code::Exists | Code::Internal => Exit::Software,
+            Code::NoSuchUser => Exit::NoUser,
+            Code::Timeout => Exit::Timeout,
+            Code::Unavailable => Exit::Unavailable,
+            Code::WrongState => Exit::Usage,
+        }
+    }
 }
 
 impl From<Exit> for ExitCode {

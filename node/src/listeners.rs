@@ -8,33 +8,10 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use warren_amqp091::{Listener, TcpOptions};
 use warren_broker::Broker;
+use warren_management::Listening;
 
 use crate::config::settings::Listeners;
 use crate::config::value::Listen;
-
-/// A socket that the node listens on.
-#[derive(Clone, Debug)]
-pub struct Listening {
-    /// The address, without its port; one of IPv6 in brackets.
-    pub interface: String,
-    /// The port.
-    pub port: u16,
-    /// `amqp`, `clustering`.
-    pub protocol: &'static str,
-    /// For people.
-    pub purpose: &'static str,
-}
-
-impl Listening {
-    /// A socket that is bound.
-    pub fn new(address: SocketAddr, protocol: &'static str, purpose: &'static str) -> Self {
-        let interface = match address.ip() {
-            IpAddr::V4(ip) => ip.to_string(),
-            IpAddr::V6(ip) => format!("[{ip}]"),
-        };
-        Listening { interface, port: address.port(), protocol, purpose }
-    }
-}
 
 /// Why a socket could not be opened.
 #[derive(Debug, thiserror::Error)]

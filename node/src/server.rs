@@ -21,6 +21,7 @@ use warren_broker::feature_flags::{FeatureFlags, FlagSettings, FlagsError};
 use warren_broker::metadata::WriteLimits;
 use warren_broker::start::StartError;
 use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
+use warren_management::{App, Listening, Process, Transition};
 use warren_metastore::records::{Cluster, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 use warren_proto::ids::{MachineVersion, NodeId};
@@ -29,14 +30,14 @@ use warren_raft::transport::{Introduction, Suspicion, Transport, TransportConfig
 
 use crate::admin::Admin;
 use crate::admin::state::{NodeState, address};
-use crate::app::{self, App, Wish};
+use crate::app;
 use crate::boot_definitions::Definitions;
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{Mechanism, QueueType, Settings};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::exit::Exit;
-use crate::listeners::{ClientListeners, ListenError, Listening, any_address};
+use crate::listeners::{ClientListeners, ListenError, any_address};
 use crate::logging::{self, LogFile};
 use crate::memory;
 use crate::notify;
@@ -234,8 +235,8 @@ impl Server {
         // Tasks that ignore the stop do not hold the process.
         runtime.shutdown_timeout(Duration::from_millis(500));
         let exit = match outcome {
-            Ok(Wish::End) => Exit::Ok,
-            Ok(Wish::Again(app)) => {
+            Ok(Transition::Exit) => Exit::Ok,
+            Ok(Transition::Restart(app)) => {
                 let error = app::start_again(app);
                 tracing::error!(%error, "the process could not start its program again");
                 Exit::Software
@@ -250,7 +251,7 @@ impl Server {
     }
 
     /// Serves until it is told to end, or to begin anew.
-    async fn serve(&self) -> Result<Wish, Refused> {
+    async fn serve(&self) -> Result<Transition, Refused> {
         let mut signals = Signals::new()?;
         let mut hangup = listen(SignalKind::hangup())?;
         let settings = &self.configuration.settings;
@@ -270,7 +271,7 @@ impl Server {
             true,
         );
         let blank_flags = Arc::new(blank_flags.map_err(StartError::from)?);
-        let app = App::of_process();
+        let app = app::of_process();
         let (configuration, log_file) = (self.configuration.clone(), self.log_file.clone());
         let state = Arc::new(NodeState::new(configuration, log_file, app, identity, blank_flags));
         tracing::info!(
@@ -298,25 +299,25 @@ impl Server {
         };
         let found = tokio::select! {
             found = self.discover(&state) => found?,
-            () = signals.stop() => return Ok(Wish::End),
-            wish = state.wished() => return Ok(wish),
+            () = signals.stop() => return Ok(Transition::Exit),
+            transition = state.requested() => return Ok(transition),
         };
         node_config.peers.extend(found);
         let broker = tokio::select! {
             started = Broker::start(node_config, Arc::new(Admin(Arc::clone(&state))), progress) => started?,
             () = signals.stop() => {
                 tracing::info!("stopped before the start was complete");
-                return Ok(Wish::End);
+                return Ok(Transition::Exit);
             }
-            wish = state.wished() => return Ok(wish),
+            transition = state.requested() => return Ok(transition),
         };
         state.set_broker(Arc::clone(&broker));
         let result = match self.import(definitions, &state, &broker, &mut signals).await {
             Ok(None) => self.serve_clients(&state, &broker, &mut signals, &mut hangup).await,
-            Ok(Some(wish)) => Ok(wish),
+            Ok(Some(transition)) => Ok(transition),
             Err(refused) => Err(refused),
         };
-        if !matches!(result, Ok(Wish::Again(_))) {
+        if !matches!(result, Ok(Transition::Restart(_))) {
             notify::tell("STOPPING=1");
         }
         state.set_ready(false);
@@ -328,7 +329,7 @@ impl Server {
             },
             () = signals.stop() => {
                 tracing::warn!("told again: stopping at once");
-                return result.map(|_| Wish::End);
+                return result.map(|_| Transition::Exit);
             }
         }
         result
@@ -368,14 +369,14 @@ impl Server {
         state: &NodeState,
         broker: &Arc<Broker>,
         signals: &mut Signals,
-    ) -> Result<Option<Wish>, Refused> {
+    ) -> Result<Option<Transition>, Refused> {
         let Some(definitions) = definitions else { return Ok(None) };
         state.set_phase("importing definitions");
         notify::tell("STATUS=importing definitions");
         let imported = tokio::select! {
             imported = definitions.import(broker, self.configuration.settings.definitions.skip_if_unchanged) => imported,
-            () = signals.stop() => return Ok(Some(Wish::End)),
-            wish = state.wished() => return Ok(Some(wish)),
+            () = signals.stop() => return Ok(Some(Transition::Exit)),
+            transition = state.requested() => return Ok(Some(transition)),
         };
         let exit = |error: &ImportError| if error.timed_out { Exit::Timeout } else { Exit::Config };
         imported.map_err(|error| Refused::new(exit(&error), format!("definitions cannot be imported: {error}")))?;
@@ -389,7 +390,7 @@ impl Server {
         broker: &Arc<Broker>,
         signals: &mut Signals,
         hangup: &mut Signal,
-    ) -> Result<Wish, Refused> {
+    ) -> Result<Transition, Refused> {
         let settings = &self.configuration.settings;
         let amqp091 = amqp091_settings(settings, broker);
         let listeners = Arc::new(ClientListeners::new(&settings.listeners, amqp091, Arc::clone(broker)));
@@ -398,16 +399,16 @@ impl Server {
         state.set_ready(true);
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
-        let wish = loop {
+        let transition = loop {
             tokio::select! {
-                () = signals.stop() => break Wish::End,
-                wish = state.wished() => break wish,
+                () = signals.stop() => break Transition::Exit,
+                transition = state.requested() => break transition,
                 _ = hangup.recv() => self.reopen_log(),
             }
         };
         tracing::info!("stopping");
         listeners.close().await;
-        Ok(wish)
+        Ok(transition)
     }
 
     /// The app is stopped: answers operators, and takes no part in the cluster. It dials no peer, so that others hear no sign
@@ -418,7 +419,7 @@ impl Server {
         config: NodeConfig,
         signals: &mut Signals,
         hangup: &mut Signal,
-    ) -> Result<Wish, Refused> {
+    ) -> Result<Transition, Refused> {
         state.set_phase("its app is stopped");
         let transport = Transport::start(TransportConfig {
             me: NodeId::of_name(&config.name),
@@ -435,15 +436,15 @@ impl Server {
         transport.on_call(Arc::new(Admin(Arc::clone(state))));
         notify::tell("READY=1\nSTATUS=its app is stopped");
         tracing::info!(node = %self.configuration.node, "the node's app is stopped: it waits for operators");
-        let wish = loop {
+        let transition = loop {
             tokio::select! {
-                () = signals.stop() => break Wish::End,
-                wish = state.wished() => break wish,
+                () = signals.stop() => break Transition::Exit,
+                transition = state.requested() => break transition,
                 _ = hangup.recv() => self.reopen_log(),
             }
         };
         transport.shutdown().await;
-        Ok(wish)
+        Ok(transition)
     }
 
     fn reopen_log(&self) {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use warren_management::wire::{LINE, POLL_TIMEOUT, Request, Row};
+use warren_management::{Code, Error};
 
-use super::protocol::{Code, LINE, PATIENCE, Refusal, Request, Row};
+use super::response::{Outcome, Response, done, row};
 use super::state::NodeState;
-use super::{Answer, Outcome, done, row, unreadable};
 use crate::logging::LogFile;
 
 /// Bytes of a log that one answer has, at most.
@@ -22,16 +23,16 @@ const FIRST: u64 = 16 << 10;
 /// Pause between two looks at a file that has nothing new.
 const POLL: Duration = Duration::from_millis(200);
 
-fn file(state: &NodeState) -> Result<&LogFile, Refusal> {
+fn file(state: &NodeState) -> Result<&LogFile, Error> {
     let none = || {
         let text = format!("node {} has no log file: it logs to standard output", state.configuration.node);
-        Refusal::new(Code::Unavailable, text)
+        Error::new(Code::Unavailable, text)
     };
     state.log_file.as_ref().ok_or_else(none)
 }
 
-fn failed(error: io::Error) -> Refusal {
-    Refusal::new(Code::Unavailable, format!("the log file: {error}"))
+fn failed(error: io::Error) -> Error {
+    Error::new(Code::Unavailable, format!("failed to access the log file: {error}"))
 }
 
 /// `rotate_logs`: opens the log file by its name, after somebody has moved the old one away.
@@ -44,10 +45,10 @@ pub fn reopen(state: &NodeState) -> Outcome {
 
 /// `log_tail`: the last lines.
 pub async fn tail(state: &NodeState, request: &Request) -> Outcome {
-    let (path, count) = (file(state)?.path().to_owned(), request.text("number").parse().unwrap_or(0));
+    let (path, count) = (file(state)?.path().to_owned(), request.number("number")?.unwrap_or(0));
     let read = tokio::task::spawn_blocking(move || last_lines(&path, count));
-    let lines = read.await.map_err(unreadable)?.map_err(failed)?;
-    Ok(Answer::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
+    let lines = read.await.map_err(Error::internal)?.map_err(failed)?;
+    Ok(Response::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
 }
 
 fn last_lines(path: &Path, count: usize) -> io::Result<Vec<String>> {
@@ -81,15 +82,16 @@ struct Place {
 pub async fn follow(state: &NodeState, request: &Request) -> Outcome {
     let path = file(state)?.path().to_owned();
     let from = request.args.get("from").filter(|from| !from.is_null());
-    let from: Option<Place> = from.map(|from| serde_json::from_value(from.clone())).transpose().map_err(unreadable)?;
-    let patience = request.args.get(PATIENCE).and_then(Value::as_u64).unwrap_or_default();
-    let deadline = Instant::now() + Duration::from_millis(patience.min(request.timeout_ms / 2));
+    let from: Option<Place> =
+        from.map(|from| serde_json::from_value(from.clone())).transpose().map_err(Error::internal)?;
+    let wait = request.args.get(POLL_TIMEOUT).and_then(Value::as_u64).unwrap_or_default();
+    let deadline = Instant::now() + Duration::from_millis(wait.min(request.timeout_ms / 2));
     loop {
         let path = path.clone();
         let read = tokio::task::spawn_blocking(move || news(&path, from));
-        let (text, place) = read.await.map_err(unreadable)?.map_err(failed)?;
+        let (text, place) = read.await.map_err(Error::internal)?.map_err(failed)?;
         if from.is_none() || !text.is_empty() || Instant::now() >= deadline {
-            return Ok(Answer::Value(json!({"text": text, "from": place})));
+            return Ok(Response::Value(json!({"text": text, "from": place})));
         }
         tokio::time::sleep(POLL).await;
     }

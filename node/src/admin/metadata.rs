@@ -5,23 +5,24 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
+use warren_management::wire::{LINE, Request, Row};
+use warren_management::{Code, Error};
 use warren_metastore::export::{self, Secrets};
 use warren_metastore::records::described;
 use warren_metastore::subscription::Event;
 use warren_metastore::tree::{Component, Node, Path, Pattern, Step, Symbol, Tree};
 use warren_proto::ids::Reference;
 
-use super::protocol::{Code, LINE, Refusal, Request, Row};
-use super::{Answer, Outcome, row};
+use super::response::{Outcome, Response, row};
 
 /// Lines of one answer, at most.
 const MAX_LINES: usize = 200_000;
 
-type Lines = Result<Vec<String>, Refusal>;
+type Lines = Result<Vec<String>, Error>;
 
 /// `metadata get|list|tree|export|watch [path]`.
 pub async fn show(broker: &Broker, request: &Request) -> Outcome {
-    let (action, text) = (request.text("action").to_owned(), request.text("path").to_owned());
+    let (action, text) = (request.text("action")?.to_owned(), request.optional("path").unwrap_or_default().to_owned());
     if action == "watch" {
         return changes(broker, &text, request).await;
     }
@@ -34,12 +35,10 @@ pub async fn show(broker: &Broker, request: &Request) -> Outcome {
         "tree" => outline(&tree, &text),
         "export" if text.is_empty() => bounded(export::lines(&tree, revision, Secrets::Hidden)),
         "export" => export_some(&tree, &text),
-        other => {
-            Err(Refusal::new(Code::Invalid, format!("unknown action `{other}`: get, list, tree, export or watch")))
-        }
+        other => Err(Error::new(Code::Invalid, format!("unknown action `{other}`: get, list, tree, export or watch"))),
     });
-    let lines = work.await.map_err(|error| Refusal::new(Code::Internal, error.to_string()))??;
-    Ok(Answer::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
+    let lines = work.await.map_err(|error| Error::new(Code::Internal, error.to_string()))??;
+    Ok(Response::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
 }
 
 /// What has changed since the command that the last answer named, and the command up to which that is all.
@@ -51,9 +50,9 @@ async fn changes(broker: &Broker, text: &str, request: &Request) -> Outcome {
         .metadata()
         .changes(&pattern, from, patience)
         .await
-        .map_err(|compacted| Refusal::new(Code::Unavailable, compacted.to_string()))?;
+        .map_err(|compacted| Error::new(Code::Unavailable, compacted.to_string()))?;
     let lines: Vec<Value> = events.iter().map(event).collect();
-    Ok(Answer::Value(json!({"revision": revision.0, "changes": lines})))
+    Ok(Response::Value(json!({"revision": revision.0, "changes": lines})))
 }
 
 fn event(event: &Event) -> Value {
@@ -68,15 +67,15 @@ fn event(event: &Event) -> Value {
 }
 
 /// The pattern of a text; what does not begin with `/` lies where records do.
-fn pattern(text: &str) -> Result<Pattern, Refusal> {
+fn pattern(text: &str) -> Result<Pattern, Error> {
     let base = Symbol::new("warren").map(|word| Step::Literal(Component::Symbol(word)));
     Pattern::parse(text, &Pattern::new(base.into_iter().collect()))
-        .map_err(|error| Refusal::new(Code::Invalid, error.to_string()))
+        .map_err(|error| Error::new(Code::Invalid, error.to_string()))
 }
 
 /// One node, which must be there.
 fn get(tree: &Tree, text: &str) -> Lines {
-    let (path, _) = pattern(text)?.target().map_err(|error| Refusal::new(Code::Invalid, error.to_string()))?;
+    let (path, _) = pattern(text)?.target().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
     let mut shown = export::line(&path, node, Secrets::Hidden);
     let children: Vec<String> = node.children().map(|(component, _)| component.to_string()).collect();
@@ -88,7 +87,7 @@ fn get(tree: &Tree, text: &str) -> Lines {
         object.insert("child_list_length".to_owned(), json!(children.len()));
         children_shown(object, children);
     }
-    let pretty = serde_json::to_string_pretty(&shown).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
+    let pretty = serde_json::to_string_pretty(&shown).map_err(|e| Error::new(Code::Internal, e.to_string()))?;
     Ok(pretty.lines().map(str::to_owned).collect())
 }
 
@@ -130,7 +129,7 @@ fn outline(tree: &Tree, text: &str) -> Lines {
             walk(depth + 1, &component.to_string(), child, lines);
         }
     }
-    let path = pattern(text)?.as_path().ok_or_else(|| Refusal::new(Code::Invalid, "`tree` shows one node"))?;
+    let path = pattern(text)?.as_path().ok_or_else(|| Error::new(Code::Invalid, "`tree` shows one node"))?;
     let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
     let mut lines = Vec::new();
     walk(0, &path.to_string(), node, &mut lines);
@@ -161,13 +160,13 @@ fn bounded(lines: impl Iterator<Item = String>) -> Lines {
     let lines: Vec<String> = lines.take(MAX_LINES + 1).collect();
     if lines.len() > MAX_LINES {
         let text = format!("more than {MAX_LINES} nodes match: name a path or a pattern that fewer match");
-        return Err(Refusal::new(Code::Invalid, text));
+        return Err(Error::new(Code::Invalid, text));
     }
     Ok(lines)
 }
 
-fn not_found(path: &Path) -> Refusal {
-    Refusal::new(Code::NotFound, format!("node_not_found: {path} does not exist"))
+fn not_found(path: &Path) -> Error {
+    Error::new(Code::NotFound, format!("node_not_found: {path} does not exist"))
 }
 
 #[cfg(test)]

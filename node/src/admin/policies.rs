@@ -1,88 +1,54 @@
-//! Policies and operator policies.
+//! Commands for policies and limits.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use warren_broker::Broker;
-use warren_broker::operations::Actor;
-use warren_broker::operations::policy::{PolicySpec, SetError};
+use warren_broker::operations::policy::{LIMITS, PolicySpec, SetError, VHOST_LIMITS};
 use warren_broker::policy::Kind;
-use warren_metastore::records::{OperatorPolicy, Policy};
+use warren_management::wire::Request;
+use warren_management::{access, vhosts};
 
-use super::protocol::{Code, Refusal, Request, Row};
-use super::{Answer, Outcome, done, no_user, no_vhost, row, unreadable, vhosts};
+use super::OPERATOR;
+use super::response::{Outcome, done, reply, rows_with_json_text};
 
-/// `set_policy`, `set_operator_policy`.
 pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
-    let priority = match request.text("priority") {
-        "" => 0,
-        text => text.parse().map_err(|_| Refusal::new(Code::Invalid, format!("{text} priority must be a number")))?,
-    };
-    let apply_to = match request.text("apply-to") {
-        "" => "all",
-        name => name,
-    };
     let spec = PolicySpec {
         vhost: request.vhost.clone(),
-        name: request.text("name").to_owned(),
-        pattern: request.text("pattern").to_owned(),
-        apply_to: apply_to.to_owned(),
-        priority,
-        definition: document(request, "definition")?,
+        name: request.text("name")?.to_owned(),
+        pattern: request.text("pattern")?.to_owned(),
+        apply_to: request.non_empty("apply-to").unwrap_or("all").to_owned(),
+        priority: request.number("priority")?.unwrap_or(0),
+        definition: request.document("definition")?,
     };
-    broker.set_policy(&Actor::Operator, kind, spec).await?;
-    done()
+    reply(broker.set_policy(OPERATOR, kind, spec).await)
 }
 
-/// `clear_policy`, `clear_operator_policy`.
-pub async fn clear(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
-    broker.clear_policy(&Actor::Operator, kind, &request.vhost, request.text("name")).await?;
-    done()
+pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+    reply(broker.set_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS, request.document("definition")?).await)
 }
 
-/// `list_policies`, `list_operator_policies`.
-pub fn list(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
-    vhosts::find(broker, &request.vhost)?;
-    let tree = broker.metadata().tree();
-    let rows = match kind {
-        Kind::Policy => {
-            let policies = Policy::list(&tree, &request.vhost).map_err(unreadable)?;
-            policies.iter().map(|policy| policy_row(policy)).collect()
-        }
-        Kind::Operator => {
-            let policies = OperatorPolicy::list(&tree, &request.vhost).map_err(unreadable)?;
-            policies.iter().map(|policy| policy_row(policy)).collect()
-        }
-    };
-    Ok(Answer::Rows(rows))
-}
-
-fn policy_row(policy: &Policy) -> Row {
-    row([
-        ("vhost", json!(policy.vhost.as_ref())),
-        ("name", json!(policy.name.as_ref())),
-        ("pattern", json!(policy.pattern)),
-        ("apply-to", json!(policy.apply_to.name())),
-        // As a text, which is what scripts take from rabbitmqctl.
-        ("definition", json!(Value::Object(policy.definition.clone()).to_string())),
-        ("priority", json!(policy.priority)),
-    ])
-}
-
-/// A JSON argument.
-pub(super) fn document(request: &Request, name: &str) -> Result<Value, Refusal> {
-    serde_json::from_str(request.text(name))
-        .map_err(|error| Refusal::new(Code::Invalid, format!("Could not parse JSON document: {error}")))
-}
-
-impl From<SetError> for Refusal {
-    fn from(error: SetError) -> Self {
-        let text = error.to_string();
-        match error {
-            SetError::Invalid(_) | SetError::OtherWay(_) => Refusal::new(Code::Invalid, text),
-            SetError::NoSuchVhost(name) => no_vhost(&name),
-            SetError::NoSuchUser(name) => no_user(&name),
-            SetError::Denied(_) => Refusal::new(Code::AccessRefused, text),
-            SetError::NotFound => Refusal::new(Code::NotFound, text),
-            SetError::Write(error) => error.into(),
-        }
+/// Clearing limits that are not set succeeds.
+pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+    match broker.clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
+        Err(SetError::NotFound) => done(),
+        result => reply(result),
     }
+}
+
+/// The limits of one virtual host, or of all that have any.
+pub fn list_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+    let vhosts = match request.optional("of") {
+        Some(name) => vec![vhosts::get(broker, name)?],
+        None => vhosts::list(broker)?,
+    };
+    let limited = vhosts.iter().filter(|vhost| !vhost.limits.is_empty());
+    rows_with_json_text(limited.map(|vhost| json!({"vhost": vhost.name, "limits": vhost.limits})), "limits")
+}
+
+/// The limits of one user, or of all that have any.
+pub fn list_user_limits(broker: &Broker, request: &Request) -> Outcome {
+    let users = match request.optional("of") {
+        Some(name) => vec![access::user(broker, name)?],
+        None => access::users(broker)?,
+    };
+    rows_with_json_text(users.iter().filter(|user| !user.limits.is_empty()), "limits")
 }

@@ -1,4 +1,4 @@
-//! What a node knows of itself from its first moment: how far its start is, and the broker once there is one.
+//! The state of the process from its start: the boot phase, the listeners, and the broker once there is one.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,17 +11,16 @@ use warren_broker::Broker;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_management::{App, Code, Error, Listening, Process, ProcessFuture, ProcessInfo, Transition};
 use warren_raft::transport::Transport;
 
-use super::protocol::{Code, Refusal};
-use crate::app::{App, Wish};
 use crate::config::Configuration;
-use crate::data_dir;
-use crate::listeners::{ClientListeners, Listening};
+use crate::listeners::ClientListeners;
 use crate::logging::LogFile;
+use crate::{allocator, data_dir, memory};
 
-/// Time in which an answer leaves the process.
-const ANSWER: Duration = Duration::from_millis(100);
+/// Delay before a requested exit or restart, so that its reply is sent first.
+const REPLY_DELAY: Duration = Duration::from_millis(100);
 
 /// One node's state as operators see it.
 pub struct NodeState {
@@ -44,8 +43,8 @@ pub struct NodeState {
     ready: AtomicBool,
     listeners: Mutex<Vec<Listening>>,
     clients: OnceLock<Arc<ClientListeners>>,
-    wish: Mutex<Option<Wish>>,
-    wished: Notify,
+    transition: Mutex<Option<Transition>>,
+    requested: Notify,
 }
 
 impl NodeState {
@@ -70,8 +69,8 @@ impl NodeState {
             ready: AtomicBool::new(false),
             listeners: Mutex::new(Vec::new()),
             clients: OnceLock::new(),
-            wish: Mutex::new(None),
-            wished: Notify::new(),
+            transition: Mutex::new(None),
+            requested: Notify::new(),
         }
     }
 
@@ -85,52 +84,14 @@ impl NodeState {
         *self.phase.lock() = phase.to_owned();
     }
 
-    /// What the node is busy with.
-    pub fn phase(&self) -> String {
-        self.phase.lock().clone()
-    }
-
     /// The broker is there.
     pub fn set_broker(&self, broker: Arc<Broker>) {
         let _ = self.broker.set(broker);
     }
 
-    /// The broker, once the node is up.
-    pub fn broker(&self) -> Result<&Arc<Broker>, Refusal> {
-        self.broker.get().ok_or_else(|| {
-            let node = &self.configuration.node;
-            match self.app {
-                App::Started => Refusal::new(Code::Unavailable, format!("node {node} is not up yet: {}", self.phase())),
-                App::Stopped => {
-                    let text = format!("this command needs the app of node {node} to run: start it with start_app");
-                    Refusal::new(Code::WrongState, text)
-                }
-            }
-        })
-    }
-
     /// The app is stopped, and this is the way to other nodes.
     pub fn set_transport(&self, transport: Transport) {
         let _ = self.transport.set(transport);
-    }
-
-    /// The way to other nodes, in whatever state the app is.
-    pub fn transport(&self) -> Result<Transport, Refusal> {
-        match self.transport.get() {
-            Some(transport) => Ok(transport.clone()),
-            None => Ok(self.broker()?.transport().clone()),
-        }
-    }
-
-    /// This node as others are told of it.
-    pub fn own(&self) -> Peer {
-        let (node, port) = (&self.configuration.node, self.configuration.settings.peer.port);
-        Peer { name: node.to_string(), address: address(node.host(), port) }
-    }
-
-    /// The node's folder.
-    pub fn data(&self) -> PathBuf {
-        data_dir::node_dir(&self.configuration.data_dir, &self.configuration.node)
     }
 
     /// A listener was opened.
@@ -144,17 +105,10 @@ impl NodeState {
     }
 
     /// The listeners for clients, once the node is up.
-    pub fn clients(&self) -> Result<&Arc<ClientListeners>, Refusal> {
+    pub fn clients(&self) -> Result<&Arc<ClientListeners>, Error> {
         self.broker()?;
-        let starting = || Refusal::new(Code::Unavailable, "the node has no client listeners yet");
+        let starting = || Error::new(Code::Unavailable, "the node has no client listeners yet");
         self.clients.get().ok_or_else(starting)
-    }
-
-    /// The open listeners.
-    pub fn listeners(&self) -> Vec<Listening> {
-        let mut open = self.listeners.lock().clone();
-        open.extend(self.clients.get().map(|clients| clients.listening()).unwrap_or_default());
-        open
     }
 
     /// Clients can connect, or cannot any more.
@@ -162,27 +116,119 @@ impl NodeState {
         self.ready.store(ready, Ordering::Release);
     }
 
-    /// Whether clients can connect.
-    pub fn is_ready(&self) -> bool {
+    /// Waits for a request to exit or restart.
+    pub async fn requested(&self) -> Transition {
+        loop {
+            let transition = *self.transition.lock();
+            if let Some(transition) = transition {
+                tokio::time::sleep(REPLY_DELAY).await;
+                return transition;
+            }
+            self.requested.notified().await;
+        }
+    }
+}
+
+impl Process for NodeState {
+    fn own(&self) -> Peer {
+        let (node, port) = (&self.configuration.node, self.configuration.settings.peer.port);
+        Peer { name: node.to_string(), address: address(node.host(), port) }
+    }
+
+    fn data(&self) -> PathBuf {
+        data_dir::node_dir(&self.configuration.data_dir, &self.configuration.node)
+    }
+
+    fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Acquire)
     }
 
-    /// Asks the process to end, or to begin anew.
-    pub fn wish(&self, wish: Wish) {
-        *self.wish.lock() = Some(wish);
-        self.wished.notify_one();
+    fn phase(&self) -> String {
+        self.phase.lock().clone()
     }
 
-    /// Waits until somebody asked for something, and until that is answered.
-    pub async fn wished(&self) -> Wish {
-        loop {
-            let wish = *self.wish.lock();
-            if let Some(wish) = wish {
-                tokio::time::sleep(ANSWER).await;
-                return wish;
+    fn broker(&self) -> Result<&Arc<Broker>, Error> {
+        self.broker.get().ok_or_else(|| {
+            let node = &self.configuration.node;
+            match self.app {
+                App::Started => Error::new(Code::Unavailable, format!("node {node} is not up yet: {}", self.phase())),
+                App::Stopped => {
+                    let text = format!("this command needs the app of node {node} to run: start it with start_app");
+                    Error::new(Code::WrongState, text)
+                }
             }
-            self.wished.notified().await;
+        })
+    }
+
+    fn transport(&self) -> Result<Transport, Error> {
+        match self.transport.get() {
+            Some(transport) => Ok(transport.clone()),
+            None => Ok(self.broker()?.transport().clone()),
         }
+    }
+
+    fn listeners(&self) -> Vec<Listening> {
+        let mut open = self.listeners.lock().clone();
+        open.extend(self.clients.get().map(|clients| clients.listening()).unwrap_or_default());
+        open
+    }
+
+    fn request(&self, transition: Transition) {
+        *self.transition.lock() = Some(transition);
+        self.requested.notify_one();
+    }
+
+    fn identity(&self) -> &NodeIdentity {
+        &self.identity
+    }
+
+    fn app(&self) -> App {
+        self.app
+    }
+
+    fn blank_flags(&self) -> &FeatureFlags {
+        &self.blank_flags
+    }
+
+    fn info(&self) -> ProcessInfo {
+        let (settings, data) = (&self.configuration.settings, self.data());
+        ProcessInfo {
+            os: format!("Linux {}", rustix::system::uname().release().to_string_lossy()),
+            pid: std::process::id(),
+            uptime: self.started.elapsed().as_secs(),
+            vm_memory_calculation_strategy: settings.alarms.strategy.name(),
+            disk_free: rustix::fs::statvfs(&data).ok().map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize)),
+            tags: settings.cluster.node_tags.clone(),
+            data_directory: data.display().to_string(),
+            raft_data_directory: settings.raft_data_dir.as_ref().unwrap_or(&data).display().to_string(),
+            config_files: self.configuration.files.iter().map(|file| file.display().to_string()).collect(),
+            log_files: self.log_files(),
+        }
+    }
+
+    fn resident_memory(&self) -> Option<u64> {
+        memory::resident()
+    }
+
+    fn allocator_stats(&self) -> Vec<(&'static str, u64)> {
+        allocator::figures().to_vec()
+    }
+
+    fn require_client_listeners(&self) -> Result<(), Error> {
+        self.clients().map(drop)
+    }
+
+    fn suspend_listeners(&self) -> ProcessFuture<'_> {
+        Box::pin(async {
+            self.clients()?.close().await;
+            Ok(())
+        })
+    }
+
+    fn resume_listeners(&self) -> ProcessFuture<'_> {
+        Box::pin(async {
+            self.clients()?.open().await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))
+        })
     }
 }
 

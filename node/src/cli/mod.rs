@@ -23,8 +23,9 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use warren_management::wire::{DOCUMENT, LINE, PLAN_FEATURE_FLAG, PROGRESS, Request};
+use warren_management::{Code, Error};
 
-use crate::admin::protocol::{Code, DOCUMENT, LINE, PLAN_FEATURE_FLAG, PROGRESS, Refusal, Request};
 use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 use crate::output::print;
@@ -307,12 +308,12 @@ impl Call {
         }
     }
 
-    fn refused(&self, refusal: &Refusal) -> Exit {
+    fn refused(&self, refusal: &Error) -> Exit {
         self.refused_with(refusal, &Value::Null)
     }
 
     /// `details`: what else programs are told.
-    fn refused_with(&self, refusal: &Refusal, details: &Value) -> Exit {
+    fn refused_with(&self, refusal: &Error, details: &Value) -> Exit {
         if self.formatter() == Formatter::Json {
             let mut told = json!({"result": "error", "message": refusal.message});
             for (key, value) in details.as_object().into_iter().flatten() {
@@ -323,13 +324,13 @@ impl Call {
         self.complain_of(refusal)
     }
 
-    fn complain_of(&self, refusal: &Refusal) -> Exit {
+    fn complain_of(&self, refusal: &Error) -> Exit {
         complain!("Error:\n{}", refusal.message);
         self.exit_of(refusal)
     }
 
     /// The same refusal means different things to different verbs.
-    fn exit_of(&self, refusal: &Refusal) -> Exit {
+    fn exit_of(&self, refusal: &Error) -> Exit {
         match (refusal.code, self.verb.name) {
             (
                 Code::NoSuchVhost,
@@ -358,7 +359,7 @@ impl Call {
                 Exit::Usage
             }
             (Code::NotFound, "enable_feature_flag") => Exit::Usage,
-            (code, _) => code.exit(),
+            (code, _) => code.into(),
         }
     }
 

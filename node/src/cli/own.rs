@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use warren_broker::access::salt;
 use warren_broker::cluster::standalone::{Standalone, StandaloneError, make_standalone};
 use warren_broker::identity;
+use warren_management::wire::POLL_TIMEOUT;
 use warren_metastore::records::{HashingAlgorithm, User};
 use warren_raft::log_store::StoreError;
 
 use super::target::{Answer, Failure};
 use super::verbs::Own;
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
-use crate::admin::protocol::PATIENCE;
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{DataDir, DataDirError};
@@ -187,7 +187,7 @@ async fn follow_log(call: &Call) -> Exit {
             return Exit::Ok;
         }
         let patience = Value::from(left.min(ATTEMPT).as_millis() as u64);
-        let asked = [("from", from), (PATIENCE, patience)];
+        let asked = [("from", from), (POLL_TIMEOUT, patience)];
         let answer = match call.call_with(call.verb.name, LOOK_AROUND, asked).await {
             Ok(answer) => answer,
             Err(failure) => return call.failed(&failure),

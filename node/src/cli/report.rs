@@ -1,11 +1,11 @@
 //! `report`: what somebody who helps would ask for, in one text. Secrets are in none of it.
 
 use serde_json::Value;
+use warren_management::wire::Row;
 
 use super::format::{self, Formatter};
 use super::verbs::{self, Kind};
 use super::{Call, Tool, document};
-use crate::admin::protocol::Row;
 use crate::exit::Exit;
 use crate::output::print;
 

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+use warren_management::wire::{AREA, Reply, Request, Row};
+use warren_management::{Code, Error};
 use warren_raft::transport::{CallError, CallTarget, client_call};
 
 use super::arguments::Globals;
-use crate::admin::protocol::{AREA, Code, Refusal, Reply, Request, Row};
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
@@ -38,7 +39,7 @@ pub struct Answer {
     /// A long text.
     pub text: String,
     /// Why it is not complete, if so.
-    pub refusal: Option<Refusal>,
+    pub refusal: Option<Error>,
 }
 
 /// Why there is no answer.
@@ -119,7 +120,7 @@ impl Target {
                     Err(error) => return Err(Failure::Unreachable(format!("the answer cannot be read: {error}"))),
                 },
                 Err(CallError::Failed { code, message }) => {
-                    answer.refusal = Some(Refusal::new(Code::from_word(&code), message));
+                    answer.refusal = Some(Error::new(Code::from_word(&code), message));
                     break;
                 }
                 Err(error) => return Err(error.into()),

@@ -1,8 +1,7 @@
 //! RFC 4180, with line feeds as line ends and every field quoted.
 
 use serde_json::Value;
-
-use crate::admin::protocol::Row;
+use warren_management::wire::Row;
 
 /// All rows.
 pub fn rows(columns: &[String], rows: &[Row], headers: bool) -> String {

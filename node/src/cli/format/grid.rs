@@ -3,8 +3,7 @@
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::Value;
-
-use crate::admin::protocol::Row;
+use warren_management::wire::Row;
 
 /// A grid with a header row.
 pub fn rows(columns: &[String], rows: &[Row]) -> String {

@@ -1,8 +1,7 @@
 //! Lists as JSON, with keys in the order of the columns.
 
 use serde_json::Value;
-
-use crate::admin::protocol::Row;
+use warren_management::wire::Row;
 
 /// One array: an object a line.
 pub fn list(columns: &[String], rows: &[Row]) -> String {

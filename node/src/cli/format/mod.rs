@@ -6,8 +6,7 @@ mod json;
 mod table;
 
 use serde_json::Value;
-
-use crate::admin::protocol::Row;
+use warren_management::wire::Row;
 
 /// A form of output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

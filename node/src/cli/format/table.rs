@@ -1,8 +1,7 @@
 //! Rows joined by tabs.
 
 use serde_json::Value;
-
-use crate::admin::protocol::Row;
+use warren_management::wire::Row;
 
 /// All rows; an empty list prints nothing, not even a header.
 pub fn rows(columns: &[String], rows: &[Row], headers: bool) -> String {

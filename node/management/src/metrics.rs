@@ -1,9 +1,7 @@
-//! `metrics`: what this node holds and has under way, in Prometheus' text format.
+//! This node's metrics in Prometheus' text format.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 
-use serde_json::json;
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
@@ -11,9 +9,7 @@ use warren_raft::log_store::StoreFigures;
 use warren_raft::runtime::HostFigures;
 use warren_raft::transport::Lane;
 
-use super::{Answer, Outcome, peers};
-use crate::allocator;
-use crate::memory;
+use crate::{Process, Result, peers};
 
 /// A family of metrics: its lines, and the two before them.
 struct Page(String);
@@ -49,11 +45,11 @@ type Family = (&'static str, &'static str, fn(&Database) -> u64);
 /// Families with a sample for each database.
 const FAMILIES: &[Family] = &[
     ("warren_raft_groups", "Raft groups with a member here.", |d| d.host.groups.groups),
-    ("warren_raft_groups_awake", "Groups that do not sleep.", |d| d.host.groups.awake),
+    ("warren_raft_groups_awake", "Groups that are not hibernating.", |d| d.host.groups.awake),
     ("warren_raft_groups_led", "Groups that are led here.", |d| d.host.groups.leading),
-    ("warren_raft_groups_standing", "Groups whose member here stands for election.", |d| d.host.groups.candidates),
+    ("warren_raft_groups_standing", "Groups whose member here is a candidate.", |d| d.host.groups.candidates),
     ("warren_raft_groups_stopped", "Groups whose member here stopped; its log is kept.", |d| d.host.groups.stopped),
-    ("warren_raft_groups_amnesia", "Groups whose log here lost what it had acknowledged.", |d| d.host.groups.amnesia),
+    ("warren_raft_groups_amnesia", "Groups whose log here lost acknowledged writes.", |d| d.host.groups.amnesia),
     ("warren_raft_uncommitted_entries", "Entries appended here and not committed.", |d| {
         d.host.groups.uncommitted_entries
     }),
@@ -61,24 +57,27 @@ const FAMILIES: &[Family] = &[
     ("warren_raft_waiting_requests", "Requests that wait to be appended.", |d| d.host.groups.waiting_requests),
     ("warren_raft_waiting_mail", "Messages that wait for the groups' threads.", |d| d.host.waiting_mail),
     ("warren_raft_tail_bytes", "Applied entries kept for followers a little behind.", |d| d.host.groups.tail_bytes),
-    ("warren_raft_cache_bytes", "Recent entries in memory.", |d| d.host.cache_bytes),
-    ("warren_raft_cache_limit_bytes", "What recent entries may take.", |d| d.host.cache_limit),
-    ("warren_raft_snapshots_sending", "Snapshots on their way to followers.", |d| d.host.groups.sending),
-    ("warren_raft_snapshots_sending_bytes", "Their states, in memory.", |d| d.host.groups.sending_bytes),
-    ("warren_raft_snapshots_receiving", "Snapshots on their way to here.", |d| d.host.groups.receiving),
-    ("warren_raft_snapshots_receiving_bytes", "Bytes of their states so far.", |d| d.host.groups.receiving_bytes),
+    ("warren_raft_cache_bytes", "Size of the entry cache.", |d| d.host.cache_bytes),
+    ("warren_raft_cache_limit_bytes", "Limit of the entry cache.", |d| d.host.cache_limit),
+    ("warren_raft_snapshots_sending", "Snapshots being sent to followers.", |d| d.host.groups.sending),
+    ("warren_raft_snapshots_sending_bytes", "Memory of snapshots being sent.", |d| d.host.groups.sending_bytes),
+    ("warren_raft_snapshots_receiving", "Snapshots being received.", |d| d.host.groups.receiving),
+    ("warren_raft_snapshots_receiving_bytes", "Memory of snapshots being received.", |d| d.host.groups.receiving_bytes),
     ("warren_log_writes_in_flight", "Batches handed to the disk and not synced.", |d| d.host.groups.writes_in_flight),
     ("warren_log_waiting_batches", "Batches that waited when the last write began.", |d| d.host.waiting_writes),
     ("warren_log_syncs_total", "Synced writes of the log.", |d| d.host.written.syncs),
-    ("warren_log_batches_total", "Batches of the groups' threads in them.", |d| d.host.written.batches),
-    ("warren_log_written_bytes_total", "Bytes in them, before the database's framing.", |d| d.host.written.bytes),
+    ("warren_log_batches_total", "Batches written to the log.", |d| d.host.written.batches),
+    ("warren_log_written_bytes_total", "Bytes written to the log, before the database's framing.", |d| {
+        d.host.written.bytes
+    }),
     ("warren_store_disk_bytes", "The database's files.", |d| d.store.disk_bytes),
     ("warren_store_memory_bytes", "The database's tables, indexes and cache in memory.", |d| d.store.memory_bytes),
     ("warren_store_segments", "Segments of the log that hold something.", |d| d.store.segments),
 ];
 
-/// `metrics`.
-pub async fn metrics(broker: &Arc<Broker>) -> Outcome {
+/// Renders all metrics.
+pub async fn render(process: &dyn Process) -> Result<String> {
+    let broker = process.broker()?;
     let [metadata_store, queues_store] = broker.store_figures().await;
     let metadata = match broker.metadata().host() {
         Some(host) => host.figures().await,
@@ -98,15 +97,15 @@ pub async fn metrics(broker: &Arc<Broker>) -> Outcome {
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
     dead_letters(&mut page, broker);
     alarms(&mut page, broker);
-    let resident = memory::resident().unwrap_or_default();
+    let resident = process.resident_memory().unwrap_or_default();
     page.family("rabbitmq_process_resident_memory_bytes", "Memory of the process.", one(resident));
-    let allocated = allocator::figures();
+    let allocated = process.allocator_stats();
     page.family(
         "warren_memory_bytes",
-        "The allocator's view: what is in use, what its pages take, what it keeps mapped, and its own records.",
+        "Allocator statistics.",
         allocated.into_iter().map(|(kind, bytes)| (format!("{{kind=\"{kind}\"}}"), bytes)),
     );
-    Ok(Answer::Value(json!({"text": page.0.trim_end()})))
+    Ok(page.0)
 }
 
 /// This node's alarms and what they go by, under RabbitMQ's names. What cannot be told has no sample.
@@ -143,7 +142,7 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
     }
     page.family(
         "rabbitmq_global_messages_dead_lettered_confirmed_total",
-        "Dead messages that all of their targets have confirmed.",
+        "Dead-lettered messages that all of their targets have confirmed.",
         [(labels(Treatment::AtLeastOnce.name()), dead.confirmed())],
     );
 }
@@ -161,7 +160,7 @@ fn of_peers(page: &mut Page, broker: &Broker) {
         .peers()
         .into_iter()
         .map(|(node, name, _)| (format!("{{peer=\"{}\"}}", escaped(&name)), u64::from(transport.is_up(node))));
-    page.family("warren_peer_up", "Whether the peer answers.", up);
+    page.family("warren_peer_up", "Whether the peer is up.", up);
     let waiting = transport.waiting().into_iter().flat_map(|(node, lanes)| {
         let peer = label(node);
         Lane::ALL
@@ -169,7 +168,7 @@ fn of_peers(page: &mut Page, broker: &Broker) {
             .zip(lanes)
             .map(move |(of, bytes)| (format!("{{peer=\"{peer}\",lane=\"{}\"}}", lane(of)), bytes as u64))
     });
-    page.family("warren_peer_waiting_bytes", "What waits to be sent to the peer.", waiting.collect::<Vec<_>>());
+    page.family("warren_peer_waiting_bytes", "Bytes queued for the peer.", waiting.collect::<Vec<_>>());
     let deliveries = broker.links().waiting().into_iter();
     let deliveries = deliveries.map(|(node, bytes)| (format!("{{peer=\"{}\"}}", label(node)), bytes as u64));
     page.family("warren_peer_waiting_deliveries_bytes", "Bodies of deliveries that wait for the peer.", deliveries);

@@ -1,0 +1,125 @@
+//! The status of the cluster.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use warren_broker::{Broker, identity};
+use warren_metastore::records::Cluster;
+
+use crate::feature_flags::{self, FlagInfo};
+use crate::node::{self, ListenerInfo, NOT_APPLICABLE};
+use crate::wire::{LOCAL_FACTS, Request};
+use crate::{Actor, Process, Result, peers};
+
+/// The cluster as one node sees it. Maps other than the tags are keyed by node name.
+#[derive(Debug, Clone, Default, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct ClusterStatus {
+    pub cluster_name: Option<String>,
+    pub cluster_tags: BTreeMap<String, String>,
+    pub disk_nodes: Vec<String>,
+    /// Nodes that have finished booting.
+    pub running_nodes: Vec<String>,
+    pub versions: BTreeMap<String, Versions>,
+    pub cpu_cores: usize,
+    pub maintenance_status: BTreeMap<String, &'static str>,
+    pub alarms: Vec<AlarmInfo>,
+    /// Empty: with Raft, the sides of a partition do not diverge.
+    pub partitions: BTreeMap<String, Vec<String>>,
+    pub listeners: BTreeMap<String, Vec<ListenerInfo>>,
+    pub feature_flags: Vec<FlagInfo>,
+    pub metadata_leader: Option<String>,
+}
+
+/// The product and version of a node.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct Versions {
+    pub rabbitmq_name: &'static str,
+    pub rabbitmq_version: String,
+    pub erlang_version: &'static str,
+}
+
+/// A memory or disk alarm.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct AlarmInfo {
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+    pub resource: &'static str,
+    pub node: String,
+}
+
+/// What each node contributes to the cluster's status.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFacts {
+    cpu_cores: usize,
+    listeners: Vec<ListenerInfo>,
+    rabbitmq_version: String,
+    ready: bool,
+}
+
+/// This node's contribution to [`status`].
+pub fn local_facts(process: &dyn Process) -> NodeFacts {
+    NodeFacts {
+        cpu_cores: std::thread::available_parallelism().map_or(1, usize::from),
+        listeners: node::listeners(process),
+        rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
+        ready: process.is_ready(),
+    }
+}
+
+/// Gathers the status of the cluster from all reachable nodes.
+pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
+    let broker = process.broker()?;
+    let (nodes, drained) = (broker.metadata().nodes(), broker.nodes_in_maintenance());
+    let replies = peers::ask::<NodeFacts>(broker, &peers::all(broker), LOCAL_FACTS, Request::default()).await;
+    let mut facts: BTreeMap<_, _> = replies.into_iter().chain([(broker.me(), local_facts(process))]).collect();
+    let tree = broker.metadata().tree();
+    let mut status = ClusterStatus {
+        cluster_name: Cluster::name(&tree)?,
+        cluster_tags: Cluster::tags(&tree)?,
+        disk_nodes: nodes.iter().map(|node| node.name.to_string()).collect(),
+        alarms: alarms(broker),
+        metadata_leader: broker.metadata().leader().map(|node| peers::name(broker, node)),
+        feature_flags: feature_flags::list(broker).await,
+        ..ClusterStatus::default()
+    };
+    for node in &nodes {
+        let name = node.name.to_string();
+        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, ready }) = facts.remove(&node.id) else {
+            status.maintenance_status.insert(name, "unknown");
+            continue;
+        };
+        let versions = Versions { rabbitmq_name: identity::PRODUCT, rabbitmq_version, erlang_version: NOT_APPLICABLE };
+        let maintenance = if drained.contains(&node.id) { "marked for maintenance" } else { "not under maintenance" };
+        status.cpu_cores += cpu_cores;
+        status.versions.insert(name.clone(), versions);
+        status.maintenance_status.insert(name.clone(), maintenance);
+        status.listeners.insert(name.clone(), listeners);
+        if ready {
+            status.running_nodes.push(name);
+        }
+    }
+    Ok(status)
+}
+
+/// The alarms of all nodes.
+pub fn alarms(broker: &Broker) -> Vec<AlarmInfo> {
+    let alarms = broker.alarms().all().into_iter();
+    alarms
+        .map(|(node, resource)| AlarmInfo {
+            kind: "resource_limit",
+            resource: resource.name(),
+            node: peers::name(broker, node),
+        })
+        .collect()
+}
+
+/// Renames the cluster.
+pub async fn set_name(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
+    actor.require_administrator()?;
+    broker.metadata().write(Cluster::set_name(name)).await?;
+    Ok(())
+}

@@ -1,0 +1,231 @@
+//! The error of all management operations, and how the broker's errors are classified.
+
+use warren_broker::BrokerError;
+use warren_broker::cluster::join::JoinError;
+use warren_broker::metadata::WriteError;
+use warren_broker::operations::admin::AdminError;
+use warren_broker::operations::forget::ForgetError;
+use warren_broker::operations::members::MemberError;
+use warren_broker::operations::policy::SetError;
+use warren_broker::operations::{Denied, rules};
+use warren_metastore::records;
+use warren_metastore::tree::{AbortCode, MetaError};
+
+/// The result of a management operation.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A failed operation. It is a code and a message because that is what travels between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The class of the failure, for programs.
+    pub code: Code,
+    /// The explanation, for people.
+    pub message: String,
+}
+
+impl Error {
+    /// An error of the given class.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Error { code, message: message.into() }
+    }
+
+    /// A fault inside the node.
+    pub fn internal(cause: impl std::fmt::Display) -> Self {
+        Error::new(Code::Internal, cause.to_string())
+    }
+}
+
+/// The class of an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Code {
+    /// The object does not exist.
+    NotFound,
+    /// The object exists already.
+    Exists,
+    /// The user does not exist.
+    NoSuchUser,
+    /// The virtual host does not exist.
+    NoSuchVhost,
+    /// The password is wrong, or the actor lacks a right.
+    AccessRefused,
+    /// Time ran out, or there is no majority.
+    Timeout,
+    /// The node is not ready, or the state forbids it.
+    Unavailable,
+    /// An argument is wrong.
+    Invalid,
+    /// The app of the node must be stopped for this, or must run.
+    WrongState,
+    /// A fault inside the node.
+    Internal,
+}
+
+const CODES: [(Code, &str); 10] = [
+    (Code::NotFound, "not_found"),
+    (Code::Exists, "exists"),
+    (Code::NoSuchUser, "no_such_user"),
+    (Code::NoSuchVhost, "no_such_vhost"),
+    (Code::AccessRefused, "access_refused"),
+    (Code::Timeout, "timeout"),
+    (Code::Unavailable, "unavailable"),
+    (Code::Invalid, "invalid"),
+    (Code::WrongState, "wrong_state"),
+    (Code::Internal, "internal"),
+];
+
+impl Code {
+    /// The word on the wire.
+    pub fn word(self) -> &'static str {
+        CODES.iter().find(|(code, ..)| *code == self).map_or("internal", |(_, word)| word)
+    }
+
+    /// The code of a word; words of newer nodes, and those of the transport, count as unavailable.
+    pub fn from_word(word: &str) -> Self {
+        CODES.iter().find(|(_, known)| *known == word).map_or(Code::Unavailable, |(code, ..)| *code)
+    }
+}
+
+impl From<AdminError> for Error {
+    fn from(error: AdminError) -> Self {
+        let code = match error {
+            AdminError::NoSuchUser(_) => Code::NoSuchUser,
+            AdminError::UserExists(_) => Code::Exists,
+            AdminError::NoSuchVhost(_) => Code::NoSuchVhost,
+            AdminError::NoSuchQueue { .. } => Code::NotFound,
+            AdminError::VhostLimit { .. } | AdminError::Contended(_) => Code::Unavailable,
+            AdminError::VhostProtected(_)
+            | AdminError::QueueNotEmpty { .. }
+            | AdminError::QueueInUse { .. }
+            | AdminError::Invalid(_) => Code::Invalid,
+            AdminError::Denied(_) => Code::AccessRefused,
+            AdminError::Record(_) => Code::Internal,
+            AdminError::Broker(error) => return error.into(),
+            AdminError::Write(error) => return error.into(),
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+impl From<SetError> for Error {
+    fn from(error: SetError) -> Self {
+        let code = match error {
+            SetError::Invalid(_) | SetError::OtherWay(_) => Code::Invalid,
+            SetError::NoSuchVhost(_) => Code::NoSuchVhost,
+            SetError::NoSuchUser(_) => Code::NoSuchUser,
+            SetError::NotFound => Code::NotFound,
+            SetError::Denied(_) => Code::AccessRefused,
+            SetError::Write(error) => return error.into(),
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+impl From<Denied> for Error {
+    fn from(error: Denied) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
+impl From<rules::Invalid> for Error {
+    fn from(error: rules::Invalid) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
+impl From<records::Invalid> for Error {
+    fn from(error: records::Invalid) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
+        let text = error.to_string();
+        match error {
+            WriteError::Timeout | WriteError::NoQuorum => Error::new(Code::Timeout, text),
+            WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchUser }) => {
+                Error::new(Code::NoSuchUser, "the user does not exist")
+            }
+            WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchVhost }) => {
+                Error::new(Code::NoSuchVhost, "the virtual host does not exist")
+            }
+            WriteError::Refused(_) => Error::new(Code::Internal, text),
+        }
+    }
+}
+
+impl From<BrokerError> for Error {
+    fn from(error: BrokerError) -> Self {
+        let code = match &error {
+            BrokerError::NotFound(_) => Code::NotFound,
+            BrokerError::AccessRefused(_) => Code::AccessRefused,
+            BrokerError::Timeout(_) => Code::Timeout,
+            BrokerError::Internal(_) => Code::Internal,
+            BrokerError::ResourceLocked(_)
+            | BrokerError::PreconditionFailed(_)
+            | BrokerError::NotImplemented(_)
+            | BrokerError::Deprecated(_)
+            | BrokerError::NotAllowed(_) => Code::Invalid,
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+impl From<MemberError> for Error {
+    fn from(error: MemberError) -> Self {
+        let code = match error {
+            MemberError::NotFound => Code::NotFound,
+            MemberError::NotQuorum => Code::Invalid,
+            MemberError::Timeout | MemberError::Metadata(_) => Code::Timeout,
+            MemberError::NoSuchNode(_)
+            | MemberError::NodeNotRunning(_)
+            | MemberError::LastNode
+            | MemberError::NonVoters
+            | MemberError::NoMemberHere
+            | MemberError::TooOld(_)
+            | MemberError::HasLeader
+            | MemberError::Stopped
+            | MemberError::NotVoter => Code::Unavailable,
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+impl From<ForgetError> for Error {
+    fn from(error: ForgetError) -> Self {
+        let code = match error {
+            ForgetError::NotMember | ForgetError::StillRunning(_) | ForgetError::LastVoter => Code::Unavailable,
+            ForgetError::NoMajority | ForgetError::Unfinished(_) => Code::Timeout,
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Self {
+        let code = match error {
+            JoinError::Itself(_) => Code::Internal,
+            JoinError::Unreachable { .. }
+            | JoinError::NoCluster(_)
+            | JoinError::Clustered
+            | JoinError::Incompatible(_) => Code::Unavailable,
+            JoinError::NoMajority { .. } => Code::Timeout,
+        };
+        Error::new(code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_survive_the_wire() {
+        for (code, word) in CODES {
+            assert_eq!(Code::from_word(code.word()), code);
+            assert_eq!(code.word(), word);
+        }
+        assert_eq!(Code::from_word("from_the_future"), Code::Unavailable);
+    }
+}

@@ -1,0 +1,159 @@
+//! Feature flags and deprecated features.
+
+use serde::Serialize;
+use warren_broker::Broker;
+use warren_broker::feature_flags::EnableError;
+
+use crate::{Actor, Code, Error, Result};
+
+/// A feature flag.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct FlagInfo {
+    pub name: String,
+    pub state: &'static str,
+    pub stability: &'static str,
+    pub require_level: &'static str,
+    pub experiment_level: &'static str,
+    pub callbacks: Vec<String>,
+    pub provided_by: String,
+    pub desc: String,
+    pub doc_url: String,
+}
+
+/// A deprecated feature.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct DeprecatedInfo {
+    pub name: String,
+    pub deprecation_phase: &'static str,
+    /// `permitted` or `denied`.
+    pub state: &'static str,
+    pub provided_by: String,
+    pub desc: String,
+    pub doc_url: String,
+}
+
+/// What enabling a flag would do on one node.
+#[derive(Debug, Clone, Serialize)]
+pub struct PlannedStep {
+    /// The flag, or one that it depends on.
+    pub name: String,
+    /// The node.
+    pub node: String,
+    /// The callbacks that would run.
+    pub callbacks: Vec<String>,
+}
+
+/// The current step of enabling a flag on one node.
+#[derive(Debug, Clone, Serialize)]
+pub struct CurrentStep {
+    /// The node.
+    pub node: String,
+    /// The step's name.
+    pub step: &'static str,
+}
+
+/// Which flags to enable.
+#[derive(Debug, Clone, Copy)]
+pub enum Selection<'a> {
+    /// All stable flags.
+    AllStable,
+    /// One flag, unless it is experimental.
+    Stable(&'a str),
+    /// One flag, even if it is experimental.
+    OptIn(&'a str),
+}
+
+/// All feature flags.
+pub async fn list(broker: &Broker) -> Vec<FlagInfo> {
+    let states = broker.feature_flags().states().await;
+    let flags = states.into_iter().filter(|(flag, _)| !flag.is_deprecated()).map(|(flag, state)| FlagInfo {
+        state,
+        stability: flag.stability.word(),
+        require_level: flag.require_word(),
+        experiment_level: flag.experiment_word(),
+        name: flag.name,
+        callbacks: flag.callbacks,
+        provided_by: flag.provided_by,
+        desc: flag.desc,
+        doc_url: flag.doc_url,
+    });
+    flags.collect()
+}
+
+/// All deprecated features.
+pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
+    let features = broker.feature_flags().states().await.into_iter().filter_map(|(feature, state)| {
+        Some(DeprecatedInfo {
+            name: feature.name,
+            deprecation_phase: feature.phase?.word(),
+            // Enabling a deprecated feature's flag denies the feature.
+            state: if state == "enabled" { "denied" } else { "permitted" },
+            provided_by: feature.provided_by,
+            desc: feature.desc,
+            doc_url: feature.doc_url,
+        })
+    });
+    features.collect()
+}
+
+/// The deprecated features that are in use.
+pub async fn deprecated_in_use(broker: &Broker) -> Vec<DeprecatedInfo> {
+    let used = broker.feature_flags().used_features();
+    deprecated(broker).await.into_iter().filter(|feature| used.contains(&feature.name)).collect()
+}
+
+/// Enables flags on all nodes.
+pub async fn enable(broker: &Broker, actor: &Actor, selection: Selection<'_>) -> Result<()> {
+    actor.require_administrator()?;
+    let flags = broker.feature_flags();
+    let result = match selection {
+        Selection::AllStable => flags.enable_all().await,
+        Selection::Stable(name) => flags.enable(name, false).await,
+        Selection::OptIn(name) => flags.enable(name, true).await,
+    };
+    result.map_err(|error| classify(broker, selection, &error))
+}
+
+/// What [`enable`] would do.
+pub async fn plan(broker: &Broker, selection: Selection<'_>) -> Result<Vec<PlannedStep>> {
+    let flags = broker.feature_flags();
+    let plan = match selection {
+        Selection::AllStable => flags.plan_all().await,
+        Selection::Stable(name) => flags.plan(name, false).await,
+        Selection::OptIn(name) => flags.plan(name, true).await,
+    };
+    let mut steps = Vec::new();
+    for planned in plan.map_err(|error| classify(broker, selection, &error))? {
+        let step = |node| PlannedStep { name: planned.flag.clone(), node, callbacks: planned.callbacks.clone() };
+        steps.extend(planned.nodes.into_iter().map(step));
+    }
+    Ok(steps)
+}
+
+/// The progress of enabling a flag; empty unless this node is coordinating it now.
+pub fn status(broker: &Broker, name: &str) -> Vec<CurrentStep> {
+    let progress = broker.feature_flags().controller().progress().filter(|progress| progress.flag == name);
+    let Some(progress) = progress else { return Vec::new() };
+    progress.nodes.into_iter().map(|node| CurrentStep { node, step: progress.step }).collect()
+}
+
+fn classify(broker: &Broker, selection: Selection<'_>, error: &EnableError) -> Error {
+    let name = match selection {
+        Selection::AllStable => "all",
+        Selection::Stable(name) | Selection::OptIn(name) => name,
+    };
+    match error {
+        EnableError::Experimental(name) => {
+            let text =
+                format!("Feature flag {name} is experimental. If you understand the risk, use --opt-in to enable it");
+            Error::new(Code::Invalid, text)
+        }
+        EnableError::Unsupported { .. } => {
+            let text = format!("The feature flag \"{name}\" is not supported by node {}: {error}", broker.name());
+            Error::new(Code::NotFound, text)
+        }
+        error => Error::new(Code::Unavailable, error.to_string()),
+    }
+}

@@ -1,0 +1,156 @@
+//! Removing a stopped node from the cluster for good.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use warren_broker::Broker;
+use warren_broker::operations::forget::ForgetError;
+use warren_broker::operations::members::MemberError;
+use warren_proto::ids::NodeId;
+
+use crate::progress::{CONCURRENT_QUEUES, concurrently};
+use crate::wire::{LOCAL_SEES, Request};
+use crate::{Actor, Code, Error, Progress, Result, peers};
+
+/// The command's name in the admin protocol.
+pub const COMMAND: &str = "forget_cluster_node";
+/// The flag that stands for [`LastReplica::Delete`] in the admin protocol.
+pub const RESETS: &str = "resets";
+/// Most queues that an error message names.
+const NAMED: usize = 100;
+
+/// Held during a removal. Removals run on the metadata leader, so there is one at a time in the cluster.
+static REMOVING: Mutex<()> = Mutex::const_new(());
+
+/// What happens to a quorum queue whose only replica is on the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastReplica {
+    /// The removal fails.
+    Refuse,
+    /// The queue is deleted: the node is being reset.
+    Delete,
+}
+
+pub(crate) fn request(name: &str, last: LastReplica) -> Request {
+    Request::default().with("member", name).with(RESETS, last == LastReplica::Delete)
+}
+
+/// Removes a node and its replicas. Repeating the call finishes an interrupted removal.
+pub async fn forget(
+    broker: &Arc<Broker>,
+    actor: &Actor,
+    name: &str,
+    last: LastReplica,
+    timeout: Duration,
+    progress: &Progress,
+) -> Result<()> {
+    actor.require_administrator()?;
+    if name == broker.name() {
+        let why =
+            format!("node {name} cannot remove itself: stop it, and run this command on another node of its cluster");
+        return Err(Error::new(Code::Unavailable, why));
+    }
+    match checked_leader(broker, name).await? {
+        leader if leader == broker.me() => remove(broker, name, last, progress).await,
+        leader => peers::forward(broker, leader, COMMAND, request(name, last), timeout, progress).await,
+    }
+}
+
+/// Serves a removal that a peer forwarded to this node as the metadata leader.
+pub async fn forwarded(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &Progress) -> Result<()> {
+    if checked_leader(broker, name).await? != broker.me() {
+        return Err(Error::new(Code::Timeout, "the metadata store's leader has just changed: run the command again"));
+    }
+    remove(broker, name, last, progress).await
+}
+
+/// Whether this node receives heartbeats from the named one.
+pub async fn sees(broker: &Broker, name: &str) -> bool {
+    broker.gives_signs_of_life(NodeId::of_name(name)).await
+}
+
+async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId, ForgetError> {
+    broker.check_forgettable(name).await?;
+    broker.metadata().leader().ok_or(ForgetError::NoMajority)
+}
+
+async fn remove(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &Progress) -> Result<()> {
+    let busy = |_| Error::new(Code::Unavailable, "another node is being removed from the cluster");
+    let _guard = REMOVING.try_lock().map_err(busy)?;
+    // The node may be running and partitioned from this one only.
+    let seen =
+        peers::ask::<bool>(broker, &peers::all(broker), LOCAL_SEES, Request::default().with("member", name)).await;
+    if seen.iter().any(|(_, seen)| *seen) {
+        return Err(ForgetError::StillRunning(name.to_owned()).into());
+    }
+    leave_queues(broker, name, last, progress).await.map_err(|left| {
+        let why = format!(
+            "node {name} was not removed, because these queues still have a member on it:\n{}\nStart the node and add members \
+             elsewhere, or delete the queues; then run the command again",
+            named(&left)
+        );
+        Error::new(Code::Unavailable, why)
+    })?;
+    broker.forget_node(name).await?;
+    // Queues declared during the removal may have a member on the node.
+    leave_queues(broker, name, last, progress).await.map_err(|left| {
+        let why = format!("node {name} was removed, but these queues have a member on it:\n{}", named(&left));
+        Error::new(Code::Unavailable, why)
+    })?;
+    Ok(())
+}
+
+/// Removes the node's members from all quorum queues; the error lists those that keep theirs, and why.
+async fn leave_queues(
+    broker: &Arc<Broker>,
+    name: &str,
+    last: LastReplica,
+    progress: &Progress,
+) -> Result<(), Vec<String>> {
+    let targets = broker.queues_with_member(NodeId::of_name(name));
+    let outcomes = concurrently(CONCURRENT_QUEUES, targets.iter().cloned(), progress, |target| {
+        let (broker, name) = (Arc::clone(broker), name.to_owned());
+        async move {
+            match broker.delete_member(&target, &name).await {
+                Err(MemberError::LastNode) if last == LastReplica::Delete => {
+                    let deleted = broker.delete_queue(&target.record()).await;
+                    deleted.map_err(|error| MemberError::Metadata(error.to_string()))
+                }
+                outcome => outcome,
+            }
+        }
+    });
+    let outcomes = outcomes.await.into_iter().map(|outcome| outcome.unwrap_or(Err(MemberError::Timeout)));
+    let mut left: Vec<String> = targets
+        .iter()
+        .zip(outcomes)
+        .filter_map(|(target, outcome)| match outcome {
+            Ok(()) | Err(MemberError::NotFound) => None,
+            Err(error) => Some(format!("queue '{}' in vhost '{}': {error}", target.name, target.vhost)),
+        })
+        .collect();
+    left.sort();
+    if left.is_empty() { Ok(()) } else { Err(left) }
+}
+
+fn named(queues: &[String]) -> String {
+    let mut text = queues[..queues.len().min(NAMED)].join("\n");
+    if queues.len() > NAMED {
+        text.push_str(&format!("\nand {} more", queues.len() - NAMED));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_names_a_bounded_number_of_queues() {
+        let queues = |count: usize| (0..count).map(|n| format!("queue '{n}'")).collect::<Vec<_>>();
+        assert_eq!(named(&queues(2)), "queue '0'\nqueue '1'");
+        let many = named(&queues(NAMED + 7));
+        assert!(many.ends_with("queue '99'\nand 7 more"), "{many}");
+    }
+}

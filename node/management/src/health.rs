@@ -1,0 +1,189 @@
+//! Health checks. A check that returns a list passes when the list is empty.
+
+use serde::Serialize;
+use warren_broker::Broker;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::log_store::{Member, MemberRole};
+
+use crate::groups::{RaftState, Replicas};
+use crate::queues::Selector;
+use crate::{Process, Result, vhosts};
+
+/// RabbitMQ's name for the metadata store's group.
+const METADATA: &str = "rabbitmq_metadata";
+
+/// A queue, or the metadata store, that fails a check.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct Affected {
+    pub readable_name: String,
+    pub name: String,
+    /// `None` for the metadata store.
+    pub virtual_host: Option<String>,
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+}
+
+impl Affected {
+    fn queue(queue: &QueueTarget) -> Self {
+        Affected {
+            readable_name: format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
+            name: queue.name.to_string(),
+            virtual_host: Some(queue.vhost.to_string()),
+            kind: match queue.kind {
+                QueueKind::Classic => "rabbit_classic_queue",
+                QueueKind::Quorum => "rabbit_quorum_queue",
+            },
+        }
+    }
+}
+
+/// Whether stopping this node would cost a group its quorum.
+#[derive(Debug, Clone)]
+pub enum QuorumCheck {
+    /// The check does not apply to a cluster of one node.
+    SingleNode,
+    /// The check does not apply to a drained node.
+    UnderMaintenance,
+    /// No group depends on this node.
+    Safe,
+    /// These groups do.
+    Critical(Vec<Affected>),
+}
+
+/// Checks whether this node is quorum critical.
+pub async fn quorum_critical(broker: &Broker) -> QuorumCheck {
+    if broker.metadata().nodes().len() == 1 {
+        return QuorumCheck::SingleNode;
+    }
+    if broker.is_in_maintenance() {
+        return QuorumCheck::UnderMaintenance;
+    }
+    let groups = at_minimum_quorum(broker).await;
+    if groups.is_empty() { QuorumCheck::Safe } else { QuorumCheck::Critical(groups) }
+}
+
+/// The groups with a voter on this node and no online voter to spare. Empty in a cluster of one node.
+pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
+    let mut found = Vec::new();
+    if broker.metadata().nodes().len() == 1 {
+        return found;
+    }
+    let (me, replicas) = (broker.me(), Replicas::gather(broker).await);
+    let metadata = broker.metadata().host().and_then(|host| host.status(GroupId::METADATA));
+    // A node that replies has a running metadata member.
+    if metadata.is_some_and(|status| needs(&status.membership.members, me, |node| replicas.nodes.contains(&node))) {
+        found.push(Affected {
+            readable_name: METADATA.to_owned(),
+            name: METADATA.to_owned(),
+            virtual_host: None,
+            kind: METADATA,
+        });
+    }
+    for queue in Selector::default().select(broker) {
+        let online = |node| replicas.on(queue.group, node).is_some_and(|replica| replica.state.is_online());
+        if broker.queues().status(queue.group).is_some_and(|status| needs(&status.membership.members, me, online)) {
+            found.push(Affected::queue(&queue));
+        }
+    }
+    found
+}
+
+/// Whether a group has no majority online without `me`.
+fn needs(members: &[Member], me: NodeId, is_online: impl Fn(NodeId) -> bool) -> bool {
+    let voters: Vec<&Member> = members.iter().filter(|m| m.role == MemberRole::Voter).collect();
+    let running = voters.iter().filter(|m| m.node == me || is_online(m.node)).count();
+    voters.iter().any(|m| m.node == me) && running <= voters.len() / 2 + 1
+}
+
+/// The selected queues without an elected leader, in one virtual host or in all.
+pub async fn leaderless_queues(broker: &Broker, selector: &Selector, vhost: Option<&str>) -> Vec<Affected> {
+    let (mut queues, replicas) = (selector.select(broker), Replicas::gather(broker).await);
+    queues.retain(|queue| vhost.is_none_or(|vhost| &*queue.vhost == vhost));
+    queues.retain(|queue| replicas.in_state(queue.group, RaftState::Leader).is_none());
+    queues.iter().map(|queue| Affected::queue(queue)).collect()
+}
+
+/// The queues whose new replica on this node has not finished its initial sync.
+pub fn syncing_replicas(broker: &Broker) -> Vec<Affected> {
+    let role = |group| broker.queues().status(group).and_then(|status| Some(status.membership.member(status.me)?.role));
+    let mut queues = Selector::default().select(broker);
+    queues.retain(|queue| matches!(role(queue.group), Some(MemberRole::Promotable { .. })));
+    queues.iter().map(|queue| Affected::queue(queue)).collect()
+}
+
+/// The virtual hosts that this node does not serve: all until it is ready, then none.
+pub fn vhosts_down(process: &dyn Process) -> Result<Vec<String>> {
+    let broker = process.broker()?;
+    let down = if process.is_ready() { Vec::new() } else { vhosts::list(broker)? };
+    Ok(down.into_iter().map(|vhost| vhost.name).collect())
+}
+
+/// Whether the metadata store holds a virtual host.
+pub fn metadata_has_data(broker: &Broker) -> bool {
+    broker.metadata().projections().load().vhosts().next().is_some()
+}
+
+/// Whether the node listens on a port.
+pub fn has_port_listener(process: &dyn Process, port: u16) -> bool {
+    process.listeners().iter().any(|listener| listener.port == port)
+}
+
+/// Whether the node has a listener for a protocol, given by any of its names.
+pub fn has_protocol_listener(process: &dyn Process, protocol: &str) -> bool {
+    let protocol = canonical_protocol(protocol);
+    process.listeners().iter().any(|listener| listener.protocol == protocol)
+}
+
+/// Resolves the aliases that RabbitMQ accepts for a listener's protocol.
+pub fn canonical_protocol(name: &str) -> String {
+    let name = name.to_lowercase();
+    match name.as_str() {
+        "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp0_9_1" | "amqp09" | "amqp10" | "amqp1.0" | "amqp1-0"
+        | "amqp1_0" => "amqp".to_owned(),
+        "amqps" => "amqp/ssl".to_owned(),
+        "cli" | "distribution" | "distributed" | "erlang" => "clustering".to_owned(),
+        "management" => "http".to_owned(),
+        _ => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::MemberUid;
+
+    use super::*;
+
+    fn members(roles: &[MemberRole]) -> Vec<Member> {
+        let member = |(at, role): (usize, &MemberRole)| {
+            let number = at as u64 + 1;
+            Member { uid: MemberUid(number), node: NodeId(number), role: *role }
+        };
+        roles.iter().enumerate().map(member).collect()
+    }
+
+    #[test]
+    fn a_group_needs_a_node_when_a_bare_majority_runs() {
+        let voter = MemberRole::Voter;
+        let me = NodeId(1);
+        let up = |nodes: &'static [u64]| move |node: NodeId| nodes.contains(&node.0);
+        assert!(!needs(&members(&[voter; 3]), me, up(&[2, 3])));
+        assert!(needs(&members(&[voter; 3]), me, up(&[2])));
+        assert!(needs(&members(&[voter; 2]), me, up(&[2])));
+        assert!(needs(&members(&[voter; 1]), me, up(&[])));
+        assert!(!needs(&members(&[voter; 5]), me, up(&[2, 3, 4])));
+        assert!(needs(&members(&[voter; 5]), me, up(&[2, 3])));
+    }
+
+    #[test]
+    fn members_without_a_vote_do_not_count_and_need_no_node() {
+        let (voter, learns) = (MemberRole::Voter, MemberRole::NonVoter);
+        let all = |_: NodeId| true;
+        assert!(needs(&members(&[voter, voter, learns]), NodeId(1), all));
+        assert!(!needs(&members(&[voter, voter, learns]), NodeId(3), all));
+        let catches_up = MemberRole::Promotable { target: 9 };
+        assert!(needs(&members(&[voter, catches_up]), NodeId(1), all));
+    }
+}

@@ -1,0 +1,40 @@
+//! Management of a node and its cluster, independent of the interface that asks.
+//!
+//! Queries take a [`Broker`](warren_broker::Broker) and return serialisable views with RabbitMQ's field names; they do
+//! not filter by user. A query that needs other nodes returns a [`Listing`], which names what did not reply. Changes
+//! take an [`Actor`]: those of a single record are methods of the broker (`warren_broker::operations`), and those that
+//! span nodes or many queues are here. [`Process`] is what only the binary knows and does.
+//!
+//! An interface parses its arguments, calls one function, and maps [`Code`] to its own statuses.
+
+pub mod access;
+pub mod cluster;
+pub mod connections;
+pub mod definitions;
+mod error;
+pub mod feature_flags;
+pub mod forget;
+pub mod groups;
+pub mod health;
+pub mod lifecycle;
+pub mod maintenance;
+pub mod members;
+pub mod metrics;
+pub mod node;
+mod peers;
+mod pid;
+pub mod policies;
+mod process;
+mod progress;
+pub mod queues;
+pub mod rebalance;
+pub mod topology;
+pub mod vhosts;
+pub mod wire;
+
+pub use error::{Code, Error, Result};
+pub use peers::Listing;
+pub use pid::Pid;
+pub use process::{App, Listening, Process, ProcessFuture, ProcessInfo, Transition};
+pub use progress::Progress;
+pub use warren_broker::operations::Actor;

@@ -1,0 +1,138 @@
+//! Stopping, starting and resetting a node, and joining a cluster.
+//!
+//! These operations return before the process restarts. The caller then polls until the node reports the [`Expected`]
+//! state and incarnation.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use warren_broker::cluster::contacts::contacts;
+use warren_broker::cluster::formation::Peer;
+use warren_broker::cluster::join::{Joined, join};
+use warren_broker::cluster::next_life::NextLife;
+use warren_raft::transport::{CallError, CallTarget};
+
+use crate::forget::{self, LastReplica};
+use crate::wire::Request;
+use crate::{Actor, App, Code, Error, Process, Progress, Result, Transition, peers};
+
+/// Longest wait for the cluster to remove a node that is being reset.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The state that the node has once the operation is complete.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct Expected {
+    /// The state of its app.
+    pub app: App,
+    /// Its incarnation, which a reset or join changes.
+    pub incarnation: u64,
+    /// Its process id, which a restart keeps.
+    pub pid: u32,
+}
+
+/// Shuts the node down.
+pub fn stop(process: &dyn Process, actor: &Actor) -> Result<()> {
+    actor.require_administrator()?;
+    tracing::info!(%actor, "shutdown requested");
+    process.request(Transition::Exit);
+    Ok(())
+}
+
+/// Stops or starts the app, unless it is in that state already.
+pub fn set_app(process: &dyn Process, actor: &Actor, app: App) -> Result<Expected> {
+    actor.require_administrator()?;
+    if process.app() != app {
+        match app {
+            App::Started => tracing::info!(%actor, "start_app requested"),
+            App::Stopped => tracing::info!(%actor, "stop_app requested"),
+        }
+        process.request(Transition::Restart(app));
+    }
+    Ok(Expected { app, incarnation: process.identity().incarnation, pid: std::process::id() })
+}
+
+/// Leaves the cluster and deletes all of the node's data. The app must be stopped.
+pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> Result<Expected> {
+    actor.require_administrator()?;
+    let name = process.own().name;
+    if process.app() != App::Stopped {
+        return Err(Error::new(
+            Code::WrongState,
+            format!("the app of node {name} must be stopped for this: see stop_app"),
+        ));
+    }
+    let others = known_peers(process);
+    if !others.is_empty() {
+        leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?;
+    }
+    tracing::info!(%actor, "resetting node");
+    restart_as(process, &NextLife::blank(&name))
+}
+
+/// Joins the cluster of `member`, discarding this node's data. Returns `None` if the node is in that cluster already.
+pub async fn join_cluster(
+    process: &dyn Process,
+    actor: &Actor,
+    member: &Peer,
+    timeout: Duration,
+) -> Result<Option<Expected>> {
+    actor.require_administrator()?;
+    let transport = process.transport()?;
+    let alone = known_peers(process).is_empty();
+    let mut identity = process.identity().clone();
+    if let Ok(broker) = process.broker() {
+        identity.cluster = Some(broker.cluster().clone());
+    }
+    let flags = process.blank_flags().inventory().as_reset();
+    match join(&identity, alone, &flags, &process.own(), member, timeout, &transport).await? {
+        Joined::Already => Ok(None),
+        Joined::Now(next) => {
+            tracing::info!(%actor, member = member.name, "joining cluster");
+            restart_as(process, &next).map(Some)
+        }
+    }
+}
+
+/// The other nodes of the cluster: from the metadata, else as last saved, else the initial members.
+pub fn known_peers(process: &dyn Process) -> Vec<Peer> {
+    let mut known = match (process.broker(), &process.identity().cluster) {
+        (Ok(broker), _) => broker.peers(),
+        (Err(_), None) => return Vec::new(),
+        (Err(_), Some(cluster)) => {
+            let founders = cluster.founders.iter();
+            let founders = || founders.map(|f| Peer { name: f.name.clone(), address: f.address.clone() }).collect();
+            Some(contacts(&process.data())).filter(|noted| !noted.is_empty()).unwrap_or_else(founders)
+        }
+    };
+    let own = process.own().name;
+    known.retain(|peer| peer.name != own);
+    known
+}
+
+fn restart_as(process: &dyn Process, next: &NextLife) -> Result<Expected> {
+    next.store(&process.data())
+        .map_err(|error| Error::internal(format!("failed to save the pending reset or join: {error}")))?;
+    process.request(Transition::Restart(process.app()));
+    Ok(Expected { app: process.app(), incarnation: next.incarnation(), pid: std::process::id() })
+}
+
+/// Asks one peer after the other to remove this node.
+async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Result<()> {
+    let transport = process.transport()?;
+    let mut why = String::new();
+    for peer in others {
+        let request = Request { node: peer.name.clone(), ..forget::request(&process.own().name, LastReplica::Delete) };
+        let target = CallTarget::Address(peer.address.clone());
+        match peers::call(&transport, target, forget::COMMAND, request, timeout, &Progress::default()).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => why = format!("{}: malformed reply", peer.name),
+            // An earlier attempt got this far.
+            Err(CallError::Failed { message, .. }) if message.starts_with("not_a_cluster_node") => return Ok(()),
+            Err(CallError::Failed { code, message }) if Code::from_word(&code) == Code::Timeout => {
+                return Err(Error::new(Code::Timeout, message));
+            }
+            Err(error) => why = format!("{}: {error}", peer.name),
+        }
+    }
+    Err(Error::new(Code::Unavailable, format!("failed to leave the cluster, and nothing was deleted: {why}")))
+}

@@ -1,0 +1,191 @@
+//! Changing the members of quorum queues, one queue or many, and forcing snapshots.
+
+use std::sync::Arc;
+
+use serde::{Serialize, Serializer};
+use warren_broker::Broker;
+use warren_broker::operations::members::{MemberError, Part};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, NodeId};
+
+use crate::progress::{CONCURRENT_QUEUES, concurrently};
+use crate::queues::{self, Selector};
+use crate::wire::{LOCAL_CHECKPOINT, Request};
+use crate::{Actor, Code, Error, Progress, Result, peers};
+
+/// Which of the selected queues grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Strategy {
+    /// All of them.
+    All,
+    /// Those with an even number of members.
+    Even,
+}
+
+impl Strategy {
+    fn includes(self, queue: &QueueTarget) -> bool {
+        match self {
+            Strategy::All => true,
+            Strategy::Even => queue.members().len().is_multiple_of(2),
+        }
+    }
+}
+
+/// The outcome of a bulk operation for one queue.
+#[derive(Debug, Clone, Serialize)]
+pub struct QueueOutcome {
+    /// The queue's virtual host.
+    pub vhost: String,
+    /// Its name.
+    pub name: String,
+    /// Its number of members afterwards.
+    pub size: usize,
+    /// Serialised as `ok` or the error message.
+    #[serde(serialize_with = "ok_or_message")]
+    pub result: Result<()>,
+}
+
+fn ok_or_message<S: Serializer>(result: &Result<()>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(result.as_ref().err().map_or("ok", |error| &error.message))
+}
+
+/// Adds a replica on a node.
+pub async fn add(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str, role: Part) -> Result<()> {
+    actor.require_administrator()?;
+    Ok(broker.add_member(queue, node, role).await?)
+}
+
+/// Removes the replica on a node.
+pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
+    actor.require_administrator()?;
+    Ok(broker.delete_member(queue, node).await?)
+}
+
+/// Makes the replica on a node the leader.
+pub async fn transfer_leadership(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
+    actor.require_administrator()?;
+    Ok(broker.transfer_leadership(queue, node).await?)
+}
+
+/// An operation on many queues. A failure of one queue does not stop the others.
+pub struct Bulk<'a> {
+    broker: &'a Arc<Broker>,
+    queues: Vec<Arc<QueueTarget>>,
+    progress: &'a Progress,
+}
+
+impl<'a> Bulk<'a> {
+    /// Authorises the actor and selects the queues.
+    pub fn new(broker: &'a Arc<Broker>, actor: &Actor, selector: &Selector, progress: &'a Progress) -> Result<Self> {
+        actor.require_administrator()?;
+        Ok(Bulk { broker, queues: selector.select(broker), progress })
+    }
+
+    /// Adds a replica on a node, which must be running.
+    pub async fn grow(mut self, node: &str, strategy: Strategy, role: Part) -> Result<Vec<QueueOutcome>> {
+        let id = self.broker.running_node(node)?.id;
+        self.queues.retain(|queue| !has_member(queue, id) && strategy.includes(queue));
+        let outcomes = self.run(|broker, queue| {
+            let node = node.to_owned();
+            async move {
+                broker.check_settled(&queue).await?;
+                Ok(broker.add_member(&queue, &node, role).await?)
+            }
+        });
+        Ok(outcomes.await)
+    }
+
+    /// Adds replicas on running nodes until each queue has `count`, or as many as there are running nodes.
+    pub async fn grow_to_count(mut self, count: usize, strategy: Strategy, role: Part) -> Vec<QueueOutcome> {
+        let running = peers::running(self.broker);
+        let count = count.min(running.len());
+        self.queues.retain(|queue| queue.members().len() < count && strategy.includes(queue));
+        self.run(|broker, queue| {
+            let candidates: Vec<NodeId> = running.iter().copied().filter(|node| !has_member(&queue, *node)).collect();
+            async move {
+                for node in peers::names(&broker, &candidates) {
+                    let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
+                    if now.members().len() >= count {
+                        break;
+                    }
+                    broker.add_member(&now, &node, role).await?;
+                }
+                Ok(())
+            }
+        })
+        .await
+    }
+
+    /// Removes the replicas on a node.
+    pub async fn shrink(mut self, node: &str) -> Vec<QueueOutcome> {
+        self.queues.retain(|queue| has_member(queue, NodeId::of_name(node)));
+        self.run(|broker, queue| {
+            let node = node.to_owned();
+            async move { Ok(broker.delete_member(&queue, &node).await?) }
+        })
+        .await
+    }
+
+    /// Makes this node's replica the only member of queues without a quorum. Messages that only others had are lost.
+    pub async fn force_shrink(mut self) -> Vec<QueueOutcome> {
+        self.queues.retain(|queue| has_member(queue, self.broker.me()) && queue.members().len() > 1);
+        self.run(|broker, queue| async move { Ok(broker.force_shrink(&queue).await?) }).await
+    }
+
+    /// Makes every replica take a snapshot.
+    pub async fn force_snapshot(self) -> Vec<QueueOutcome> {
+        self.run(|broker, queue| async move { snapshot(&broker, &queue).await }).await
+    }
+
+    async fn run<F>(self, change: impl Fn(Arc<Broker>, Arc<QueueTarget>) -> F) -> Vec<QueueOutcome>
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let Bulk { broker, queues, progress } = self;
+        let results = concurrently(CONCURRENT_QUEUES, queues.iter().cloned(), progress, |queue| {
+            change(Arc::clone(broker), queue)
+        })
+        .await;
+        let outcomes = queues.iter().zip(results).map(|(queue, result)| QueueOutcome {
+            vhost: queue.vhost.to_string(),
+            name: queue.name.to_string(),
+            size: broker.metadata().queue_target(&queue.vhost, &queue.name).map_or(0, |now| now.members().len()),
+            result: result.unwrap_or_else(|| Err(Error::internal("internal error: see the node's log"))),
+        });
+        outcomes.collect()
+    }
+}
+
+fn has_member(queue: &QueueTarget, node: NodeId) -> bool {
+    queue.members().iter().any(|member| member.node == node)
+}
+
+/// Makes a queue's running replicas take a snapshot, which frees the log entries that it covers.
+pub async fn reclaim_memory(broker: &Broker, actor: &Actor, queue: &QueueTarget) -> Result<()> {
+    actor.require_administrator()?;
+    if !queues::is_replicated(queue) {
+        return Err(Error::new(
+            Code::Unavailable,
+            format!("This operation is not applicable to {} queues", queue.kind.name()),
+        ));
+    }
+    // Replicas that are down hold no memory.
+    let _ = snapshot(broker, queue).await;
+    Ok(())
+}
+
+/// Makes this node's replica of a group take a snapshot.
+pub fn snapshot_local(broker: &Broker, group: GroupId) -> Result<()> {
+    broker.queues().force_snapshot(group).map_err(|error| Error::new(Code::Unavailable, error.to_string()))
+}
+
+async fn snapshot(broker: &Broker, queue: &QueueTarget) -> Result<()> {
+    let nodes = queues::hosts(queue);
+    let local = nodes.contains(&broker.me()) && snapshot_local(broker, queue.group).is_ok();
+    let request = Request::default().with("group", queue.group.0);
+    let reached = usize::from(local) + peers::ask::<()>(broker, &nodes, LOCAL_CHECKPOINT, request).await.len();
+    if reached < nodes.len() {
+        return Err(Error::new(Code::Unavailable, format!("{reached} of {} members were told", nodes.len())));
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! Policies and runtime parameters.
+
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use warren_broker::Broker;
+use warren_broker::definitions::export::IMPORTED_HASH;
+use warren_broker::operations::policy::OPERATOR_POLICY;
+use warren_broker::policy::Kind;
+use warren_metastore::records::{GlobalParameter, OperatorPolicy, Parameter, Policy};
+
+use crate::Result;
+
+/// A policy or an operator policy.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct PolicyInfo {
+    pub vhost: String,
+    pub name: String,
+    pub pattern: String,
+    #[serde(rename = "apply-to")]
+    pub apply_to: String,
+    pub definition: Map<String, Value>,
+    pub priority: i64,
+}
+
+/// A runtime parameter of a virtual host.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct ParameterInfo {
+    pub component: String,
+    pub name: String,
+    pub value: Value,
+}
+
+/// A runtime parameter of the cluster.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct GlobalParameterInfo {
+    pub name: String,
+    pub value: Value,
+}
+
+/// The policies or operator policies of a virtual host.
+pub fn list(broker: &Broker, vhost: &str, kind: Kind) -> Result<Vec<PolicyInfo>> {
+    broker.existing_vhost(vhost)?;
+    let tree = broker.metadata().tree();
+    Ok(match kind {
+        Kind::Policy => Policy::list(&tree, vhost)?.iter().map(|policy| info(policy)).collect(),
+        Kind::Operator => OperatorPolicy::list(&tree, vhost)?.iter().map(|policy| info(policy)).collect(),
+    })
+}
+
+fn info(policy: &Policy) -> PolicyInfo {
+    PolicyInfo {
+        vhost: policy.vhost.to_string(),
+        name: policy.name.to_string(),
+        pattern: policy.pattern.clone(),
+        apply_to: policy.apply_to.name().to_owned(),
+        definition: policy.definition.clone(),
+        priority: policy.priority,
+    }
+}
+
+/// The parameters of a virtual host. As in RabbitMQ, they include operator policies but not policies.
+pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
+    let mut parameters = Vec::new();
+    for PolicyInfo { name, pattern, apply_to, definition, priority, .. } in list(broker, vhost, Kind::Operator)? {
+        let value = json!({"pattern": pattern, "apply-to": apply_to, "priority": priority, "definition": definition});
+        parameters.push(ParameterInfo { component: OPERATOR_POLICY.to_owned(), name, value });
+    }
+    for stored in Parameter::list(&broker.metadata().tree(), vhost)? {
+        let Parameter { component, name, value, .. } = stored.record;
+        parameters.push(ParameterInfo { component: component.to_string(), name: name.to_string(), value });
+    }
+    Ok(parameters)
+}
+
+/// The parameters of the cluster, except the hash of imported definitions.
+pub fn global_parameters(broker: &Broker) -> Result<Vec<GlobalParameterInfo>> {
+    let all = GlobalParameter::list(&broker.metadata().tree())?;
+    let visible = all.into_iter().filter(|(name, _)| name != IMPORTED_HASH);
+    Ok(visible.map(|(name, stored)| GlobalParameterInfo { name, value: stored.record.value }).collect())
+}

@@ -1,0 +1,118 @@
+//! What management needs from the process that hosts the broker.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use serde::Serialize;
+use warren_broker::Broker;
+use warren_broker::cluster::formation::Peer;
+use warren_broker::cluster::identity_file::NodeIdentity;
+use warren_broker::feature_flags::FeatureFlags;
+use warren_raft::transport::Transport;
+
+use crate::Result;
+
+/// The future of an asynchronous method of [`Process`].
+pub type ProcessFuture<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
+
+/// The node's operating system process. It exists before the broker does, and while the app is stopped.
+pub trait Process: Send + Sync {
+    /// This node's name and peer address.
+    fn own(&self) -> Peer;
+    /// The node's identity when the process started.
+    fn identity(&self) -> &NodeIdentity;
+    /// The node's data directory.
+    fn data(&self) -> PathBuf;
+    /// Whether the process was started with its app.
+    fn app(&self) -> App;
+    /// Whether the node has finished booting and is not shutting down.
+    fn is_ready(&self) -> bool;
+    /// The current step of the boot or shutdown.
+    fn phase(&self) -> String;
+    /// The broker; an error while the node boots or its app is stopped.
+    fn broker(&self) -> Result<&Arc<Broker>>;
+    /// The peer transport, which a stopped app has too.
+    fn transport(&self) -> Result<Transport>;
+    /// The feature flags that the node would have with an empty data directory.
+    fn blank_flags(&self) -> &FeatureFlags;
+    /// Facts about the process and its host.
+    fn info(&self) -> ProcessInfo;
+    /// Resident memory in bytes, if the system reports it.
+    fn resident_memory(&self) -> Option<u64>;
+    /// The allocator's statistics in bytes, including `allocated` and `resident`.
+    fn allocator_stats(&self) -> Vec<(&'static str, u64)>;
+    /// The open listeners.
+    fn listeners(&self) -> Vec<Listening>;
+    /// Fails until the boot has opened the client listeners.
+    fn require_client_listeners(&self) -> Result<()>;
+    /// Closes the client listeners. Connections stay open.
+    fn suspend_listeners(&self) -> ProcessFuture<'_>;
+    /// Reopens the client listeners.
+    fn resume_listeners(&self) -> ProcessFuture<'_>;
+    /// Schedules an exit or a restart, leaving the caller time to send its reply.
+    fn request(&self, transition: Transition);
+}
+
+/// The state of a node's app: RabbitMQ's word for the part that serves clients and takes part in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum App {
+    /// The node boots and serves as usual.
+    Started,
+    /// The node serves admin commands only.
+    Stopped,
+}
+
+/// What a process does after an orderly shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transition {
+    /// It exits.
+    Exit,
+    /// It restarts in place, with its app in this state.
+    Restart(App),
+}
+
+/// The part of a node's status that the process supplies.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct ProcessInfo {
+    pub os: String,
+    pub pid: u32,
+    /// Seconds.
+    pub uptime: u64,
+    pub vm_memory_calculation_strategy: &'static str,
+    /// Bytes free on the data directory's file system.
+    pub disk_free: Option<u64>,
+    pub tags: BTreeMap<String, String>,
+    pub data_directory: String,
+    pub raft_data_directory: String,
+    pub config_files: Vec<String>,
+    pub log_files: Vec<String>,
+}
+
+/// A socket that the node listens on.
+#[derive(Clone, Debug)]
+pub struct Listening {
+    /// The address, without its port; one of IPv6 in brackets.
+    pub interface: String,
+    /// The port.
+    pub port: u16,
+    /// `amqp`, `clustering`.
+    pub protocol: &'static str,
+    /// For people.
+    pub purpose: &'static str,
+}
+
+impl Listening {
+    /// A socket that is bound.
+    pub fn new(address: SocketAddr, protocol: &'static str, purpose: &'static str) -> Self {
+        let interface = match address.ip() {
+            IpAddr::V4(ip) => ip.to_string(),
+            IpAddr::V6(ip) => format!("[{ip}]"),
+        };
+        Listening { interface, port: address.port(), protocol, purpose }
+    }
+}

@@ -1,0 +1,215 @@
+//! Queues and their consumers.
+
+mod counts;
+mod selector;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+use warren_broker::Broker;
+use warren_broker::field_json::encoded;
+use warren_broker::operations::admin::AdminError;
+use warren_broker::policy::merged;
+use warren_broker::queue::protocol::QueueStats;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::NodeId;
+
+use crate::progress::{CONCURRENT_QUEUES, concurrently};
+use crate::{Listing, Pid, Progress, Result, peers};
+
+pub use counts::{ConsumerInfo, QueueCounts, QuorumCounts};
+pub use selector::Selector;
+
+/// A queue.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct QueueInfo {
+    pub name: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub arguments: Value,
+    pub policy: Option<String>,
+    pub operator_policy: Option<String>,
+    pub effective_policy_definition: Map<String, Value>,
+    pub pid: Pid,
+    pub owner_pid: Option<Pid>,
+    pub exclusive: bool,
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+    pub leader: Option<String>,
+    pub members: Vec<String>,
+    pub online: Vec<String>,
+    pub state: QueueState,
+    /// Absent if the queue was not asked or is unavailable.
+    #[serde(flatten)]
+    pub counts: Option<QueueCounts>,
+}
+
+/// Whether a queue can serve clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum QueueState {
+    /// Enough of its nodes are up.
+    Running,
+    /// The only node that hosts it is down.
+    Down,
+    /// It has lost its quorum.
+    Minority,
+}
+
+/// A condition that listed queues must meet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filter {
+    /// Its leader is on this node.
+    Local,
+    /// It is running.
+    Online,
+    /// It is not running.
+    Offline,
+}
+
+/// How much a listing finds out.
+#[derive(Debug, Clone, Copy)]
+pub enum Detail {
+    /// Only what the metadata says; no queue is asked.
+    Metadata,
+    /// Also each queue's counts, waiting this long for each.
+    Counts(Duration),
+}
+
+/// The outcome of asking a queue for its stats.
+enum Polled {
+    Stats(QueueStats),
+    /// Not asked, because too few of its nodes are up.
+    Unavailable,
+    Unresponsive,
+}
+
+/// The queues of a virtual host that pass all filters, by name.
+pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail: Detail) -> Result<Listing<QueueInfo>> {
+    let mut targets = targets(broker, vhost)?;
+    for filter in filters {
+        targets.retain(|target| match filter {
+            Filter::Local => broker.leader_of(target) == Some(broker.me()),
+            Filter::Online => state(broker, target) == QueueState::Running,
+            Filter::Offline => state(broker, target) != QueueState::Running,
+        });
+    }
+    let mut listing = Listing { items: Vec::with_capacity(targets.len()), unresponsive: Vec::new() };
+    let Detail::Counts(timeout) = detail else {
+        listing.items.extend(targets.iter().map(|target| info(broker, target, None)));
+        return Ok(listing);
+    };
+    for (target, polled) in poll(broker, targets, timeout).await {
+        match polled {
+            Polled::Stats(stats) => listing.items.push(info(broker, &target, Some(&stats))),
+            Polled::Unavailable => listing.items.push(info(broker, &target, None)),
+            Polled::Unresponsive => listing.unresponsive.push(target.name.to_string()),
+        }
+    }
+    Ok(listing)
+}
+
+/// The queues that have enough nodes up and still do not reply within `timeout`.
+pub async fn unresponsive(broker: &Arc<Broker>, vhost: &str, timeout: Duration) -> Result<Vec<QueueInfo>> {
+    let polled = poll(broker, targets(broker, vhost)?, timeout).await;
+    let unresponsive = polled.iter().filter(|(_, polled)| matches!(polled, Polled::Unresponsive));
+    Ok(unresponsive.map(|(target, _)| info(broker, target, None)).collect())
+}
+
+/// The consumers of a virtual host's running queues.
+pub async fn consumers(broker: &Arc<Broker>, vhost: &str, timeout: Duration) -> Result<Listing<ConsumerInfo>> {
+    let (mut items, mut unresponsive) = (Vec::new(), Vec::new());
+    for (target, polled) in poll(broker, targets(broker, vhost)?, timeout).await {
+        match polled {
+            Polled::Stats(stats) => {
+                items.extend(stats.consumers.iter().map(|consumer| ConsumerInfo::new(broker, &target.name, consumer)))
+            }
+            Polled::Unavailable => {}
+            Polled::Unresponsive => unresponsive.push(target.name.to_string()),
+        }
+    }
+    Ok(Listing { items, unresponsive })
+}
+
+pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarget>>> {
+    let view = broker.metadata().projections().load();
+    let vhost = view.vhost(vhost).ok_or_else(|| AdminError::NoSuchVhost(vhost.to_owned()))?;
+    let mut targets: Vec<_> = vhost.queues().cloned().collect();
+    targets.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(targets)
+}
+
+/// Whether the queue is a Raft group.
+pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
+    match target.kind {
+        QueueKind::Classic => false,
+        QueueKind::Quorum => true,
+    }
+}
+
+/// The nodes that host the queue.
+pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
+    match target.kind {
+        QueueKind::Classic => vec![target.home],
+        QueueKind::Quorum => target.members().iter().map(|member| member.node).collect(),
+    }
+}
+
+fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
+    let hosts = hosts(target);
+    if hosts.iter().filter(|node| peers::is_up(broker, **node)).count() > hosts.len() / 2 {
+        return QueueState::Running;
+    }
+    match target.kind {
+        QueueKind::Classic => QueueState::Down,
+        QueueKind::Quorum => QueueState::Minority,
+    }
+}
+
+async fn poll(
+    broker: &Arc<Broker>,
+    targets: Vec<Arc<QueueTarget>>,
+    timeout: Duration,
+) -> Vec<(Arc<QueueTarget>, Polled)> {
+    let polled = concurrently(CONCURRENT_QUEUES, targets.iter().cloned(), &Progress::default(), |target| {
+        let broker = Arc::clone(broker);
+        async move {
+            if state(&broker, &target) != QueueState::Running {
+                return Polled::Unavailable;
+            }
+            broker.queue_stats(&target, timeout).await.map_or(Polled::Unresponsive, Polled::Stats)
+        }
+    })
+    .await;
+    targets.into_iter().zip(polled.into_iter().map(|polled| polled.unwrap_or(Polled::Unresponsive))).collect()
+}
+
+fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -> QueueInfo {
+    let (record, hosts) = (target.record(), hosts(target));
+    let online: Vec<NodeId> = hosts.iter().copied().filter(|node| peers::is_up(broker, *node)).collect();
+    let leader = broker.leader_of(target).filter(|node| peers::is_up(broker, *node));
+    let owner = record.exclusive_owner;
+    let policies = broker.metadata().queue_policies(&target.vhost, &target.name, target.kind);
+    QueueInfo {
+        name: target.name.to_string(),
+        durable: record.durable,
+        auto_delete: record.auto_delete,
+        arguments: encoded(&record.arguments),
+        policy: policies.policy.as_ref().map(|policy| policy.name.to_string()),
+        operator_policy: policies.operator_policy.as_ref().map(|policy| policy.name.to_string()),
+        effective_policy_definition: merged(&policies),
+        pid: Pid::new(peers::name(broker, leader.unwrap_or(target.home)), 0, target.group.0),
+        owner_pid: owner.map(|owner| Pid::new(peers::name(broker, owner.node), owner.incarnation, owner.connection)),
+        exclusive: owner.is_some(),
+        kind: target.kind.name(),
+        leader: leader.map(|node| peers::name(broker, node)),
+        members: peers::names(broker, &hosts),
+        online: peers::names(broker, &online),
+        state: if stats.is_some() { QueueState::Running } else { state(broker, target) },
+        counts: stats.map(|stats| QueueCounts::new(broker, target.kind, stats)),
+    }
+}

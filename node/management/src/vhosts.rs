@@ -1,0 +1,120 @@
+//! Virtual hosts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+use warren_broker::definitions::export::limits;
+use warren_broker::{Broker, CloseReason};
+use warren_metastore::records::Vhost;
+
+use crate::connections::{self, Filter};
+use crate::wire::Request;
+use crate::{Actor, Code, Error, Result, peers};
+
+/// Interval between polls of nodes that lag behind.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A virtual host.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct VhostInfo {
+    pub name: String,
+    pub description: String,
+    pub tags: Vec<String>,
+    /// `undefined` if there is none.
+    pub default_queue_type: String,
+    pub protected_from_deletion: bool,
+    pub tracing: bool,
+    /// `running` or `nodedown`, by node name.
+    pub cluster_state: BTreeMap<String, &'static str>,
+    pub metadata: VhostMetadata,
+    /// Only the limits that are set.
+    pub limits: Map<String, Value>,
+}
+
+/// The settings of a virtual host, as definitions group them.
+#[derive(Debug, Clone, Serialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct VhostMetadata {
+    pub description: String,
+    pub tags: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_queue_type: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub protected_from_deletion: bool,
+}
+
+/// The result of [`reconcile`].
+#[derive(Debug, Clone, Copy)]
+pub struct Reconciled {
+    /// Nodes that agree.
+    pub nodes: usize,
+    /// Virtual hosts that they serve.
+    pub vhosts: usize,
+}
+
+/// All virtual hosts.
+pub fn list(broker: &Broker) -> Result<Vec<VhostInfo>> {
+    Ok(Vhost::list(&broker.metadata().tree())?.iter().map(|vhost| info(broker, vhost)).collect())
+}
+
+/// One virtual host.
+pub fn get(broker: &Broker, name: &str) -> Result<VhostInfo> {
+    Ok(info(broker, &broker.existing_vhost(name)?.record))
+}
+
+fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
+    let state = |node| if peers::is_up(broker, node) { "running" } else { "nodedown" };
+    VhostInfo {
+        name: vhost.name.to_string(),
+        description: vhost.description.clone(),
+        tags: vhost.tags.clone(),
+        default_queue_type: vhost.default_queue_type.as_deref().unwrap_or("undefined").to_owned(),
+        protected_from_deletion: vhost.protected_from_deletion,
+        tracing: vhost.tracing,
+        cluster_state: broker.metadata().nodes().iter().map(|node| (node.name.to_string(), state(node.id))).collect(),
+        metadata: VhostMetadata {
+            description: vhost.description.clone(),
+            tags: vhost.tags.clone(),
+            default_queue_type: vhost.default_queue_type.clone(),
+            protected_from_deletion: vhost.protected_from_deletion,
+        },
+        limits: limits(&[("max-connections", vhost.max_connections), ("max-queues", vhost.max_queues)]),
+    }
+}
+
+/// Deletes a virtual host and closes its connections on all nodes.
+pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
+    broker.delete_vhost(actor, name).await?;
+    let reason = CloseReason::VhostDeleted(name.to_owned());
+    connections::close_all(broker, actor, Filter { vhost: Some(name), user: None }, &reason).await.map(drop)
+}
+
+/// Waits until all running nodes know the same virtual hosts. A node serves every one that it knows.
+pub async fn reconcile(broker: &Broker, timeout: Duration) -> Result<Reconciled> {
+    #[derive(PartialEq, Deserialize)]
+    struct Named {
+        name: String,
+    }
+    let deadline = Instant::now() + timeout;
+    loop {
+        let own: Vec<Named> = list(broker)?.into_iter().map(|vhost| Named { name: vhost.name }).collect();
+        let others =
+            peers::gather::<Vec<Named>>(broker, &peers::all(broker), "list_vhosts", Request::default(), peers::TIMEOUT)
+                .await;
+        let mut behind: Vec<_> =
+            others.replies.iter().filter(|(_, theirs)| *theirs != own).map(|(node, _)| *node).collect();
+        behind.extend(others.unresponsive);
+        if behind.is_empty() {
+            return Ok(Reconciled { nodes: others.replies.len() + 1, vhosts: own.len() });
+        }
+        if Instant::now() >= deadline {
+            let behind = peers::names(broker, &behind).join(", ");
+            return Err(Error::new(Code::Timeout, format!("virtual hosts are not in sync yet on: {behind}")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

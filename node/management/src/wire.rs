@@ -1,0 +1,184 @@
+//! The admin protocol, spoken by the command line to a node and by nodes to each other.
+//!
+//! A call of the method `admin/<command>` carries a JSON [`Request`]. The node sends any number of [`Reply`]s, and an
+//! error ends the call with a [`Code`] and a message. Both ends may be of different releases: names only get added.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{Code, Error, Result};
+
+/// Method names start with this.
+pub const AREA: &str = "admin/";
+
+/// The argument of a call.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Request {
+    /// The node that is meant; another one refuses. Empty between nodes, which know whom they call.
+    #[serde(default)]
+    pub node: String,
+    /// The command's arguments by name.
+    #[serde(default)]
+    pub args: Map<String, Value>,
+    /// The virtual host, for commands that work in one.
+    #[serde(default)]
+    pub vhost: String,
+    /// The columns that a listing should have.
+    #[serde(default)]
+    pub columns: Vec<String>,
+    /// How long the caller waits.
+    #[serde(default)]
+    pub timeout_ms: u64,
+}
+
+impl Request {
+    /// Adds an argument.
+    pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
+        self.args.insert(name.to_owned(), value.into());
+        self
+    }
+
+    /// A text argument that may be absent.
+    pub fn optional(&self, name: &str) -> Option<&str> {
+        match self.args.get(name)? {
+            // The command line sends every option whose value is `true` as a flag.
+            Value::Bool(true) => Some("true"),
+            value => value.as_str(),
+        }
+    }
+
+    /// An option for which an empty value means the default.
+    pub fn non_empty(&self, name: &str) -> Option<&str> {
+        self.optional(name).filter(|text| !text.is_empty())
+    }
+
+    /// A required text argument.
+    pub fn text(&self, name: &str) -> Result<&str> {
+        self.optional(name).ok_or_else(|| missing(name))
+    }
+
+    /// A required JSON number.
+    pub fn integer(&self, name: &str) -> Result<u64> {
+        self.args.get(name).and_then(Value::as_u64).ok_or_else(|| missing(name))
+    }
+
+    /// An optional number that was typed as text.
+    pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let invalid = |text| Error::new(Code::Invalid, format!("{name} must be a number, not `{text}`"));
+        self.non_empty(name).map(|text| text.parse().map_err(|_| invalid(text))).transpose()
+    }
+
+    /// A required JSON document that was typed as text.
+    pub fn document(&self, name: &str) -> Result<Value> {
+        serde_json::from_str(self.text(name)?)
+            .map_err(|error| Error::new(Code::Invalid, format!("Could not parse JSON document: {error}")))
+    }
+
+    /// How long the caller waits, if it says so.
+    pub fn timeout(&self) -> Option<Duration> {
+        (self.timeout_ms > 0).then(|| Duration::from_millis(self.timeout_ms))
+    }
+
+    /// Whether a flag was given.
+    pub fn flag(&self, name: &str) -> bool {
+        self.args.get(name).and_then(Value::as_bool).unwrap_or_default()
+    }
+
+    /// A list argument.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        let items = self.args.get(name).and_then(Value::as_array).into_iter().flatten();
+        items.filter_map(Value::as_str).map(str::to_owned).collect()
+    }
+
+    /// Whether the caller wants a column.
+    pub fn wants(&self, column: &str) -> bool {
+        self.columns.iter().any(|wanted| wanted == column)
+    }
+}
+
+fn missing(name: &str) -> Error {
+    Error::new(Code::Invalid, format!("missing argument `{name}`"))
+}
+
+/// A row of a listing: values by column.
+pub type Row = Map<String, Value>;
+
+/// One part of a reply.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reply {
+    /// The command was carried out; what it has to say.
+    Ok(Value),
+    /// Rows of a listing.
+    Rows(Vec<Row>),
+    /// A piece of a long text.
+    Text(String),
+    /// How far long work is; only to those who asked with [`PROGRESS`].
+    Progress {
+        /// Items done.
+        done: usize,
+        /// Of so many.
+        total: usize,
+    },
+}
+
+/// The column of a reply that is lines to be printed as they are.
+pub const LINE: &str = "line";
+
+/// The argument with which a caller asks for [`Reply::Progress`].
+pub const PROGRESS: &str = "progress";
+
+/// The part of a reply that programs get, where people get a text.
+pub const DOCUMENT: &str = "document";
+
+/// The argument that says for how many ms a node may wait for something to tell.
+pub const POLL_TIMEOUT: &str = "patience_ms";
+
+/// The command that tells what `enable_feature_flag` would do.
+pub const PLAN_FEATURE_FLAG: &str = "plan_feature_flag";
+
+/// A node's connections.
+pub const LOCAL_CONNECTIONS: &str = "local_connections";
+/// A node's channels.
+pub const LOCAL_CHANNELS: &str = "local_channels";
+/// Closes connections of a node.
+pub const LOCAL_CLOSE: &str = "local_close";
+/// A node's member of a Raft group.
+pub const LOCAL_MEMBER: &str = "local_member";
+/// A node's members of quorum queues.
+pub const LOCAL_GROUPS: &str = "local_groups";
+/// Has a node's member of a group take a snapshot.
+pub const LOCAL_CHECKPOINT: &str = "local_checkpoint";
+/// What a node tells about itself for `cluster_status`.
+pub const LOCAL_FACTS: &str = "local_facts";
+/// Whether a node gets heartbeats from another one.
+pub const LOCAL_SEES: &str = "local_sees";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_argument_is_an_error_and_an_empty_one_is_not() {
+        let request = Request::default().with("read", "");
+        assert_eq!(request.text("read"), Ok(""));
+        assert_eq!(request.text("write").unwrap_err().code, Code::Invalid);
+    }
+
+    #[test]
+    fn the_option_value_true_is_not_mistaken_for_an_absent_option() {
+        let request = Request::default().with("queue-pattern", true).with("limit", true);
+        assert_eq!(request.optional("queue-pattern"), Some("true"));
+        assert_eq!(request.number::<u64>("limit").unwrap_err().code, Code::Invalid);
+    }
+
+    #[test]
+    fn replies_read_as_documented() {
+        let ok = serde_json::to_string(&Reply::Ok(Value::from("x"))).unwrap();
+        assert_eq!(ok, r#"{"ok":"x"}"#);
+        let rows: Reply = serde_json::from_str(r#"{"rows":[{"name":"q"}]}"#).unwrap();
+        assert!(matches!(rows, Reply::Rows(rows) if rows.len() == 1));
+    }
+}

@@ -1,0 +1,84 @@
+//! Arguments of the commands for users, permissions and virtual hosts.
+
+use warren_broker::Broker;
+use warren_broker::operations::admin::{Password, VhostChange};
+use warren_broker::operations::rules;
+use warren_management::vhosts::{self, Reconciled};
+use warren_management::wire::Request;
+use warren_management::{Code, Error, Result};
+use warren_metastore::records::{Permission, TopicPermission};
+
+use super::response::{Outcome, done, reply, text};
+use super::{OPERATOR, item_timeout};
+
+pub fn password(request: &Request) -> Result<Password<'_>> {
+    let password = request.text("password")?;
+    Ok(if request.flag("pre-hashed-password") { Password::Hashed(password) } else { Password::Plain(password) })
+}
+
+/// Tags given as separate words or joined by commas, without duplicates.
+pub fn tags(request: &Request) -> Vec<String> {
+    let mut tags = Vec::new();
+    for tag in request.list("tags").iter().flat_map(|word| split_tags(word)) {
+        if !tags.contains(&tag) {
+            tags.push(tag);
+        }
+    }
+    tags
+}
+
+fn split_tags(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
+}
+
+pub fn permission(request: &Request) -> Result<Permission> {
+    Ok(Permission {
+        configure: request.text("configure")?.to_owned(),
+        write: request.text("write")?.to_owned(),
+        read: request.text("read")?.to_owned(),
+        ..Permission::full(request.text("user")?, &request.vhost)
+    })
+}
+
+pub fn topic_permission(request: &Request) -> Result<TopicPermission> {
+    Ok(TopicPermission {
+        user: request.text("user")?.into(),
+        vhost: request.vhost.as_str().into(),
+        exchange: request.text("exchange")?.into(),
+        write: request.text("write")?.to_owned(),
+        read: request.text("read")?.to_owned(),
+        ..TopicPermission::default()
+    })
+}
+
+/// The command line counts as a loopback client.
+pub fn authenticate(broker: &Broker, request: &Request) -> Outcome {
+    let name = request.text("user")?;
+    let refused = |error| Error::new(Code::AccessRefused, format!("failed to authenticate user \"{name}\"\n{error}"));
+    broker.authenticate(name, request.text("password")?.as_bytes(), true).map_err(refused)?;
+    done()
+}
+
+pub fn vhost_settings(request: &Request) -> Result<VhostChange> {
+    Ok(VhostChange {
+        description: request.optional("description").map(str::to_owned),
+        tags: request.optional("tags").map(split_tags),
+        default_queue_type: request.non_empty("default-queue-type").map(rules::default_queue_type).transpose()?,
+        protected_from_deletion: None,
+    })
+}
+
+pub async fn set_vhost_tags(broker: &Broker, request: &Request) -> Outcome {
+    let change = VhostChange { tags: Some(tags(request)), ..VhostChange::default() };
+    reply(broker.update_vhost(OPERATOR, request.text("name")?, &change).await)
+}
+
+pub async fn protect_vhost(broker: &Broker, request: &Request, protected: bool) -> Outcome {
+    let change = VhostChange { protected_from_deletion: Some(protected), ..VhostChange::default() };
+    reply(broker.update_vhost(OPERATOR, request.text("name")?, &change).await)
+}
+
+pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> Outcome {
+    let Reconciled { nodes, vhosts } = vhosts::reconcile(broker, item_timeout(request)).await?;
+    text(format!("{nodes} nodes serve all {vhosts} virtual hosts"))
+}

@@ -1,0 +1,138 @@
+//! Health checks in the words of rabbitmq-diagnostics.
+
+use serde_json::json;
+use warren_broker::Broker;
+use warren_management::Process;
+use warren_management::health::{self, Affected, QuorumCheck};
+use warren_management::node::listeners;
+use warren_management::queues::Selector;
+use warren_management::wire::{DOCUMENT, Request};
+
+use super::response::{Outcome, Response, done, text, value};
+use super::state::NodeState;
+use super::{invalid, unavailable};
+
+pub fn running(state: &NodeState) -> Outcome {
+    if state.is_ready() {
+        return done();
+    }
+    let node = &state.configuration.node;
+    let why = format!("Warren on node {node} is not fully booted and running: {}", state.phase());
+    Err(unavailable(why))
+}
+
+pub fn port_listener(state: &NodeState, request: &Request) -> Outcome {
+    let wanted = request.text("port")?;
+    let Ok(port) = wanted.parse::<u16>() else {
+        return Err(invalid(format!("`{wanted}` is not a port")));
+    };
+    let (node, listeners) = (state.configuration.node.as_str(), listeners(state));
+    let mut found: Vec<u16> = listeners.iter().map(|listener| listener.port).collect();
+    found.sort_unstable();
+    if health::has_port_listener(state, port) {
+        return Ok(Response::Value(json!({DOCUMENT: {"result": "ok", "node": node, "port": port}})));
+    }
+    let ports: Vec<String> = found.iter().map(ToString::to_string).collect();
+    let why = format!(
+        "No listener for port {port} is active on node {node}. Found listeners that use the following ports: {}",
+        ports.join(", ")
+    );
+    let details = json!({"missing": port, "ports": found, "listeners": listeners});
+    Ok(Response::Failed(details, unavailable(why)))
+}
+
+pub fn protocol_listener(state: &NodeState, request: &Request) -> Outcome {
+    let wanted = health::canonical_protocol(request.text("protocol")?);
+    let (node, listeners) = (state.configuration.node.as_str(), listeners(state));
+    let found: Vec<&str> = listeners.iter().map(|listener| listener.protocol.as_str()).collect();
+    if health::has_protocol_listener(state, &wanted) {
+        return Ok(Response::Value(json!({DOCUMENT: {"result": "ok", "node": node, "protocol": wanted}})));
+    }
+    let why = format!(
+        "No listener for protocol {} is active on node {node}. Found listeners for the following protocols: {}",
+        request.text("protocol")?,
+        found.join(", ")
+    );
+    let details = json!({"missing": wanted, "protocols": found, "listeners": listeners});
+    Ok(Response::Failed(details, unavailable(why)))
+}
+
+/// `has_reached_target_cluster_size`: whether the cluster has the nodes that the configuration hints at.
+pub fn has_reached_target_cluster_size(state: &NodeState, broker: &Broker) -> Outcome {
+    let target = state.configuration.settings.cluster.target_size_hint;
+    let nodes = broker.metadata().nodes().len() as u64;
+    let reached = nodes >= target;
+    let text = match reached {
+        true => format!("The cluster has reached its target size: it has {nodes} of {target} nodes"),
+        false => format!("The cluster has not reached its target size yet: it has {nodes} of {target} nodes"),
+    };
+    Ok(Response::Value(json!({"text": text, "reached": reached, "nodes": nodes, "target": target})))
+}
+
+/// `check_if_metadata_store_is_initialized`: a node has no broker before its metadata store is initialised.
+pub fn metadata_is_initialized(broker: &Broker) -> Outcome {
+    text(format!("Metadata store on node {} has completed its initialisation", broker.name()))
+}
+
+/// `check_if_metadata_store_is_initialized_with_data`: there is a virtual host.
+pub fn metadata_has_data(broker: &Broker) -> Outcome {
+    if health::metadata_has_data(broker) {
+        return text(format!("Metadata store on node {} is initialised and has data", broker.name()));
+    }
+    let why = format!("Metadata store on node {} has no virtual host: it was not initialised with data", broker.name());
+    Err(unavailable(why))
+}
+
+pub fn virtual_hosts(state: &NodeState) -> Outcome {
+    let (node, down) = (&state.configuration.node, health::vhosts_down(state)?);
+    if state.is_ready() && down.is_empty() {
+        return text(format!("All virtual hosts on node {node} are running"));
+    }
+    Err(unavailable(format!("Some virtual hosts on node {node} are down:\n{}", down.join("\n"))))
+}
+
+pub async fn quorum_critical(broker: &Broker) -> Outcome {
+    let node = broker.name();
+    text(match health::quorum_critical(broker).await {
+        QuorumCheck::SingleNode => format!("Node {node} is the only one of its cluster: the check does not apply"),
+        QuorumCheck::UnderMaintenance => format!("Node {node} is in maintenance mode: the check does not apply"),
+        QuorumCheck::Safe => {
+            format!("There are no quorum queues or metadata that would lose their majority without node {node}")
+        }
+        QuorumCheck::Critical(groups) => {
+            let why = format!(
+                "The following would lose their majority if node {node} stopped:\n{}",
+                names(&groups).join("\n")
+            );
+            return Ok(Response::Failed(json!({"queues": groups}), unavailable(why)));
+        }
+    })
+}
+
+/// One poll of `await_online_quorum_plus_one`.
+pub async fn quorum_plus_one(broker: &Broker) -> Outcome {
+    let groups = health::at_minimum_quorum(broker).await;
+    value(json!({"waits_for": names(&groups)}))
+}
+
+pub async fn leaders(broker: &Broker, request: &Request) -> Outcome {
+    let selector = Selector::new(None, request.optional("pattern"))?;
+    let vhost = (!request.flag("across-all-vhosts")).then_some(request.vhost.as_str());
+    let queues = health::leaderless_queues(broker, &selector, vhost).await;
+    if queues.is_empty() {
+        return text(format!("Node {} reported all quorum queues as having responsive leader replicas", broker.name()));
+    }
+    Err(unavailable(format!("Quorum queues without an elected leader:\n{}", names(&queues).join("\n"))))
+}
+
+pub fn initial_sync(broker: &Broker) -> Outcome {
+    let (node, queues) = (broker.name(), health::syncing_replicas(broker));
+    if queues.is_empty() {
+        return text(format!("All quorum queue members on node {node} have caught up"));
+    }
+    Err(unavailable(format!("Replicas still in their initial sync on node {node}:\n{}", names(&queues).join("\n"))))
+}
+
+fn names(groups: &[Affected]) -> Vec<&str> {
+    groups.iter().map(|group| group.readable_name.as_str()).collect()
+}

@@ -1,0 +1,102 @@
+//! Commands for cluster membership, feature flags and definitions.
+
+use serde_json::json;
+use warren_broker::cluster::dns;
+use warren_broker::cluster::formation::Peer;
+use warren_broker::definitions::Document;
+use warren_management::feature_flags::Selection;
+use warren_management::forget::{self, LastReplica};
+use warren_management::wire::Request;
+use warren_management::{Code, Error, Process, Progress, Result, definitions, lifecycle};
+
+use super::response::{Outcome, Response, reply, text, value};
+use super::state::{NodeState, address};
+use super::{OPERATOR, invalid, operation_timeout};
+use crate::boot_definitions::hash;
+use crate::config::settings::{NodeName, PEER_PORT};
+
+pub async fn join(state: &NodeState, request: &Request) -> Outcome {
+    let member = parse_peer(state, request.text("member")?)?;
+    match lifecycle::join_cluster(state, OPERATOR, &member, state.configuration.settings.metadata.timeout).await? {
+        Some(expected) => value(expected),
+        None => text("already_member: the node is already a member of this cluster"),
+    }
+}
+
+/// A node as an operator names it: `name`, `name@host`, or `name@host:port` where its peer port is not the usual one.
+fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
+    let own = &state.configuration.node;
+    let (name, port) = match text.rsplit_once(':').map(|(name, port)| (name, port.parse::<u16>())) {
+        Some((name, Ok(port))) => (name, Some(port)),
+        _ => (text, None),
+    };
+    let name = NodeName::parse(name, own.host()).map_err(invalid)?;
+    let known = || {
+        let seeds = &state.configuration.settings.cluster.seeds;
+        let seed = seeds.iter().find(|seed| seed.node == name).map(|seed| address(name.host(), seed.port));
+        let saved = || {
+            lifecycle::known_peers(state).into_iter().find(|peer| peer.name == name.as_str()).map(|peer| peer.address)
+        };
+        seed.or_else(saved)
+    };
+    let address = match port {
+        Some(port) => address(name.host(), port),
+        None => known().unwrap_or_else(|| address(name.host(), PEER_PORT)),
+    };
+    Ok(Peer { name: name.to_string(), address })
+}
+
+pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {
+    let broker = state.broker()?;
+    let name = NodeName::parse(request.text("member")?, state.configuration.node.host()).map_err(invalid)?;
+    let last = if request.flag(forget::RESETS) { LastReplica::Delete } else { LastReplica::Refuse };
+    // Only a request that a peer forwards names no node.
+    if request.node.is_empty() {
+        return reply(forget::forwarded(broker, name.as_str(), last, progress).await);
+    }
+    reply(forget::forget(broker, OPERATOR, name.as_str(), last, operation_timeout(request), progress).await)
+}
+
+/// `discover_peers`: the nodes that a blank node with this configuration would ask.
+pub async fn discover_peers(state: &NodeState) -> Outcome {
+    let settings = &state.configuration.settings;
+    let names: Vec<String> = match &settings.cluster.dns {
+        Some(hostname) => {
+            let found = dns::discover(hostname, state.configuration.node.as_str(), settings.peer.port).await;
+            let failed = |error| Error::new(Code::Unavailable, format!("peer discovery failed: {error}"));
+            found.map_err(failed)?.into_iter().map(|peer| peer.name).collect()
+        }
+        None => settings.cluster.seeds.iter().map(|seed| seed.node.to_string()).collect(),
+    };
+    let text = match names.is_empty() {
+        true => "No peers discovered".to_owned(),
+        false => names.join("\n"),
+    };
+    Ok(Response::Value(json!({"text": text, "peers": names})))
+}
+
+/// The flags that `enable_feature_flag` names.
+pub fn flags(request: &Request) -> Result<Selection<'_>> {
+    match (request.text("name")?, request.flag("opt-in") || request.flag("experimental")) {
+        ("all", true) => Err(invalid(
+            "`--opt-in` (aliased as `--experimental`) flag is not allowed when enabling all feature flags. \
+             Use --opt-in with a specific feature flag name if you want to enable an experimental feature flag",
+        )),
+        ("all", false) => Ok(Selection::AllStable),
+        (name, true) => Ok(Selection::OptIn(name)),
+        (name, false) => Ok(Selection::Stable(name)),
+    }
+}
+
+pub async fn import_definitions(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {
+    let text = request.text("document")?.to_owned();
+    let skip = request.flag("skip-if-unchanged");
+    let algorithm = state.configuration.settings.definitions.hash;
+    let parsed = tokio::task::spawn_blocking(move || {
+        let hash = skip.then(|| hash(text.as_bytes(), algorithm));
+        (hash, Document::parse(text.as_bytes()))
+    });
+    let (hash, document) = parsed.await.map_err(Error::internal)?;
+    let document = document.map_err(|fault| invalid(fault.to_string()))?;
+    reply(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await)
+}

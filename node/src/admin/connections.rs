@@ -1,0 +1,34 @@
+//! Commands that close client connections.
+
+use std::time::Duration;
+
+use warren_broker::{Broker, CloseReason};
+use warren_management::connections::{self, Filter};
+use warren_management::wire::Request;
+
+use super::response::{Outcome, reply};
+use super::{OPERATOR, item_timeout};
+
+pub async fn close(broker: &Broker, request: &Request) -> Outcome {
+    reply(connections::close(broker, OPERATOR, &request.text("pid")?.parse()?, request.text("reason")?).await)
+}
+
+pub async fn close_all(broker: &Broker, request: &Request) -> Outcome {
+    let filter = Filter { vhost: (!request.flag("global")).then_some(request.vhost.as_str()), user: None };
+    let reason = request.text("reason")?;
+    let limit = request.number::<usize>("limit")?.filter(|limit| *limit > 0);
+    let delay = Duration::from_millis(request.number("per-connection-delay")?.unwrap_or(0));
+    if limit.is_none() && delay.is_zero() {
+        return reply(
+            connections::close_all(broker, OPERATOR, filter, &CloseReason::Operator(reason.to_owned())).await,
+        );
+    }
+    let limit = limit.unwrap_or(usize::MAX);
+    reply(connections::close_gradually(broker, OPERATOR, filter, reason, limit, delay, item_timeout(request)).await)
+}
+
+pub async fn close_all_of_user(broker: &Broker, request: &Request) -> Outcome {
+    let filter = Filter { vhost: None, user: Some(request.text("user")?) };
+    let reason = CloseReason::Operator(request.text("reason")?.to_owned());
+    reply(connections::close_all(broker, OPERATOR, filter, &reason).await)
+}

@@ -1,0 +1,210 @@
+//! The table of commands that a node serves.
+
+use serde_json::json;
+use warren_broker::identity;
+use warren_broker::operations::admin::Password;
+use warren_broker::policy::Kind;
+use warren_management::access::Scope;
+use warren_management::wire::{self, Request};
+use warren_management::{
+    self as management, App, Process, Progress, feature_flags, forget, groups, lifecycle, maintenance, members,
+    topology, vhosts,
+};
+use warren_proto::ids::GroupId;
+
+use super::response::{Outcome, Response, done, listing, reply, rows, rows_with_json_text, text, value};
+use super::state::NodeState;
+use super::{
+    OPERATOR, access, checks, cluster, connections, environment, host, item_timeout, log, metadata, node,
+    operation_timeout, policies, queues, unavailable,
+};
+
+/// Runs a command. Those matched here also work while the node boots or its app is stopped.
+pub async fn run(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> Outcome {
+    match command {
+        "ping" => done(),
+        "stop" => node::stop(state),
+        "stop_app" => reply(lifecycle::set_app(state, OPERATOR, App::Stopped)),
+        "start_app" => reply(lifecycle::set_app(state, OPERATOR, App::Started)),
+        "reset" => reply(lifecycle::reset(state, OPERATOR, operation_timeout(request)).await),
+        "join_cluster" => cluster::join(state, request).await,
+        "discover_peers" => cluster::discover_peers(state).await,
+        "is_running" => node::is_running(state),
+        "is_booting" => node::is_booting(state),
+        "listeners" => node::listeners(state),
+        "status" => node::status(state).await,
+        "server_version" => text(identity::CLIENT_VERSION),
+        "environment" => environment::environment(state),
+        "check_running" => checks::running(state),
+        "check_port_listener" => checks::port_listener(state, request),
+        "check_protocol_listener" => checks::protocol_listener(state, request),
+        "set_log_level" => host::set_log_level(request),
+        "log_location" => host::log_location(state, request),
+        "log_tail" => log::tail(state, request).await,
+        "log_tail_stream" => log::follow(state, request).await,
+        "rotate_logs" => log::reopen(state),
+        "resolve_hostname" => host::resolve_hostname(request).await,
+        "resolver_info" => host::resolver_info(state),
+        "os_env" => host::os_env(),
+        "command_line_arguments" => host::command_line_arguments(),
+        wire::LOCAL_FACTS => value(management::cluster::local_facts(state)),
+        _ => run_on_broker(state, command, request, progress).await,
+    }
+}
+
+async fn run_on_broker(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> Outcome {
+    let broker = state.broker()?;
+    let (vhost, timeout) = (request.vhost.as_str(), item_timeout(request));
+    let arg = |name: &str| request.text(name);
+    let queue = || Ok::<_, management::Error>(broker.existing_queue(vhost, arg("queue")?)?);
+    match command {
+        // The node.
+        "set_vm_memory_high_watermark" => node::set_memory_limit(broker, request),
+        "set_disk_free_limit" => node::set_disk_limit(broker, request).await,
+        "memory_breakdown" => reply(management::node::memory_breakdown(state).await),
+        "metrics" => text(management::metrics::render(state).await?.trim_end()),
+        "list_quarantined" => rows(management::node::quarantined(broker)?),
+        "drain" => reply(maintenance::drain(state, OPERATOR).await),
+        "revive" => reply(maintenance::revive(state, OPERATOR).await),
+        "suspend_listeners" => reply(maintenance::suspend_listeners(state, OPERATOR).await),
+        "resume_listeners" => reply(maintenance::resume_listeners(state, OPERATOR).await),
+
+        // The cluster.
+        "cluster_status" => reply(management::cluster::status(state).await),
+        "set_cluster_name" => reply(management::cluster::set_name(broker, OPERATOR, arg("name")?).await),
+        forget::COMMAND => cluster::forget(state, request, progress).await,
+        "metadata" => metadata::show(broker, request).await,
+        "metadata_store_status" => rows(groups::metadata_status(broker).await),
+        "export_definitions" => management::definitions::export(broker, OPERATOR).map(Response::Text),
+        "import_definitions" => cluster::import_definitions(state, request, progress).await,
+        "list_feature_flags" => rows(feature_flags::list(broker).await),
+        "enable_feature_flag" => reply(feature_flags::enable(broker, OPERATOR, cluster::flags(request)?).await),
+        // Not an option of `enable_feature_flag`: a node that ignored the option would enable the flag.
+        wire::PLAN_FEATURE_FLAG => rows(feature_flags::plan(broker, cluster::flags(request)?).await?),
+        "feature_flag_status" => rows(feature_flags::status(broker, arg("name")?)),
+        "list_deprecated_features" if request.flag("used") => rows(feature_flags::deprecated_in_use(broker).await),
+        "list_deprecated_features" => rows(feature_flags::deprecated(broker).await),
+
+        // Health checks.
+        "alarms" | "check_alarms" | "check_local_alarms" => {
+            value(json!({"alarms": management::cluster::alarms(broker)}))
+        }
+        "check_if_any_deprecated_features_are_used" => {
+            value(json!({"deprecated_features": broker.feature_flags().used_features()}))
+        }
+        "check_virtual_hosts" => checks::virtual_hosts(state),
+        "check_if_node_is_quorum_critical" => checks::quorum_critical(broker).await,
+        "await_online_quorum_plus_one" => checks::quorum_plus_one(broker).await,
+        "check_if_metadata_store_is_initialized" => checks::metadata_is_initialized(broker),
+        "check_if_metadata_store_is_initialized_with_data" => checks::metadata_has_data(broker),
+        "check_for_quorum_queues_without_an_elected_leader" => checks::leaders(broker, request).await,
+        "check_if_new_quorum_queue_replicas_have_finished_initial_sync" => checks::initial_sync(broker),
+        "has_reached_target_cluster_size" => checks::has_reached_target_cluster_size(state, broker),
+
+        // Users and permissions.
+        "list_users" => rows(management::access::users(broker)?),
+        "add_user" => reply(broker.add_user(OPERATOR, arg("user")?, access::password(request)?).await),
+        "change_password" => reply(broker.set_password(OPERATOR, arg("user")?, access::password(request)?).await),
+        "clear_password" => reply(broker.set_password(OPERATOR, arg("user")?, Password::None).await),
+        "delete_user" => reply(management::access::delete_user(broker, OPERATOR, arg("user")?).await),
+        "authenticate_user" => access::authenticate(broker, request),
+        "set_user_tags" => reply(broker.set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
+        "set_permissions" => reply(broker.set_permissions(OPERATOR, access::permission(request)?).await),
+        "clear_permissions" => reply(broker.clear_permissions(OPERATOR, vhost, arg("user")?).await),
+        "list_permissions" => rows(management::access::permissions(broker, Scope::Vhost(vhost))?),
+        "list_user_permissions" => rows(management::access::permissions(broker, Scope::User(arg("user")?))?),
+        "set_topic_permissions" => {
+            reply(broker.set_topic_permissions(OPERATOR, access::topic_permission(request)?).await)
+        }
+        "clear_topic_permissions" => {
+            reply(broker.clear_topic_permissions(OPERATOR, vhost, arg("user")?, request.optional("exchange")).await)
+        }
+        "list_topic_permissions" => rows(management::access::topic_permissions(broker, Scope::Vhost(vhost))?),
+        "list_user_topic_permissions" => {
+            rows(management::access::topic_permissions(broker, Scope::User(arg("user")?))?)
+        }
+        "set_user_limits" => {
+            reply(broker.set_user_limits(OPERATOR, arg("user")?, &request.document("definition")?).await)
+        }
+        "clear_user_limits" => reply(broker.clear_user_limits(OPERATOR, arg("user")?, arg("limit")?).await),
+        "list_user_limits" => policies::list_user_limits(broker, request),
+
+        // Virtual hosts.
+        "list_vhosts" => rows(vhosts::list(broker)?),
+        "add_vhost" => reply(broker.add_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await),
+        "update_vhost_metadata" => {
+            reply(broker.update_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await)
+        }
+        "set_vhost_tags" => access::set_vhost_tags(broker, request).await,
+        "enable_vhost_deletion_protection" => access::protect_vhost(broker, request, true).await,
+        "disable_vhost_deletion_protection" => access::protect_vhost(broker, request, false).await,
+        "delete_vhost" => reply(vhosts::delete(broker, OPERATOR, arg("name")?).await),
+        "reconcile_vhosts" => access::reconcile_vhosts(broker, request).await,
+        "set_vhost_limits" => policies::set_vhost_limits(broker, request).await,
+        "clear_vhost_limits" => policies::clear_vhost_limits(broker, request).await,
+        "list_vhost_limits" => policies::list_vhost_limits(broker, request),
+
+        // Policies and parameters.
+        "set_policy" => policies::set(broker, request, Kind::Policy).await,
+        "clear_policy" => reply(broker.clear_policy(OPERATOR, Kind::Policy, vhost, arg("name")?).await),
+        "list_policies" => rows_with_json_text(management::policies::list(broker, vhost, Kind::Policy)?, "definition"),
+        "set_operator_policy" => policies::set(broker, request, Kind::Operator).await,
+        "clear_operator_policy" => reply(broker.clear_policy(OPERATOR, Kind::Operator, vhost, arg("name")?).await),
+        "list_operator_policies" => {
+            rows_with_json_text(management::policies::list(broker, vhost, Kind::Operator)?, "definition")
+        }
+        "set_parameter" => reply(
+            broker.set_parameter(OPERATOR, vhost, arg("component")?, arg("name")?, request.document("value")?).await,
+        ),
+        "clear_parameter" => reply(broker.clear_parameter(OPERATOR, vhost, arg("component")?, arg("name")?).await),
+        "list_parameters" => rows_with_json_text(management::policies::parameters(broker, vhost)?, "value"),
+        "set_global_parameter" => {
+            reply(broker.set_global_parameter(OPERATOR, arg("name")?, request.document("value")?).await)
+        }
+        "clear_global_parameter" => reply(broker.clear_global_parameter(OPERATOR, arg("name")?).await),
+        "list_global_parameters" => rows_with_json_text(management::policies::global_parameters(broker)?, "value"),
+
+        // Topology.
+        "list_exchanges" => rows(topology::exchanges(broker, vhost)?),
+        "list_bindings" => rows(topology::bindings(broker, vhost)?),
+        "list_queues" => queues::list(broker, request).await,
+        "list_unresponsive_queues" => rows(management::queues::unresponsive(broker, vhost, timeout).await?),
+        "list_consumers" => listing(management::queues::consumers(broker, vhost, timeout).await?, "queues"),
+        "purge_queue" => queues::purge(broker, request).await,
+        "delete_queue" => queues::delete(broker, request).await,
+
+        // Replicas.
+        "quorum_status" => rows(groups::quorum_status(broker, &*queue()?, timeout).await?),
+        "add_member" => reply(members::add(broker, OPERATOR, &*queue()?, arg("member")?, queues::role(request)?).await),
+        "delete_member" => reply(members::delete(broker, OPERATOR, &*queue()?, arg("member")?).await),
+        "transfer_leadership" => {
+            reply(members::transfer_leadership(broker, OPERATOR, &*queue()?, arg("member")?).await)
+        }
+        "reclaim_quorum_memory" => reply(members::reclaim_memory(broker, OPERATOR, &*queue()?).await),
+        "grow" => queues::grow(broker, request, progress).await,
+        "grow_to_count" => queues::grow_to_count(broker, request, progress).await,
+        "shrink" => queues::shrink(broker, request, progress).await,
+        "force_shrink" => queues::force_shrink(broker, request, progress).await,
+        "force_checkpoint" => queues::force_checkpoint(broker, request, progress).await,
+        "rebalance" => queues::rebalance(broker, request, arg("type")?, progress).await,
+        "post_upgrade" => queues::rebalance(broker, request, "all", progress).await,
+        "versions" => queues::versions(broker, request).await,
+
+        // Clients.
+        "list_connections" => listing(management::connections::list(broker, timeout).await, "nodes"),
+        "list_channels" => listing(management::connections::channels(broker, timeout).await, "nodes"),
+        "close_connection" => connections::close(broker, request).await,
+        "close_all_connections" => connections::close_all(broker, request).await,
+        "close_all_user_connections" => connections::close_all_of_user(broker, request).await,
+
+        // This node's part of a peer's cluster-wide operation.
+        wire::LOCAL_CONNECTIONS => rows(management::connections::local(broker)),
+        wire::LOCAL_CHANNELS => rows(management::connections::local_channels(broker)),
+        wire::LOCAL_CLOSE => reply(management::connections::close_for_peer(broker, request)),
+        wire::LOCAL_GROUPS => rows(groups::local_replicas(broker)),
+        wire::LOCAL_MEMBER => rows(groups::local_member(broker, GroupId(request.integer("group")?))),
+        wire::LOCAL_CHECKPOINT => reply(members::snapshot_local(broker, GroupId(request.integer("group")?))),
+        wire::LOCAL_SEES => value(forget::sees(broker, arg("member")?).await),
+        _ => Err(unavailable(format!("node {} does not support the command `{command}`", broker.name()))),
+    }
+}

@@ -1,0 +1,123 @@
+//! Turning a command's result into replies.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use warren_management::wire::{Reply, Row};
+use warren_management::{Code, Error, Listing, Result};
+use warren_raft::transport::Replies;
+
+/// Rows per reply, which keeps each reply far below the transport's message limit.
+const ROWS_PER_REPLY: usize = 500;
+
+/// The result of a command.
+pub type Outcome = Result<Response>;
+
+/// What a command sends, before it is split into replies.
+pub enum Response {
+    /// A single value.
+    Value(Value),
+    /// A listing.
+    Rows(Vec<Row>),
+    /// An incomplete listing, and the reason.
+    Partial(Vec<Row>, Error),
+    /// A failed check, with details for programs.
+    Failed(Value, Error),
+    /// A long text, in chunks as they are produced.
+    Text(mpsc::Receiver<Result<String>>),
+}
+
+impl Response {
+    /// Sends the replies, and returns the error that ends the call, if any.
+    pub async fn send(self, replies: &Replies) -> Result<()> {
+        match self {
+            Response::Value(value) => send(replies, &Reply::Ok(value)).await.map(drop),
+            Response::Rows(rows) => send_rows(replies, rows).await,
+            Response::Partial(rows, error) => send_rows(replies, rows).await.and(Err(error)),
+            Response::Failed(details, error) => send(replies, &Reply::Ok(details)).await.and(Err(error)),
+            Response::Text(mut chunks) => {
+                while let Some(chunk) = chunks.recv().await {
+                    if !send(replies, &Reply::Text(chunk?)).await? {
+                        break;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Sends one reply; `false` if the caller has left.
+pub async fn send(replies: &Replies, reply: &Reply) -> Result<bool> {
+    Ok(replies.send(serde_json::to_vec(reply).map_err(Error::internal)?).await)
+}
+
+async fn send_rows(replies: &Replies, rows: Vec<Row>) -> Result<()> {
+    let mut rows = rows.into_iter();
+    loop {
+        let reply = Reply::Rows(rows.by_ref().take(ROWS_PER_REPLY).collect());
+        if !send(replies, &reply).await? || rows.as_slice().is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// Success with nothing to show.
+pub fn done() -> Outcome {
+    Ok(Response::Value(Value::Null))
+}
+
+/// The value or the error of an operation.
+pub fn reply(result: Result<impl Serialize, impl Into<Error>>) -> Outcome {
+    value(result.map_err(Into::into)?)
+}
+
+/// A view as a single value.
+pub fn value(view: impl Serialize) -> Outcome {
+    serde_json::to_value(view).map(Response::Value).map_err(Error::internal)
+}
+
+/// A text for people.
+pub fn text(text: impl Into<String>) -> Outcome {
+    Ok(Response::Value(json!({"text": text.into()})))
+}
+
+/// Views as rows.
+pub fn rows(views: impl IntoIterator<Item = impl Serialize>) -> Outcome {
+    to_rows(views).map(Response::Rows)
+}
+
+/// Views as rows, with one column as JSON text, which is what scripts expect of rabbitmqctl.
+pub fn rows_with_json_text(views: impl IntoIterator<Item = impl Serialize>, column: &str) -> Outcome {
+    let mut rows = to_rows(views)?;
+    for cell in rows.iter_mut().filter_map(|row| row.get_mut(column)) {
+        *cell = Value::String(cell.to_string());
+    }
+    Ok(Response::Rows(rows))
+}
+
+/// A listing gathered from `sources` (nodes or queues). It ends with an error if some of them timed out.
+pub fn listing(Listing { items, unresponsive }: Listing<impl Serialize>, sources: &str) -> Outcome {
+    if unresponsive.is_empty() {
+        return rows(items);
+    }
+    let message = format!("{} {sources} did not reply in time: {}", unresponsive.len(), unresponsive.join(", "));
+    Ok(Response::Partial(to_rows(items)?, Error::new(Code::Timeout, message)))
+}
+
+/// A view's fields by name.
+pub fn to_row(view: impl Serialize) -> Result<Row> {
+    match serde_json::to_value(view).map_err(Error::internal)? {
+        Value::Object(row) => Ok(row),
+        _ => Err(Error::internal("a row must be an object")),
+    }
+}
+
+fn to_rows(views: impl IntoIterator<Item = impl Serialize>) -> Result<Vec<Row>> {
+    views.into_iter().map(to_row).collect()
+}
+
+/// A row from pairs.
+pub fn row<const N: usize>(pairs: [(&str, Value); N]) -> Row {
+    pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
