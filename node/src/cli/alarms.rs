@@ -33,7 +33,7 @@ pub fn of(resource: &str, node: &str) -> String {
 
 /// Asks the node, prints what it knows, and fails where a check does.
 pub async fn run(call: &Call, question: Question) -> Exit {
-    let value = match call.call(call.verb.name, call.timeout).await {
+    let value = match call.call(call.command.name, call.timeout).await {
         Ok(answer) => match &answer.refusal {
             Some(refusal) => return call.refused(refusal),
             None => answer.value,
@@ -106,9 +106,9 @@ impl Found<'_> {
     }
 }
 
-/// Checks the words of a verb that sets a limit, and adds how they are said to people: `threshold`.
-pub fn limit(verb: &str, args: &mut Map<String, Value>) -> Result<(), &'static str> {
-    let (keyword, plain, with_keyword) = match verb {
+/// Checks the words of a command that sets a limit, and adds how they are said to people: `threshold`.
+pub fn limit(command: &str, args: &mut Map<String, Value>) -> Result<(), &'static str> {
+    let (keyword, plain, with_keyword) = match command {
         "set_vm_memory_high_watermark" => ("absolute", "", " bytes"),
         "set_disk_free_limit" => ("mem_relative", " bytes", " times the total RAM"),
         _ => return Ok(()),
@@ -162,10 +162,10 @@ mod tests {
 
     #[test]
     fn limits_have_one_word_or_a_keyword_and_another() {
-        let said = |verb: &str, words: &[&str]| {
+        let said = |command: &str, words: &[&str]| {
             let names = ["limit", "value"].into_iter().map(str::to_owned);
             let mut args: Map<String, Value> = names.zip(words.iter().map(|word| Value::from(*word))).collect();
-            limit(verb, &mut args).map(|()| args["threshold"].as_str().unwrap().to_owned())
+            limit(command, &mut args).map(|()| args["threshold"].as_str().unwrap().to_owned())
         };
         assert_eq!(said("set_vm_memory_high_watermark", &["0.4"]).unwrap(), "0.4");
         assert_eq!(said("set_vm_memory_high_watermark", &["absolute", "1MB"]).unwrap(), "1MB bytes");

@@ -1,4 +1,4 @@
-//! Arguments by rabbitmqctl's rules: options before or after the verb, `--flag value` or `--flag=value`, `--no-flag`,
+//! Arguments by rabbitmqctl's rules: options before or after the command, `--flag value` or `--flag=value`, `--no-flag`,
 //! columns separated by words or commas.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use super::format::Formatter;
 
-/// Options of all verbs.
+/// Options of all commands.
 #[derive(Clone, Debug)]
 pub struct Globals {
     /// `--node`.
     pub node: Option<String>,
     /// `--vhost`.
     pub vhost: String,
-    /// `--timeout`; `None`: the verb's own.
+    /// `--timeout`; `None`: the command's own.
     pub timeout: Option<Duration>,
     /// `--quiet`: no banner.
     pub quiet: bool,
@@ -64,17 +64,17 @@ impl Default for Globals {
 /// A command line, read.
 #[derive(Clone, Debug, Default)]
 pub struct Arguments {
-    /// Options of all verbs.
+    /// Options of all commands.
     pub globals: Globals,
-    /// The verb.
-    pub verb: Option<String>,
+    /// The command.
+    pub command: Option<String>,
     /// What follows it.
     pub words: Vec<String>,
-    /// Options of single verbs, by their long name.
+    /// Options of single commands, by their long name.
     pub options: BTreeMap<&'static str, String>,
 }
 
-/// Options of single verbs: long name, short name, whether a value follows.
+/// Options of single commands: long name, short name, whether a value follows.
 const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("online", None, false),
     ("offline", None, false),
@@ -119,6 +119,11 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("duration", Some('d'), true),
 ];
 
+/// Whether a value follows a command's option.
+pub fn takes_value(option: &str) -> bool {
+    OPTIONS.iter().any(|(long, _, value)| *long == option && *value)
+}
+
 /// What is wrong with the arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wrong(pub String);
@@ -131,8 +136,8 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Wrong
     let mut only_words = false;
     while let Some(word) = rest.next() {
         if only_words || word == "-" || !word.starts_with('-') {
-            match arguments.verb {
-                None => arguments.verb = Some(word),
+            match arguments.command {
+                None => arguments.command = Some(word),
                 Some(_) => arguments.words.push(word),
             }
             continue;
@@ -141,8 +146,8 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Wrong
             only_words = true;
             continue;
         }
-        if word == "--version" && arguments.verb.is_none() {
-            arguments.verb = Some("version".to_owned());
+        if word == "--version" && arguments.command.is_none() {
+            arguments.command = Some("version".to_owned());
             continue;
         }
         let (name, attached) = match word.split_once('=') {
@@ -179,7 +184,7 @@ fn is_option(word: &str, long: &str, short: Option<char>) -> bool {
     stripped || short.is_some_and(|short| word.strip_prefix('-') == Some(short.encode_utf8(&mut [0; 4])))
 }
 
-/// Whether `name` is an option of all verbs, which is then applied.
+/// Whether `name` is an option of all commands, which is then applied.
 fn global(
     globals: &mut Globals,
     name: &str,
@@ -265,7 +270,7 @@ mod tests {
     fn options_stand_anywhere() {
         for line in ["-n a@b -q list_queues -p v name", "list_queues --vhost=v name --node a@b --quiet"] {
             let found = read(line).unwrap();
-            assert_eq!(found.verb.as_deref(), Some("list_queues"));
+            assert_eq!(found.command.as_deref(), Some("list_queues"));
             assert_eq!(found.words, ["name"]);
             assert_eq!(found.globals.node.as_deref(), Some("a@b"));
             assert_eq!(found.globals.vhost, "v");

@@ -22,7 +22,7 @@ pub async fn export(call: &Call) -> Exit {
         complain!("Error:\n`{file}` is a folder");
         return Exit::Data;
     }
-    let answer = match call.call(call.verb.name, call.timeout).await {
+    let answer = match call.call(call.command.name, call.timeout).await {
         Ok(answer) => answer,
         Err(failure) => return call.failed(&failure),
     };
@@ -82,7 +82,7 @@ pub async fn import(call: &Call) -> Exit {
         complain!("Error:\n`{what}` is not UTF-8 text");
         return Exit::Data;
     };
-    let answer = match call.call_with(call.verb.name, call.timeout, [("document", Value::from(text))]).await {
+    let answer = match call.call_with(call.command.name, call.timeout, [("document", Value::from(text))]).await {
         Ok(answer) => answer,
         Err(failure) => return call.failed(&failure),
     };
@@ -105,7 +105,7 @@ fn done(call: &Call, told: Value) -> Exit {
             }
             print(&format!("{text}\n"));
         }
-        _ if call.globals.quiet || call.globals.silent || call.verb.name == "export_definitions" => {}
+        _ if call.globals.quiet || call.globals.silent || call.command.name == "export_definitions" => {}
         formatter if told["unchanged"] == true => {
             print(&super::format::text(
                 formatter,

@@ -24,9 +24,9 @@ pub fn unit(name: &str) -> Option<Unit> {
     UNITS.into_iter().find(|(known, _)| *known == name || name.is_empty())
 }
 
-/// The document of a verb. Values that are not known here follow in a section of their own, so nothing is hidden.
-pub fn sections(verb: &str, value: &Value, unit: &Unit) -> String {
-    match verb {
+/// The document of a command. Values that are not known here follow in a section of their own, so nothing is hidden.
+pub fn sections(command: &str, value: &Value, unit: &Unit) -> String {
+    match command {
         "status" => status(value, unit),
         "cluster_status" => cluster_status(value),
         "memory_breakdown" => memory_breakdown(value, unit),

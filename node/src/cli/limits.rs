@@ -12,7 +12,7 @@ const DEFAULT_USER: &str = "guest";
 
 /// Asks and prints.
 pub async fn list(call: &Call) -> Exit {
-    let of_users = call.verb.name == "list_user_limits";
+    let of_users = call.command.name == "list_user_limits";
     let global = call.flag("global");
     let one = match (of_users, call.text("user")) {
         (false, _) => call.globals.vhost.as_str(),
@@ -28,7 +28,7 @@ pub async fn list(call: &Call) -> Exit {
         }
     }
     let named = [("of", if global { Value::Null } else { Value::from(one) })];
-    let answer = match call.call_with(call.verb.name, call.timeout, named).await {
+    let answer = match call.call_with(call.command.name, call.timeout, named).await {
         Ok(answer) => answer,
         Err(failure) => return call.failed(&failure),
     };

@@ -1,22 +1,24 @@
 //! The command line for operators: `warren ctl`, `diagnostics`, `queues`, `upgrade`, and the same under rabbitmqctl's names.
 //!
-//! A command line becomes a [`Call`]: a verb with its arguments checked. Most verbs are then one question to a node whose
+//! A command line becomes a [`Call`]: a command with its arguments checked. Most commands are then one question to a node whose
 //! answer is printed; the others are in [`own`].
 
 mod alarms;
 mod arguments;
+mod commands;
 mod connectivity;
 mod definitions;
 mod document;
 mod format;
 mod limits;
 mod own;
+#[cfg(test)]
+mod reference;
 mod report;
 mod secrets;
 mod target;
 mod tool;
 mod usage;
-mod verbs;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal, Write};
@@ -30,23 +32,23 @@ use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 use crate::output::print;
 use arguments::{Arguments, Globals, Wrong};
+use commands::{Command, Kind};
 use format::Formatter;
 use target::{Answer, Failure, Target};
 pub use tool::Tool;
-use verbs::{Kind, Verb};
 
-/// Time for verbs without a limit of their own.
+/// Time for commands without a limit of their own.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// Time to find out what a verb would do.
+/// Time to find out what a command would do.
 const REHEARSAL: Duration = Duration::from_secs(60);
-/// A verb that may take so long tells how far it is.
+/// A command that may take so long tells how far it is.
 const LONG: Duration = Duration::from_secs(600);
 /// Longest password read from standard input.
 const MAX_PASSWORD: u64 = 64 * 1024;
 
-/// A verb with its arguments.
+/// A command with its arguments.
 struct Call {
-    verb: &'static Verb,
+    command: &'static Command,
     globals: Globals,
     /// Arguments and options by name.
     args: Map<String, Value>,
@@ -61,20 +63,20 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         Ok(arguments) => arguments,
         Err(Wrong(why)) => return usage::wrong(None, &why),
     };
-    let Some(name) = arguments.verb.clone() else {
+    let Some(name) = arguments.command.clone() else {
         return usage::tool(tool, arguments.globals.help);
     };
-    let Some(verb) = verbs::find(tool, &name) else {
+    let Some(command) = commands::find(tool, &name) else {
         return usage::unknown(tool, &name);
     };
     if arguments.globals.help {
-        say!("{}", usage::verb(verb));
+        say!("{}", usage::command(command));
         return Exit::Ok;
     }
-    match Call::new(verb, arguments) {
+    match Call::new(command, arguments) {
         Ok(call) if call.globals.dry_run => call.rehearse(),
         Ok(call) => call.run(tool),
-        Err(Refused::Usage(why)) => usage::wrong(Some(verb), &why),
+        Err(Refused::Usage(why)) => usage::wrong(Some(command), &why),
         Err(Refused::Data(why)) => {
             complain!("Error:\n{why}");
             Exit::Data
@@ -95,40 +97,40 @@ impl From<Wrong> for Refused {
 }
 
 impl Call {
-    fn new(verb: &'static Verb, arguments: Arguments) -> Result<Self, Refused> {
+    fn new(command: &'static Command, arguments: Arguments) -> Result<Self, Refused> {
         let Arguments { mut globals, words, options, .. } = arguments;
         let mut args = Map::new();
-        // This verb's option of that name is older: the address that clients have for the node.
-        if verb.name == "check_port_connectivity"
+        // This command's option of that name is older: the address that clients have for the node.
+        if command.name == "check_port_connectivity"
             && let Some(address) = globals.address.take()
         {
             args.insert("address".to_owned(), Value::from(address));
         }
         for (name, value) in options {
-            if !verb.options.contains(&name) {
+            if !command.options.contains(&name) {
                 return Err(Refused::Usage(format!("Invalid options for this command: --{name}")));
             }
             let value = if value == "true" { Value::Bool(true) } else { Value::String(value) };
             args.insert(name.to_owned(), value);
         }
-        if verb.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
+        if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
             let why = "--offline is not supported: the metadata's majority has to know that the node leaves";
             return Err(Refused::Usage(why.to_owned()));
         }
-        if verb.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
+        if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
             let why = "--ram is not supported: every node has its data on disk";
             return Err(Refused::Usage(why.to_owned()));
         }
-        let rest = bind(verb, &words, &mut args)?;
-        alarms::limit(verb.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
-        let columns = match verb.kind {
+        let rest = bind(command, &words, &mut args)?;
+        alarms::limit(command.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
+        let columns = match command.kind {
             Kind::Listing { columns, default } => {
                 arguments::columns(rest, columns, if default.is_empty() { columns } else { default })?
             }
             _ if !rest.is_empty() => return Err(Refused::Usage("too many arguments".to_owned())),
             _ => Vec::new(),
         };
-        for (name, value) in verb.defaults {
+        for (name, value) in command.defaults {
             args.entry(*name).or_insert_with(|| Value::from(*value));
         }
         if let Some(Value::String(priority)) = args.get("priority")
@@ -138,7 +140,7 @@ impl Call {
         }
         for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
             .into_iter()
-            .filter(|name| verb.options.contains(name))
+            .filter(|name| command.options.contains(name))
         {
             if let Some(Value::String(text)) = args.get(name)
                 && text.parse::<u32>().is_err()
@@ -157,12 +159,12 @@ impl Call {
             return Err(Refused::Usage(format!("unit `{unit}` is not supported")));
         }
         let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
-        let timeout = globals.timeout.or(verb.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
-        Ok(Call { verb, globals, args, columns, timeout, target })
+        let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
+        Ok(Call { command, globals, args, columns, timeout, target })
     }
 
     fn run(mut self, tool: Tool) -> Exit {
-        match self.verb.kind {
+        match self.command.kind {
             Kind::Deprecated(notice) => {
                 say!("{notice}");
                 return Exit::Ok;
@@ -175,8 +177,8 @@ impl Call {
                 complain!("Error:\nthis command is not available in Warren");
                 return Exit::Usage;
             }
-            Kind::Own(verbs::Own::Help) => return usage::help(tool, self.text("verb")),
-            Kind::Own(verbs::Own::Autocomplete) => {
+            Kind::Own(commands::Own::Help) => return usage::help(tool, self.text("command")),
+            Kind::Own(commands::Own::Autocomplete) => {
                 print(&usage::beginning(tool, self.text("prefix")));
                 return Exit::Ok;
             }
@@ -187,9 +189,9 @@ impl Call {
         }
         self.banner();
         block_on(async {
-            match self.verb.kind {
+            match self.command.kind {
                 Kind::Own(own) => own::run(&self, own).await,
-                _ if self.verb.name == "metadata" && self.text("action") == "watch" => own::watch(&self).await,
+                _ if self.command.name == "metadata" && self.text("action") == "watch" => own::watch(&self).await,
                 _ => self.ask().await,
             }
         })
@@ -197,7 +199,7 @@ impl Call {
 
     /// Does nothing, and that successfully, since the arguments are right. What enabling a feature flag would do is told.
     fn rehearse(&self) -> Exit {
-        if self.verb.name != "enable_feature_flag" {
+        if self.command.name != "enable_feature_flag" {
             return Exit::Ok;
         }
         block_on(async {
@@ -217,20 +219,20 @@ impl Call {
     }
 
     async fn ask(&self) -> Exit {
-        match self.call(self.verb.name, self.timeout).await {
+        match self.call(self.command.name, self.timeout).await {
             Ok(answer) => self.show(answer),
             Err(failure) => self.failed(&failure),
         }
     }
 
-    async fn call(&self, verb: &str, timeout: Duration) -> Result<Answer, Failure> {
-        self.call_with(verb, timeout, []).await
+    async fn call(&self, command: &str, timeout: Duration) -> Result<Answer, Failure> {
+        self.call_with(command, timeout, []).await
     }
 
     /// A call with more arguments than the command line has.
     async fn call_with<const N: usize>(
         &self,
-        verb: &str,
+        command: &str,
         timeout: Duration,
         more: [(&str, Value); N],
     ) -> Result<Answer, Failure> {
@@ -240,13 +242,13 @@ impl Call {
         if shows_progress {
             args.insert(PROGRESS.to_owned(), Value::Bool(true));
         }
-        self.target.call(verb, &self.request(args, &self.globals.vhost, &self.columns, timeout), timeout).await
+        self.target.call(command, &self.request(args, &self.globals.vhost, &self.columns, timeout), timeout).await
     }
 
-    /// A list of a virtual host, for verbs that show several.
-    async fn list(&self, verb: &str, vhost: &str, columns: &[String]) -> Result<Answer, Failure> {
+    /// A list of a virtual host, for commands that show several.
+    async fn list(&self, command: &str, vhost: &str, columns: &[String]) -> Result<Answer, Failure> {
         let request = self.request(Map::new(), vhost, columns, self.timeout);
-        self.target.call(verb, &request, self.timeout).await
+        self.target.call(command, &request, self.timeout).await
     }
 
     fn request(&self, args: Map<String, Value>, vhost: &str, columns: &[String], timeout: Duration) -> Request {
@@ -267,7 +269,7 @@ impl Call {
             return self.refused_with(refusal, &answer.value);
         }
         let formatter = self.formatter();
-        let text = match self.verb.kind {
+        let text = match self.command.kind {
             Kind::Listing { .. } => format::rows(formatter, &self.columns, &answer.rows, self.headers()),
             Kind::Grid(columns) => {
                 let mut columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
@@ -286,7 +288,7 @@ impl Call {
             Kind::Document if formatter.is_for_programs() => format::document(formatter, &answer.value),
             Kind::Document => {
                 let unit = document::unit(self.text("unit")).unwrap_or(("bytes", 1.0));
-                document::sections(self.verb.name, &answer.value, &unit)
+                document::sections(self.command.name, &answer.value, &unit)
             }
             Kind::Result(_) if formatter.is_json() && answer.value.get(DOCUMENT).is_some() => {
                 format::document(formatter, &answer.value[DOCUMENT])
@@ -329,9 +331,9 @@ impl Call {
         self.exit_of(refusal)
     }
 
-    /// The same refusal means different things to different verbs.
+    /// The same refusal means different things to different commands.
     fn exit_of(&self, refusal: &Error) -> Exit {
-        match (refusal.code, self.verb.name) {
+        match (refusal.code, self.command.name) {
             (
                 Code::NoSuchVhost,
                 "set_permissions"
@@ -376,7 +378,7 @@ impl Call {
             Failure::Timeout => (
                 format!(
                     "operation {} on node {node} timed out. Timeout value used: {}",
-                    self.verb.name,
+                    self.command.name,
                     self.timeout.as_millis()
                 ),
                 Exit::Timeout,
@@ -390,7 +392,7 @@ impl Call {
     }
 
     fn formatter(&self) -> Formatter {
-        self.globals.formatter.unwrap_or(match self.verb.kind {
+        self.globals.formatter.unwrap_or(match self.command.kind {
             Kind::Grid(_) => Formatter::PrettyTable,
             Kind::Listing { .. } => Formatter::Table,
             _ => Formatter::Text,
@@ -407,15 +409,15 @@ impl Call {
             || self.globals.silent
             || self.formatter().is_for_programs()
             // Standard output is the document.
-            || (self.verb.name == "export_definitions" && self.text("file") == "-");
-        if !hidden && self.verb.name == "import_definitions" && matches!(self.text("file"), "" | "-") {
+            || (self.command.name == "export_definitions" && self.text("file") == "-");
+        if !hidden && self.command.name == "import_definitions" && matches!(self.text("file"), "" | "-") {
             say!("Importing definitions in JSON from standard input ...");
-        } else if !hidden && !self.verb.banner.is_empty() {
-            say!("{}", self.fill(self.verb.banner, &Value::Null));
+        } else if !hidden && !self.command.banner.is_empty() {
+            say!("{}", self.fill(self.command.banner, &Value::Null));
         }
     }
 
-    /// Fills in `{name}` from the arguments, the answer, and what all verbs have.
+    /// Fills in `{name}` from the arguments, the answer, and what all commands have.
     fn fill(&self, template: &str, answer: &Value) -> String {
         let mut out = String::with_capacity(template.len() + 32);
         let mut rest = template;
@@ -450,7 +452,7 @@ impl Call {
 
     /// A password that was not given is a line of standard input.
     fn read_password(&mut self) -> Result<(), Exit> {
-        let missing = self.verb.parameters.iter().filter_map(|name| name.strip_suffix('<'));
+        let missing = self.command.parameters.iter().filter_map(|name| name.strip_suffix('<'));
         let missing: Vec<&str> = missing.filter(|name| !self.args.contains_key(*name)).collect();
         for name in missing {
             let stdin = std::io::stdin();
@@ -471,7 +473,7 @@ impl Call {
     }
 }
 
-/// Does what a verb has to wait for.
+/// Does what a command has to wait for.
 fn block_on(work: impl Future<Output = Exit>) -> Exit {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(work),
@@ -482,10 +484,10 @@ fn block_on(work: impl Future<Output = Exit>) -> Exit {
     }
 }
 
-/// Names the words by the verb's parameters; returns what is left, which may be columns.
-fn bind<'w>(verb: &Verb, words: &'w [String], args: &mut Map<String, Value>) -> Result<&'w [String], Refused> {
+/// Names the words by the command's parameters; returns what is left, which may be columns.
+fn bind<'w>(command: &Command, words: &'w [String], args: &mut Map<String, Value>) -> Result<&'w [String], Refused> {
     let mut rest = words;
-    for parameter in verb.parameters {
+    for parameter in command.parameters {
         let name = parameter.trim_end_matches(['?', '*', '<']);
         if parameter.ends_with('*') {
             args.insert(name.to_owned(), rest.iter().map(String::as_str).collect());

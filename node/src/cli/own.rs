@@ -1,4 +1,4 @@
-//! Verbs that are more than one question to a node.
+//! Commands that are more than one question to a node.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use warren_management::wire::POLL_TIMEOUT;
 use warren_metastore::records::{HashingAlgorithm, User};
 use warren_raft::log_store::StoreError;
 
+use super::commands::Own;
 use super::target::{Answer, Failure};
-use super::verbs::Own;
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
@@ -32,7 +32,7 @@ const LOOK_AROUND: Duration = Duration::from_secs(15);
 /// How long `stop` waits for the process whose pid file it was given.
 const STOP: Duration = Duration::from_secs(120);
 
-/// Runs the verb.
+/// Runs the command.
 pub async fn run(call: &Call, own: Own) -> Exit {
     match own {
         Own::AwaitStartup => await_startup(call).await,
@@ -41,7 +41,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::Ping => ping(call).await,
         Own::Stop => stop(call).await,
         Own::Shutdown => shutdown(call).await,
-        Own::Again => again(call).await,
+        Own::Restart => again(call).await,
         Own::AwaitQuorumPlusOne => await_quorum_plus_one(call).await,
         Own::CheckConfig => check_config(call),
         Own::Version => {
@@ -65,7 +65,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
 }
 
 /// Asks until `enough` or until time runs out.
-async fn poll(call: &Call, verb: &str, enough: impl Fn(&Value) -> bool) -> Result<(), Option<Failure>> {
+async fn poll(call: &Call, command: &str, enough: impl Fn(&Value) -> bool) -> Result<(), Option<Failure>> {
     let deadline = Instant::now() + call.timeout;
     let mut last = None;
     loop {
@@ -73,7 +73,7 @@ async fn poll(call: &Call, verb: &str, enough: impl Fn(&Value) -> bool) -> Resul
         if left.is_zero() {
             return Err(last);
         }
-        match call.call(verb, left.min(ATTEMPT)).await {
+        match call.call(command, left.min(ATTEMPT)).await {
             Ok(answer) if answer.refusal.is_none() && enough(&answer.value) => return Ok(()),
             Ok(_) => {}
             Err(failure) => last = Some(failure),
@@ -84,7 +84,7 @@ async fn poll(call: &Call, verb: &str, enough: impl Fn(&Value) -> bool) -> Resul
 
 /// Fails where a deprecated feature is in use, and names those.
 async fn check_deprecated(call: &Call) -> Exit {
-    let value = match call.call(call.verb.name, call.timeout).await {
+    let value = match call.call(call.command.name, call.timeout).await {
         Ok(answer) => match &answer.refusal {
             Some(refusal) => return call.refused(refusal),
             None => answer.value,
@@ -142,7 +142,7 @@ async fn await_online_nodes(call: &Call) -> Exit {
 async fn wait(call: &Call) -> Exit {
     let (file, pid) = (call.text("pidfile"), call.text("pid"));
     if file.is_empty() == pid.is_empty() {
-        return usage::wrong(Some(call.verb), "it takes either a pid file or --pid");
+        return usage::wrong(Some(call.command), "it takes either a pid file or --pid");
     }
     let deadline = Instant::now() + call.timeout;
     loop {
@@ -188,7 +188,7 @@ async fn follow_log(call: &Call) -> Exit {
         }
         let patience = Value::from(left.min(ATTEMPT).as_millis() as u64);
         let asked = [("from", from), (POLL_TIMEOUT, patience)];
-        let answer = match call.call_with(call.verb.name, LOOK_AROUND, asked).await {
+        let answer = match call.call_with(call.command.name, LOOK_AROUND, asked).await {
             Ok(answer) => answer,
             Err(failure) => return call.failed(&failure),
         };
@@ -207,7 +207,7 @@ async fn follow_log(call: &Call) -> Exit {
 pub async fn watch(call: &Call) -> Exit {
     let mut from = Value::Null;
     loop {
-        let answer = match call.call_with(call.verb.name, LOOK_AROUND, [("from", from.clone())]).await {
+        let answer = match call.call_with(call.command.name, LOOK_AROUND, [("from", from.clone())]).await {
             Ok(answer) => answer,
             Err(failure) => return call.failed(&failure),
         };
@@ -225,7 +225,7 @@ pub async fn watch(call: &Call) -> Exit {
 
 /// Has the node's process begin anew, and waits until it is what its answer said that it will be.
 async fn again(call: &Call) -> Exit {
-    let answer = match call.call(call.verb.name, call.timeout).await {
+    let answer = match call.call(call.command.name, call.timeout).await {
         Ok(answer) => answer,
         Err(failure) => return call.failed(&failure),
     };
@@ -272,7 +272,7 @@ async fn await_quorum_plus_one(call: &Call) -> Exit {
         if left.is_zero() {
             break;
         }
-        last = match call.call(call.verb.name, left.min(LOOK_AROUND)).await {
+        last = match call.call(call.command.name, left.min(LOOK_AROUND)).await {
             Ok(Answer { refusal: Some(refusal), .. }) => Err(Some(refusal.message)),
             Ok(answer) => match answer.value["waits_for"].as_array() {
                 Some(groups) if groups.is_empty() => return Exit::Ok,

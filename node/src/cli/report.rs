@@ -3,8 +3,8 @@
 use serde_json::Value;
 use warren_management::wire::Row;
 
+use super::commands::{self, Kind};
 use super::format::{self, Formatter};
-use super::verbs::{self, Kind};
 use super::{Call, Tool, document};
 use crate::exit::Exit;
 use crate::output::print;
@@ -63,7 +63,9 @@ pub async fn report(call: &Call) -> Exit {
 
 async fn list(call: &Call, name: &'static str, vhost: &str) {
     let title = if vhost.is_empty() { name.to_owned() } else { format!("{name} of vhost {vhost}") };
-    let Some(Kind::Listing { columns, .. }) = verbs::find(Tool::Ctl, name).map(|verb| verb.kind) else { return };
+    let Some(Kind::Listing { columns, .. }) = commands::find(Tool::Ctl, name).map(|command| command.kind) else {
+        return;
+    };
     let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
     let text = match call.list(name, vhost, &columns).await {
         Ok(answer) => {

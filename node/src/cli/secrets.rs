@@ -1,6 +1,6 @@
 //! `encode`, `decode`, `encrypt_conf_value`, `decrypt_conf_value`.
 
-use super::verbs::Secret;
+use super::commands::Secret;
 use super::{Call, format};
 use crate::exit::Exit;
 use crate::sealed;

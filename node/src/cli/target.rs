@@ -1,4 +1,4 @@
-//! Which node a verb is for and how it is reached: its admin socket in the data directory, else its peer port with the
+//! Which node a command is for and how it is reached: its admin socket in the data directory, else its peer port with the
 //! cluster's secret.
 
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ pub struct Target {
 /// An answer.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
-    /// What the verb says.
+    /// What the command says.
     pub value: Value,
     /// The rows of a listing.
     pub rows: Vec<Row>,
@@ -95,7 +95,7 @@ impl Target {
     }
 
     /// Asks the node.
-    pub async fn call(&self, verb: &str, request: &Request, timeout: Duration) -> Result<Answer, Failure> {
+    pub async fn call(&self, command: &str, request: &Request, timeout: Duration) -> Result<Answer, Failure> {
         let (way, secret) = self.way();
         if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
             let why = format!(
@@ -105,7 +105,7 @@ impl Target {
             return Err(Failure::Unreachable(why));
         }
         let payload = serde_json::to_vec(request).unwrap_or_default();
-        let mut replies = client_call(way, secret.as_bytes(), &format!("{AREA}{verb}"), payload, timeout)
+        let mut replies = client_call(way, secret.as_bytes(), &format!("{AREA}{command}"), payload, timeout)
             .await
             .map_err(Failure::from)?;
         let mut answer = Answer::default();

@@ -1,9 +1,9 @@
 //! One binary, many names: `warren ctl ...`, or `rabbitmqctl ...` through a symbolic link.
 
-/// A group of verbs.
+/// A group of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
-    /// All verbs with a unique name.
+    /// All commands with a unique name.
     Ctl,
     /// Health checks and inspection.
     Diagnostics,

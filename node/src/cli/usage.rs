@@ -1,14 +1,14 @@
 //! Usage texts and what is said about wrong command lines.
 
 use super::Tool;
-use super::verbs::{self, Kind, VERBS, Verb};
+use super::arguments::takes_value;
+use super::commands::{self, Command, GROUPS, Kind};
 use crate::exit::Exit;
 
-/// The usage of a verb, in one line.
-pub fn verb(verb: &Verb) -> String {
-    let mut line =
-        format!("Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}", verb.name);
-    for parameter in verb.parameters {
+/// A command's name, arguments and options.
+pub fn synopsis(command: &Command) -> String {
+    let mut line = command.name.to_owned();
+    for parameter in command.parameters {
         let name = parameter.trim_end_matches(['?', '*', '<']);
         line.push_str(&match parameter.chars().last() {
             Some('?' | '<') => format!(" [<{name}>]"),
@@ -16,31 +16,41 @@ pub fn verb(verb: &Verb) -> String {
             _ => format!(" <{name}>"),
         });
     }
-    for option in verb.options {
-        line.push_str(&format!(" [--{option}]"));
-    }
-    if let Kind::Listing { columns, .. } = verb.kind {
-        line.push_str(" [--no-table-headers] [<column> ...]\n\nColumns: ");
-        line.push_str(&columns.join(", "));
+    for option in command.options {
+        let value = if takes_value(option) { " <value>" } else { "" };
+        line.push_str(&format!(" [--{option}{value}]"));
     }
     line
 }
 
-/// The verbs of a tool.
+/// The help of a command.
+pub fn command(command: &Command) -> String {
+    let mut line =
+        format!("Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}", synopsis(command));
+    if let Kind::Listing { columns, .. } = command.kind {
+        line.push_str(" [--no-table-headers] [<column> ...]\n\nColumns: ");
+        line.push_str(&columns.join(", "));
+    }
+    format!("{line}\n\n{}.", command.summary())
+}
+
+/// The commands of a tool.
 fn overview(tool: Tool) -> String {
     let mut text = String::from(
-        "Usage: warren ctl|diagnostics|queues|upgrade [--node <node>] [options] <verb> [<arguments>]\n\nVerbs:\n",
+        "Usage: warren ctl|diagnostics|queues|upgrade [--node <node>] [options] <command> [<arguments>]\n",
     );
-    for verb in VERBS.iter().filter(|verb| verb.belongs_to(tool)) {
-        if !matches!(verb.kind, Kind::NotOffered | Kind::Deprecated(_)) {
-            text.push_str(&format!("  {}\n", verb.name));
+    for (title, group) in GROUPS {
+        let mut listed = group.iter().filter(|command| command.is_listed(tool)).peekable();
+        if listed.peek().is_some() {
+            text.push_str(&format!("\n{title}:\n"));
         }
+        text.extend(listed.map(|command| format!("  {:<33} {}\n", command.name, command.summary())));
     }
-    text.push_str("\n`help <verb>` shows a verb's arguments.");
+    text.push_str("\n`help <command>` shows a command's arguments.");
     text
 }
 
-/// The verbs of a tool that begin so, a line each; the options of all verbs where it begins with a dash.
+/// The commands of a tool that begin so, a line each; the options of all commands where it begins with a dash.
 pub fn beginning(tool: Tool, prefix: &str) -> String {
     const OPTIONS: &[&str] = &[
         "--dry-run",
@@ -54,17 +64,16 @@ pub fn beginning(tool: Tool, prefix: &str) -> String {
         "--timeout",
         "--vhost",
     ];
-    let offered = |verb: &&Verb| verb.belongs_to(tool) && !matches!(verb.kind, Kind::NotOffered | Kind::Deprecated(_));
     let mut names: Vec<&str> = match prefix.starts_with('-') {
         true => OPTIONS.to_vec(),
-        false => VERBS.iter().filter(offered).map(|verb| verb.name).collect(),
+        false => commands::all().filter(|command| command.is_listed(tool)).map(|command| command.name).collect(),
     };
     names.retain(|name| name.starts_with(prefix));
     names.sort_unstable();
     names.iter().map(|name| format!("{name}\n")).collect()
 }
 
-/// A tool without a verb.
+/// A tool without a command.
 pub fn tool(tool: Tool, asked: bool) -> Exit {
     if asked {
         say!("{}", overview(tool));
@@ -74,24 +83,24 @@ pub fn tool(tool: Tool, asked: bool) -> Exit {
     Exit::Usage
 }
 
-/// `help [verb]`.
+/// `help [command]`.
 pub fn help(tool: Tool, name: &str) -> Exit {
     if name.is_empty() {
         say!("{}", overview(tool));
         return Exit::Ok;
     }
-    match verbs::find(tool, name) {
+    match commands::find(tool, name) {
         Some(found) => {
-            say!("{}", verb(found));
+            say!("{}", command(found));
             Exit::Ok
         }
         None => unknown(tool, name),
     }
 }
 
-/// A verb that does not exist.
+/// A command that does not exist.
 pub fn unknown(tool: Tool, name: &str) -> Exit {
-    match verbs::similar(tool, name) {
+    match commands::similar(tool, name) {
         Some(similar) => complain!("Command '{name}' not found. Did you mean '{similar}'?"),
         None => complain!("Command '{name}' not found."),
     }
@@ -99,10 +108,10 @@ pub fn unknown(tool: Tool, name: &str) -> Exit {
 }
 
 /// Wrong arguments.
-pub fn wrong(of: Option<&Verb>, why: &str) -> Exit {
+pub fn wrong(of: Option<&Command>, why: &str) -> Exit {
     complain!("Error (argument validation): {why}");
     if let Some(of) = of {
-        complain!("{}", verb(of));
+        complain!("{}", command(of));
     }
     Exit::Usage
 }

@@ -1,0 +1,125 @@
+//! Clients.
+
+use super::{Command, DIAGNOSTICS, Kind, command};
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "list_connections",
+        &[],
+        "Listing connections ...",
+        Kind::Listing {
+            columns: &[
+                "pid",
+                "name",
+                "port",
+                "host",
+                "peer_port",
+                "peer_host",
+                "ssl",
+                "ssl_protocol",
+                "ssl_key_exchange",
+                "ssl_cipher",
+                "ssl_hash",
+                "peer_cert_subject",
+                "peer_cert_issuer",
+                "peer_cert_serial_number",
+                "peer_cert_validity",
+                "state",
+                "channels",
+                "protocol",
+                "auth_mechanism",
+                "user",
+                "vhost",
+                "container_id",
+                "timeout",
+                "frame_max",
+                "channel_max",
+                "client_properties",
+                "recv_oct",
+                "recv_cnt",
+                "send_oct",
+                "send_cnt",
+                "send_pend",
+                "connected_at",
+            ],
+            default: &["user", "peer_host", "peer_port", "state"],
+        },
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists the connections of all nodes"),
+    command(
+        "list_channels",
+        &[],
+        "Listing channels ...",
+        Kind::Listing {
+            columns: &[
+                "pid",
+                "connection",
+                "name",
+                "number",
+                "user",
+                "vhost",
+                "transactional",
+                "confirm",
+                "consumer_count",
+                "messages_unacknowledged",
+                "messages_uncommitted",
+                "acks_uncommitted",
+                "messages_unconfirmed",
+                "prefetch_count",
+            ],
+            default: &["pid", "user", "consumer_count", "messages_unacknowledged"],
+        },
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists the channels of all nodes"),
+    command(
+        "list_consumers",
+        &[],
+        "Listing consumers in vhost {vhost} ...",
+        Kind::Listing {
+            columns: &[
+                "queue_name",
+                "channel_pid",
+                "consumer_tag",
+                "ack_required",
+                "prefetch_count",
+                "active",
+                "activity_status",
+                "arguments",
+            ],
+            default: &[
+                "queue_name",
+                "channel_pid",
+                "consumer_tag",
+                "ack_required",
+                "prefetch_count",
+                "active",
+                "arguments",
+            ],
+        },
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists consumers"),
+    command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
+        .about("Closes a connection"),
+    command(
+        "close_all_connections",
+        &["reason"],
+        "Closing all connections in vhost {vhost} (limit {limit}), reason: {reason} ...",
+        Kind::Result("Closed {closed} connections"),
+    )
+    .options(&["global", "limit", "per-connection-delay"])
+    .defaults(&[("limit", "0")])
+    .about("Closes the connections to the virtual host, or all with `--global`"),
+    command(
+        "close_all_user_connections",
+        &["user", "reason"],
+        "Closing all connections of user \"{user}\", reason: {reason} ...",
+        Kind::Result("Closed {closed} connections"),
+    )
+    .about("Closes a user's connections"),
+];

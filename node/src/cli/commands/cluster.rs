@@ -1,0 +1,84 @@
+//! Cluster.
+
+use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command};
+
+pub const COMMANDS: &[Command] = &[
+    command("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Shows the nodes, their listeners, alarms and feature flags"),
+    command("set_cluster_name", &["name"], "Setting cluster name to {name} ...", Kind::Done(""))
+        .about("Renames the cluster"),
+    command("discover_peers", &[], "Discovering peers nodes ...", Kind::Result("{text}"))
+        .of(DIAGNOSTICS)
+        .within(60)
+        .about("Lists the nodes that peer discovery finds"),
+    command(
+        "await_online_nodes",
+        &["count"],
+        "Will wait for at least {count} nodes to join the cluster of {node}. Timeout: {timeout} seconds.",
+        Kind::Own(Own::AwaitOnlineNodes),
+    )
+    .within(300)
+    .about("Waits until that many nodes are running"),
+    command(
+        "has_reached_target_cluster_size",
+        &[],
+        "Asking node {node} if its cluster has reached its target size ...",
+        Kind::Result("{text}"),
+    )
+    .within(60)
+    .of(&[Tool::Diagnostics, Tool::Upgrade])
+    .about("Compares the number of nodes with the configured hint"),
+    command("join_cluster", &["member"], "Clustering node {node} with {member}", Kind::Own(Own::Restart))
+        .options(&["disc", "ram"])
+        .about("Deletes the node's data and joins another node's cluster; `--ram` is refused"),
+    command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
+        .about("Leaves the cluster and deletes the node's data; needs stop_app first"),
+    command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
+        .options(&["offline"])
+        .within(3600)
+        .about("Removes a stopped node from the cluster; `--offline` is refused"),
+    command(
+        "force_standalone_boot",
+        &[],
+        "Making node {node} the only one of its cluster...",
+        Kind::Own(Own::ForceStandalone),
+    )
+    .options(&["i-accept-data-loss"])
+    .about("Makes a stopped node a cluster of its own after a permanent loss of quorum"),
+    command(
+        "force_standalone_khepri_boot",
+        &[],
+        "Making node {node} the only one of its cluster...",
+        Kind::Own(Own::ForceStandalone),
+    )
+    .options(&["i-accept-data-loss"])
+    .about("Alias of force_standalone_boot"),
+    command("metadata_store_status", &[], "Status of the metadata store on node {node} ...", Kind::Grid(MEMBERS))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Shows the Raft state of each member of the metadata store"),
+    command("metadata", &["action", "path?"], "", Kind::Lines)
+        .of(DIAGNOSTICS)
+        .within(60)
+        .about("Inspects the metadata tree; the action is get, list, tree, export or watch"),
+    command(
+        "export_definitions",
+        &["file"],
+        "Exporting definitions in JSON to a file at \"{file}\" ...",
+        Kind::Own(Own::ExportDefinitions),
+    )
+    .within(300)
+    .options(&["format"])
+    .about("Writes the definitions as JSON; `-` is standard output"),
+    command(
+        "import_definitions",
+        &["file?"],
+        "Importing definitions in JSON from a file at \"{file}\" ...",
+        Kind::Own(Own::ImportDefinitions),
+    )
+    .within(3600)
+    .options(&["format", "skip-if-unchanged"])
+    .about("Imports definitions from a file or standard input"),
+];

@@ -1,0 +1,150 @@
+//! Health checks.
+
+use super::{Command, DIAGNOSTICS, Kind, Own, Question, Tool, command};
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "ping",
+        &[],
+        "Will ping {node}. This only checks that its process answers. Timeout: {timeout_ms} ms.",
+        Kind::Own(Own::Ping),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Checks that the process responds"),
+    command(
+        "check_running",
+        &[],
+        "Checking if Warren is running on node {node} ...",
+        Kind::Result("Warren on node {node} is fully booted and running"),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Checks that the node has booted"),
+    command("is_running", &[], "Asking node {node} for its status ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Tells whether the node has booted"),
+    command("is_booting", &[], "Asking node {node} for its boot status ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Tells whether the node is booting, and its current step"),
+    command(
+        "alarms",
+        &[],
+        "Asking node {node} to report any known resource alarms ...",
+        Kind::Own(Own::Alarms(Question::List)),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists the cluster's memory and disk alarms"),
+    command(
+        "check_alarms",
+        &[],
+        "Asking node {node} to report any local or cluster-wide resource alarms ...",
+        Kind::Own(Own::Alarms(Question::Check)),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Fails if any node has an alarm"),
+    command(
+        "check_local_alarms",
+        &[],
+        "Asking node {node} to report any local resource alarms ...",
+        Kind::Own(Own::Alarms(Question::CheckLocal)),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Fails if this node has an alarm"),
+    command(
+        "check_port_listener",
+        &["port"],
+        "Asking node {node} if there's an active listener on port {port} ...",
+        Kind::Result("A listener for port {port} is running on node {node}."),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Checks that the node listens on a port"),
+    command(
+        "check_protocol_listener",
+        &["protocol"],
+        "Asking node {node} if there's an active listener for protocol {protocol} ...",
+        Kind::Result("A listener for protocol {protocol} is running on node {node}."),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Checks that the node has a listener for a protocol"),
+    command(
+        "check_port_connectivity",
+        &[],
+        "Testing TCP connections to all active listeners on node {node} ...",
+        Kind::Own(Own::CheckPortConnectivity),
+    )
+    .within(30)
+    .of(DIAGNOSTICS)
+    .about("Connects to each of the node's listeners"),
+    command(
+        "check_virtual_hosts",
+        &[],
+        "Checking if all vhosts are running on node {node} ...",
+        Kind::Result("{text}"),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Checks that the node serves all virtual hosts"),
+    command(
+        "check_if_node_is_quorum_critical",
+        &[],
+        "Checking if node {node} is critical for quorum of any quorum queues or streams ...",
+        Kind::Result("{text}"),
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics, Tool::Upgrade])
+    .within(60)
+    .about("Fails if stopping the node would cost a queue or the metadata store its quorum"),
+    command(
+        "check_for_quorum_queues_without_an_elected_leader",
+        &["pattern?"],
+        "Checking leader health of quorum queues matching '{pattern}' in vhost {vhost} ...",
+        Kind::Result("{text}"),
+    )
+    .of(DIAGNOSTICS)
+    .options(&["across-all-vhosts"])
+    .within(60)
+    .about("Fails if a matching quorum queue has no leader"),
+    command(
+        "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
+        &[],
+        "Checking if all quorum queue members on node {node} have caught up ...",
+        Kind::Result("{text}"),
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Fails while a new replica on the node is catching up"),
+    command(
+        "check_if_metadata_store_is_initialized",
+        &[],
+        "Checking if metadata store on node {node} has completed its initialisation ...",
+        Kind::Result("{text}"),
+    )
+    .of(DIAGNOSTICS)
+    .within(60)
+    .about("Checks that the metadata store has started"),
+    command(
+        "check_if_metadata_store_is_initialized_with_data",
+        &[],
+        "Checking if metadata store on node {node} is initialised and has data ...",
+        Kind::Result("{text}"),
+    )
+    .of(DIAGNOSTICS)
+    .within(60)
+    .about("Checks that the metadata store holds a virtual host"),
+    command(
+        "check_if_any_deprecated_features_are_used",
+        &[],
+        "Checking if any deprecated features are used on node {node} ...",
+        Kind::Own(Own::CheckDeprecated),
+    )
+    .of(DIAGNOSTICS)
+    .within(60)
+    .about("Fails if a deprecated feature is in use"),
+];

@@ -1,0 +1,271 @@
+//! The commands: what each takes, says and shows. Text in braces is filled in from the arguments and the reply.
+
+mod clients;
+mod cluster;
+mod health;
+mod node;
+mod offline;
+mod policies;
+mod replicas;
+mod topology;
+mod unsupported;
+mod upgrade;
+mod users;
+mod vhosts;
+
+use super::alarms::Question;
+use super::tool::Tool;
+
+/// What a command does with the node's reply, or instead of asking.
+#[derive(Clone, Copy, Debug)]
+pub enum Kind {
+    /// Rows with columns that may be chosen.
+    Listing {
+        /// All columns.
+        columns: &'static [&'static str],
+        /// Those shown unless others are asked for; empty: all.
+        default: &'static [&'static str],
+    },
+    /// Rows in a grid with fixed columns; none: those of the reply.
+    Grid(&'static [&'static str]),
+    /// Something is done; the text says that it was. Informational text is left out when quiet.
+    Done(&'static str),
+    /// A text that is the result.
+    Result(&'static str),
+    /// A document: JSON for programs, sections for people.
+    Document,
+    /// Rows of one line each, printed as they are.
+    Lines,
+    /// The command line does it alone or in its own way.
+    Own(Own),
+    /// Kept for scripts that call it; does nothing.
+    Deprecated(&'static str),
+    /// Something that cannot be done here, and why.
+    Refused(&'static str),
+    /// Part of Erlang that does not exist here.
+    NotOffered,
+}
+
+/// Commands with code of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Own {
+    /// Asks until the node is up.
+    AwaitStartup,
+    /// Asks until the node of a process is up.
+    Wait,
+    /// Asks until enough nodes are up.
+    AwaitOnlineNodes,
+    /// Whether the process answers.
+    Ping,
+    /// Stops the node and may wait for its end.
+    Stop,
+    /// Stops the node and waits for its end.
+    Shutdown,
+    /// Restarts the node's process and waits for it.
+    Restart,
+    /// Asks until the node may be stopped.
+    AwaitQuorumPlusOne,
+    /// Reads the configuration without a node.
+    CheckConfig,
+    /// The version that clients see.
+    Version,
+    /// What is stored of a password.
+    HashPassword,
+    /// Whether a deprecated feature is in use.
+    CheckDeprecated,
+    /// Memory and disk alarms.
+    Alarms(Question),
+    /// Prints the node's log as it grows.
+    FollowLog,
+    /// Makes a stopped node the only one of its cluster.
+    ForceStandalone,
+    /// Writes the definitions to a file or to standard output.
+    ExportDefinitions,
+    /// Reads definitions from a file or from standard input.
+    ImportDefinitions,
+    /// Limits: those of one, or with `--global` of all.
+    ListLimits,
+    /// Everything that can be asked, for a report.
+    Report,
+    /// Whether the node's ports can be reached from here.
+    CheckPortConnectivity,
+    /// Commands that begin so, for shells.
+    Autocomplete,
+    /// Values of configuration files, encrypted and decrypted.
+    Secret(Secret),
+    /// Usage.
+    Help,
+}
+
+/// What is done with an encrypted value, and how it is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Secret {
+    /// From an Erlang term to `{encrypted,<<"...">>}`.
+    Encode,
+    /// Back.
+    Decode,
+    /// From a value to `encrypted:...`, for rabbitmq.conf.
+    EncryptConfValue,
+    /// Back.
+    DecryptConfValue,
+}
+
+/// A command.
+#[derive(Clone, Copy, Debug)]
+pub struct Command {
+    /// Its name.
+    pub name: &'static str,
+    /// What it does, in one line.
+    pub about: &'static str,
+    /// Tools that have it, beside `ctl`, which has all.
+    pub tools: &'static [Tool],
+    /// Its arguments, by name: `x` must be there, `x?` may be, `x*` is all that remain, `x<` may be read from standard
+    /// input instead.
+    pub parameters: &'static [&'static str],
+    /// Its options.
+    pub options: &'static [&'static str],
+    /// Values of options that were not given.
+    pub defaults: &'static [(&'static str, &'static str)],
+    /// Seconds that it may take unless `--timeout` says otherwise.
+    pub timeout: Option<u64>,
+    /// Printed before the reply.
+    pub banner: &'static str,
+    /// What it gives.
+    pub kind: Kind,
+}
+
+const fn command(name: &'static str, parameters: &'static [&'static str], banner: &'static str, kind: Kind) -> Command {
+    Command { name, about: "", tools: &[], parameters, options: &[], defaults: &[], timeout: None, banner, kind }
+}
+
+impl Command {
+    const fn about(self, about: &'static str) -> Command {
+        Command { about, ..self }
+    }
+
+    const fn within(self, seconds: u64) -> Command {
+        Command { timeout: Some(seconds), ..self }
+    }
+
+    const fn of(self, tools: &'static [Tool]) -> Command {
+        Command { tools, ..self }
+    }
+
+    const fn options(self, options: &'static [&'static str]) -> Command {
+        Command { options, ..self }
+    }
+
+    const fn defaults(self, defaults: &'static [(&'static str, &'static str)]) -> Command {
+        Command { defaults, ..self }
+    }
+
+    /// Its description for the help and the reference.
+    pub fn summary(&self) -> &'static str {
+        match self.kind {
+            Kind::Deprecated(_) => "Does nothing and exits with status 0",
+            Kind::Refused(_) => "Not supported: exits with status 69",
+            Kind::NotOffered => "Specific to Erlang: exits with status 64",
+            _ => self.about,
+        }
+    }
+
+    /// Whether the help and shell completion of a tool list it.
+    pub fn is_listed(&self, tool: Tool) -> bool {
+        self.belongs_to(tool) && !matches!(self.kind, Kind::NotOffered | Kind::Deprecated(_))
+    }
+
+    /// Whether a tool has it.
+    pub fn belongs_to(&self, tool: Tool) -> bool {
+        tool == Tool::Ctl
+            || self.tools.contains(&tool)
+            || matches!(self.kind, Kind::Own(Own::Help | Own::Autocomplete | Own::Version))
+    }
+}
+
+const DIAGNOSTICS: &[Tool] = &[Tool::Diagnostics];
+const QUEUES: &[Tool] = &[Tool::Queues];
+const UPGRADE: &[Tool] = &[Tool::Upgrade];
+
+/// The commands by topic, in the order of the help.
+pub const GROUPS: &[(&str, &[Command])] = &[
+    ("Node", node::COMMANDS),
+    ("Health checks", health::COMMANDS),
+    ("Cluster", cluster::COMMANDS),
+    ("Upgrades and feature flags", upgrade::COMMANDS),
+    ("Users and permissions", users::COMMANDS),
+    ("Virtual hosts", vhosts::COMMANDS),
+    ("Policies and parameters", policies::COMMANDS),
+    ("Queues, exchanges and bindings", topology::COMMANDS),
+    ("Clients", clients::COMMANDS),
+    ("Quorum queue replicas", replicas::COMMANDS),
+    ("Commands that need no node", offline::COMMANDS),
+    ("RabbitMQ commands that do nothing or are refused", unsupported::COMMANDS),
+];
+
+/// All commands.
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    GROUPS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// The columns of a Raft group's members.
+pub const MEMBERS: &[&str] = &[
+    "Node Name",
+    "Raft State",
+    "Membership",
+    "Last Log Index",
+    "Last Written",
+    "Last Applied",
+    "Commit Index",
+    "Snapshot Index",
+    "Term",
+    "Machine Version",
+];
+
+/// The command of a name.
+pub fn find(tool: Tool, name: &str) -> Option<&'static Command> {
+    all().find(|command| command.name == name && command.belongs_to(tool))
+}
+
+/// The command whose name is nearest to a mistyped one.
+pub fn similar(tool: Tool, name: &str) -> Option<&'static str> {
+    let commands = all().filter(|command| command.belongs_to(tool) && !matches!(command.kind, Kind::NotOffered));
+    commands
+        .map(|command| (strsim::damerau_levenshtein(command.name, name), command.name))
+        .filter(|(distance, found)| *distance <= found.len().min(name.len()) / 3)
+        .min()
+        .map(|(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistyped_commands_get_a_suggestion() {
+        assert_eq!(similar(Tool::Ctl, "list_queuess"), Some("list_queues"));
+        assert_eq!(similar(Tool::Ctl, "statsu"), Some("status"));
+        assert_eq!(similar(Tool::Ctl, "xyz"), None);
+    }
+
+    #[test]
+    fn names_are_unique_and_tools_have_their_commands() {
+        for (index, command) in all().enumerate() {
+            assert!(all().skip(index + 1).all(|other| other.name != command.name), "{}", command.name);
+        }
+        assert!(find(Tool::Queues, "quorum_status").is_some());
+        assert!(find(Tool::Queues, "list_users").is_none());
+        assert!(find(Tool::Diagnostics, "ping").is_some());
+        for command in all().filter(|command| command.name.starts_with("list_")) {
+            assert!(command.belongs_to(Tool::Diagnostics), "{}", command.name);
+        }
+    }
+
+    #[test]
+    fn default_columns_exist() {
+        for command in all() {
+            if let Kind::Listing { columns, default } = command.kind {
+                assert!(default.iter().all(|name| columns.contains(name)), "{}", command.name);
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Node.
+
+use super::{Command, DIAGNOSTICS, Kind, Own, command};
+
+pub const COMMANDS: &[Command] = &[
+    command("status", &[], "Status of node {node} ...", Kind::Document)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .options(&["unit"])
+        .about("Shows the node's version, listeners, memory, disk space and totals"),
+    command("environment", &[], "Configuration of node {node} ...", Kind::Document)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Shows the effective configuration, without secrets"),
+    command("report", &[], "Reporting server status of node {node} ...", Kind::Own(Own::Report))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Shows the status and every listing, for a support request"),
+    command("metrics", &[], "", Kind::Result("{text}"))
+        .of(DIAGNOSTICS)
+        .within(60)
+        .about("Prints the node's metrics in Prometheus' text format"),
+    command("memory_breakdown", &[], "Reporting memory breakdown on node {node}...", Kind::Document)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .options(&["unit"])
+        .about("Shows resident memory by category"),
+    command("listeners", &[], "Asking node {node} to report its protocol listeners ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Lists the open listeners"),
+    command("server_version", &[], "Asking node {node} for its version ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Prints the RabbitMQ version that the node reports to clients"),
+    command("await_startup", &[], "Awaiting startup of node {node} ...", Kind::Own(Own::AwaitStartup))
+        .within(300)
+        .about("Waits until the node has booted"),
+    command("wait", &["pidfile?"], "Waiting for the process of node {node} to start ...", Kind::Own(Own::Wait))
+        .within(10)
+        .of(DIAGNOSTICS)
+        .options(&["pid"])
+        .about("Waits until the node of a pid file or process id has booted"),
+    command("stop", &["pidfile?"], "Stopping and halting node {node} ...", Kind::Own(Own::Stop))
+        .options(&["idempotent"])
+        .about("Stops the node; with a pid file, waits for the process to exit"),
+    command("shutdown", &[], "Shutting down node {node} ...", Kind::Own(Own::Shutdown))
+        .options(&["no-wait"])
+        .within(120)
+        .about("Stops a local node and waits for the process to exit"),
+    command("stop_app", &[], "Stopping the app on node {node} ...", Kind::Own(Own::Restart))
+        .about("Stops serving clients and peers; the process stays"),
+    command("start_app", &[], "Starting node {node} ...", Kind::Own(Own::Restart)).about("Undoes stop_app"),
+    command(
+        "suspend_listeners",
+        &[],
+        "Will suspend client connection listeners. New client connections will not be accepted.",
+        Kind::Done(""),
+    )
+    .about("Stops accepting client connections"),
+    command(
+        "resume_listeners",
+        &[],
+        "Will resume client connection listeners. The node will accept client connections again.",
+        Kind::Done(""),
+    )
+    .about("Accepts client connections again"),
+    command(
+        "set_vm_memory_high_watermark",
+        &["limit", "value?"],
+        "Setting memory threshold on {node} to {threshold} ...",
+        Kind::Done(""),
+    )
+    .within(60)
+    .about("Sets the memory limit until the next restart: a fraction, or `absolute` and a size"),
+    command(
+        "set_disk_free_limit",
+        &["limit", "value?"],
+        "Setting disk free limit on {node} to {threshold} ...",
+        Kind::Done(""),
+    )
+    .within(60)
+    .about("Sets the free disk space limit until the next restart: a size, or `mem_relative` and a factor"),
+    command("set_log_level", &["level"], "Setting log level to \"{level}\" on node {node} ...", Kind::Done(""))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Sets the log level until the next restart"),
+    command("log_location", &[], "Log file location on node {node} ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .options(&["all"])
+        .about("Prints where the node logs to"),
+    command("log_tail", &[], "Last {number} lines of the log on node {node} ...", Kind::Lines)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .options(&["number"])
+        .defaults(&[("number", "10")])
+        .about("Prints the last lines of the log file"),
+    command("log_tail_stream", &[], "Streaming logs from node {node} ...", Kind::Own(Own::FollowLog))
+        .of(DIAGNOSTICS)
+        .options(&["duration"])
+        .about("Follows the log file, for `--duration` seconds if given"),
+    command(
+        "rotate_logs",
+        &["words*"],
+        "Rotating logs for node {node} ...",
+        Kind::Done("The log file was opened anew. Warren keeps no old ones: that is left to logrotate and the like."),
+    )
+    .within(60)
+    .about("Reopens the log file"),
+    command(
+        "resolver_info",
+        &[],
+        "Asking node {node} for its effective hostname resolver configuration...",
+        Kind::Result("{text}"),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Shows the host's name resolution settings"),
+    command(
+        "resolve_hostname",
+        &["hostname"],
+        "Resolving host name {hostname} on node {node} ...",
+        Kind::Result("{text}"),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .options(&["address-family", "offline"])
+    .about("Resolves a host name on the node"),
+    command("os_env", &[], "Listing environment variables of node {node} that concern it ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Lists the node's Warren and RabbitMQ environment variables, without secrets"),
+    command("command_line_arguments", &[], "Command line arguments of node {node} ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Prints the node's command line"),
+];

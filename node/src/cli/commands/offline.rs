@@ -1,0 +1,40 @@
+//! Commands that need no node.
+
+use super::{Command, Kind, Own, Secret, command};
+
+/// How values are encrypted.
+const CIPHER: &[&str] = &["cipher", "hash", "iterations"];
+
+pub const COMMANDS: &[Command] = &[
+    command("help", &["command?"], "", Kind::Own(Own::Help)).about("Lists the commands, or explains one"),
+    command("autocomplete", &["prefix?"], "", Kind::Own(Own::Autocomplete))
+        .about("Lists the commands that start with a prefix"),
+    command("version", &[], "", Kind::Own(Own::Version))
+        .about("Prints the RabbitMQ version that Warren reports to clients"),
+    command("check_config", &["file?"], "", Kind::Own(Own::CheckConfig)).about("Validates a configuration file"),
+    command("hash_password", &["password<"], "Will hash password ****", Kind::Own(Own::HashPassword))
+        .options(&["hashing-algorithm"])
+        .about("Hashes a password for definitions or `--pre-hashed-password`"),
+    command(
+        "encrypt_conf_value",
+        &["value", "passphrase<"],
+        "Encrypting value to be used in rabbitmq.conf...",
+        Kind::Own(Own::Secret(Secret::EncryptConfValue)),
+    )
+    .options(CIPHER)
+    .about("Encrypts a value for the configuration file"),
+    command(
+        "decrypt_conf_value",
+        &["value", "passphrase<"],
+        "Decrypting a rabbitmq.conf string value...",
+        Kind::Own(Own::Secret(Secret::DecryptConfValue)),
+    )
+    .options(CIPHER)
+    .about("Decrypts a value of the configuration file"),
+    command("encode", &["value", "passphrase<"], "Encrypting value ...", Kind::Own(Own::Secret(Secret::Encode)))
+        .options(CIPHER)
+        .about("Encrypts a value in RabbitMQ's Erlang term format"),
+    command("decode", &["value", "passphrase<"], "Decrypting value...", Kind::Own(Own::Secret(Secret::Decode)))
+        .options(CIPHER)
+        .about("Decrypts a value in RabbitMQ's Erlang term format"),
+];

@@ -1,0 +1,94 @@
+//! Policies and parameters.
+
+use super::{Command, DIAGNOSTICS, Kind, command};
+
+/// What a policy is where its command does not say.
+const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all")];
+
+/// The columns of policies.
+const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "set_policy",
+        &["name", "pattern", "definition"],
+        "Setting policy \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .options(&["priority", "apply-to"])
+    .defaults(POLICY_DEFAULTS)
+    .about("Creates or replaces a policy"),
+    command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
+    .about("Removes a policy"),
+    command(
+        "list_policies",
+        &[],
+        "Listing policies for vhost \"{vhost}\" ...",
+        Kind::Listing { columns: POLICIES, default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists policies"),
+    command(
+        "set_operator_policy",
+        &["name", "pattern", "definition"],
+        "Setting operator policy override \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .options(&["priority", "apply-to"])
+    .defaults(POLICY_DEFAULTS)
+    .about("Creates or replaces an operator policy"),
+    command(
+        "clear_operator_policy",
+        &["name"],
+        "Clearing operator policy \"{name}\" on vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Removes an operator policy"),
+    command(
+        "list_operator_policies",
+        &[],
+        "Listing operator policy overrides for vhost \"{vhost}\" ...",
+        Kind::Listing { columns: POLICIES, default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists operator policies"),
+    command(
+        "set_parameter",
+        &["component", "name", "value"],
+        "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Sets a runtime parameter of the virtual host"),
+    command(
+        "clear_parameter",
+        &["component", "name"],
+        "Clearing runtime parameter \"{name}\" for component \"{component}\" on vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Removes a runtime parameter"),
+    command(
+        "list_parameters",
+        &[],
+        "Listing runtime parameters for vhost \"{vhost}\" ...",
+        Kind::Listing { columns: &["component", "name", "value"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists runtime parameters"),
+    command(
+        "set_global_parameter",
+        &["name", "value"],
+        "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
+        Kind::Done(""),
+    )
+    .about("Sets a parameter of the cluster"),
+    command("clear_global_parameter", &["name"], "Clearing global runtime parameter \"{name}\" ...", Kind::Done(""))
+    .about("Removes a parameter of the cluster"),
+    command(
+        "list_global_parameters",
+        &[],
+        "Listing global runtime parameters ...",
+        Kind::Listing { columns: &["name", "value"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists the parameters of the cluster"),
+];

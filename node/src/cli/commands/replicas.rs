@@ -1,0 +1,129 @@
+//! Quorum queue replicas.
+
+use super::{Command, Kind, MEMBERS, QUEUES, Tool, command};
+
+/// The columns of what changes the members of many queues.
+const CHANGED: &[&str] = &["vhost", "name", "size", "result"];
+
+pub const COMMANDS: &[Command] = &[
+    command("quorum_status", &["queue"], "Status of quorum queue {queue} on node {node} ...", Kind::Grid(MEMBERS))
+        .of(&[Tool::Queues, Tool::Diagnostics])
+        .within(60)
+        .about("Shows the Raft state of each replica"),
+    command(
+        "add_member",
+        &["queue", "member"],
+        "Adding a replica for queue {queue} on node {member}...",
+        Kind::Done(""),
+    )
+    .of(QUEUES)
+    .options(&["membership"])
+    .within(60)
+    .about("Adds a replica on a node"),
+    command(
+        "delete_member",
+        &["queue", "member"],
+        "Removing a replica of queue {queue} on node {member}...",
+        Kind::Done(""),
+    )
+    .of(QUEUES)
+    .within(60)
+    .about("Removes the replica on a node"),
+    command(
+        "grow",
+        &["member", "strategy"],
+        "Growing {strategy} quorum queues on {member}...",
+        Kind::Listing { columns: CHANGED, default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
+    .within(3600)
+    .about("Adds a replica on a node to `all` matching queues, or those with an `even` number"),
+    command(
+        "grow_to_count",
+        &["count", "strategy"],
+        "Growing {strategy} quorum queues to {count} members...",
+        Kind::Listing { columns: CHANGED, default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
+    .within(3600)
+    .about("Adds replicas until matching queues have that many"),
+    command(
+        "shrink",
+        &["member"],
+        "Shrinking quorum queues on {member}...",
+        Kind::Listing { columns: CHANGED, default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern", "errors-only"])
+    .within(3600)
+    .about("Removes a node's replicas"),
+    command(
+        "rebalance",
+        &["type"],
+        "Rebalancing {type} queues...",
+        Kind::Grid(&["Node name", "Number of quorum queue leaders"]),
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern"])
+    .within(3600)
+    .about("Spreads leaders evenly; the type is `all` or `quorum`"),
+    command(
+        "transfer_leadership",
+        &["queue", "member"],
+        "Transferring leadership of queue {queue} to node {member}...",
+        Kind::Done(""),
+    )
+    .of(QUEUES)
+    .within(60)
+    .about("Moves a queue's leader to a node"),
+    command(
+        "force_checkpoint",
+        &[],
+        "Forcing checkpoint for all matching quorum queues...",
+        Kind::Listing { columns: &["vhost", "name", "result"], default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern"])
+    .within(600)
+    .about("Makes every replica of matching queues take a snapshot"),
+    command(
+        "reclaim_quorum_memory",
+        &["queue"],
+        "Will have the members of quorum queue {queue} take a snapshot and let go of memory ...",
+        Kind::Done(""),
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Makes a queue's running replicas take a snapshot"),
+    command(
+        "force_shrink",
+        &[],
+        "Reducing quorum queues without a majority to their members on node {node}...",
+        Kind::Listing { columns: CHANGED, default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern", "errors-only", "i-accept-data-loss"])
+    .within(600)
+    .about("Reduces queues without a quorum to their replica on this node"),
+    command(
+        "list_quarantined",
+        &[],
+        "Queue data of node {node} that is not used ...",
+        Kind::Listing { columns: &["file", "bytes"], default: &[] },
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Lists queue data that the node has set aside"),
+    command(
+        "versions",
+        &[],
+        "Machine versions of quorum queues...",
+        Kind::Listing { columns: &["vhost", "name", "node", "state", "effective", "supported"], default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern"])
+    .within(60)
+    .about("Lists the machine versions of each replica"),
+];

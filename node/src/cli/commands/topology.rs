@@ -1,0 +1,125 @@
+//! Queues, exchanges and bindings.
+
+use super::{Command, DIAGNOSTICS, Kind, QUEUES, command};
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "list_queues",
+        &[],
+        "Timeout: {timeout}.0 seconds ...\nListing queues for vhost {vhost} ...",
+        Kind::Listing {
+            columns: &[
+                "name",
+                "durable",
+                "auto_delete",
+                "arguments",
+                "policy",
+                "operator_policy",
+                "effective_policy_definition",
+                "pid",
+                "owner_pid",
+                "exclusive",
+                "exclusive_consumer_pid",
+                "exclusive_consumer_tag",
+                "messages_ready",
+                "messages_unacknowledged",
+                "messages",
+                "messages_ready_ram",
+                "messages_unacknowledged_ram",
+                "messages_ram",
+                "messages_persistent",
+                "message_bytes",
+                "message_bytes_ready",
+                "message_bytes_unacknowledged",
+                "message_bytes_ram",
+                "message_bytes_persistent",
+                "messages_ready_high",
+                "messages_ready_normal",
+                "messages_ready_returned",
+                "messages_by_priority",
+                "messages_active_priorities",
+                "messages_delayed",
+                "next_delayed_at",
+                "last_delayed_at",
+                "messages_dlx",
+                "message_bytes_dlx",
+                "publishers",
+                "delivery_limit",
+                "single_active_consumer_tag",
+                "single_active_consumer_pid",
+                "head_message_timestamp",
+                "disk_reads",
+                "disk_writes",
+                "consumers",
+                "consumer_utilisation",
+                "consumer_capacity",
+                "memory",
+                "state",
+                "type",
+                "leader",
+                "members",
+                "online",
+            ],
+            default: &["name", "messages"],
+        },
+    )
+    .within(60)
+    .options(&["online", "offline", "local"])
+    .of(DIAGNOSTICS)
+    .about("Lists queues"),
+    command(
+        "list_unresponsive_queues",
+        &[],
+        "Timeout: {timeout}.0 seconds ...\nListing unresponsive queues for vhost {vhost} ...",
+        Kind::Listing { columns: &["name", "durable", "auto_delete", "arguments", "pid"], default: &["name"] },
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists queues that have enough nodes up and do not respond"),
+    command(
+        "list_exchanges",
+        &[],
+        "Listing exchanges for vhost {vhost} ...",
+        Kind::Listing {
+            columns: &["name", "type", "durable", "auto_delete", "internal", "arguments", "policy"],
+            default: &["name", "type"],
+        },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists exchanges"),
+    command(
+        "list_bindings",
+        &[],
+        "Listing bindings for vhost {vhost}...",
+        Kind::Listing {
+            columns: &[
+                "source_name",
+                "source_kind",
+                "destination_name",
+                "destination_kind",
+                "routing_key",
+                "arguments",
+            ],
+            default: &[],
+        },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists bindings"),
+    command(
+        "purge_queue",
+        &["queue"],
+        "Purging queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Result("Purged {messages} messages"),
+    )
+    .of(QUEUES)
+    .about("Drops a queue's ready messages"),
+    command(
+        "delete_queue",
+        &["queue"],
+        "Deleting queue '{queue}' on vhost '{vhost}' ...",
+        Kind::Result("Queue was successfully deleted with {messages} ready messages"),
+    )
+    .options(&["if-empty", "if-unused", "force"])
+    .of(QUEUES)
+    .about("Deletes a queue"),
+];

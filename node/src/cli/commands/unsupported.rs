@@ -1,0 +1,56 @@
+//! RabbitMQ commands that do nothing or are refused.
+
+use super::{Command, DIAGNOSTICS, Kind, Tool, UPGRADE, command};
+
+/// What is said of mirrors of classic queues.
+const NO_MIRRORS: &str = "DEPRECATED: classic queues have no mirrors. This command does nothing.";
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "rename_cluster_node",
+        &["old", "new", "more*"],
+        "",
+        Kind::Deprecated(
+            "DEPRECATED: renaming nodes cannot work with metadata, queues and streams that are replicated by Raft. This command does nothing.",
+        ),
+    ),
+    command("update_cluster_nodes", &["words*"], "", Kind::Deprecated("DEPRECATED: this command does nothing.")),
+    command(
+        "force_gc",
+        &["words*"],
+        "",
+        Kind::Deprecated("DEPRECATED: there is nothing to collect. This command does nothing."),
+    ),
+    command(
+        "node_health_check",
+        &["words*"],
+        "",
+        Kind::Deprecated("DEPRECATED: use check_running. This command does nothing."),
+    )
+    .of(DIAGNOSTICS),
+    command(
+        "force_boot",
+        &["words*"],
+        "",
+        Kind::Deprecated(
+            "DEPRECATED: a node starts with whichever nodes make a majority. This command does nothing; force_standalone_boot is for a majority that is lost.",
+        ),
+    ),
+    command("await_online_synchronized_mirror", &["words*"], "", Kind::Deprecated(NO_MIRRORS)).of(UPGRADE),
+    command("check_if_node_is_mirror_sync_critical", &["words*"], "", Kind::Deprecated(NO_MIRRORS))
+        .of(&[Tool::Queues, Tool::Diagnostics]),
+    command(
+        "force_reset",
+        &["words*"],
+        "",
+        Kind::Refused(
+            "force_reset is not supported with Raft-based metadata. A node that can leave its cluster is reset; one whose cluster is lost is recovered with force_standalone_boot, or starts with an empty data directory.",
+        ),
+    ),
+    command("eval", &["words*"], "", Kind::NotOffered),
+    command("eval_file", &["words*"], "", Kind::NotOffered),
+    command("exec", &["words*"], "", Kind::NotOffered),
+    command("remote_shell", &["words*"], "", Kind::NotOffered),
+    command("erlang_version", &["words*"], "", Kind::NotOffered),
+    command("erlang_cookie_hash", &["words*"], "", Kind::NotOffered),
+];

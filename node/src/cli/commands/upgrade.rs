@@ -1,0 +1,76 @@
+//! Upgrades and feature flags.
+
+use super::{Command, DIAGNOSTICS, Kind, Own, UPGRADE, command};
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "await_online_quorum_plus_one",
+        &[],
+        "Will wait for a quorum + 1 of nodes to be online for all quorum queues and the metadata of node {node} ...",
+        Kind::Own(Own::AwaitQuorumPlusOne),
+    )
+    .of(UPGRADE)
+    .within(120)
+    .about("Waits until the node is not quorum critical"),
+    command(
+        "drain",
+        &[],
+        "Will put node {node} into maintenance mode. The node will no longer serve any client traffic!",
+        Kind::Done(""),
+    )
+    .of(UPGRADE)
+    .about("Enters maintenance mode: closes clients and transfers leaders"),
+    command(
+        "revive",
+        &[],
+        "Will put node {node} back into regular operating mode. The node will again serve client traffic and host primary replicas.",
+        Kind::Done(""),
+    )
+    .of(UPGRADE)
+    .about("Leaves maintenance mode"),
+    command(
+        "post_upgrade",
+        &[],
+        "Executing post upgrade tasks on node {node} ...",
+        Kind::Grid(&["Node name", "Number of quorum queue leaders"]),
+    )
+    .of(UPGRADE)
+    .within(3600)
+    .about("Rebalances the leaders of all queues"),
+    command(
+        "list_feature_flags",
+        &[],
+        "Listing feature flags ...",
+        Kind::Listing {
+            columns: &["name", "state", "stability", "provided_by", "desc", "doc_url"],
+            default: &["name", "state"],
+        },
+    )
+    .of(DIAGNOSTICS)
+    .within(60)
+    .about("Lists feature flags"),
+    command("enable_feature_flag", &["name"], "Enabling feature flag \"{name}\" ...", Kind::Done(""))
+        .options(&["opt-in", "experimental"])
+    .about("Enables a flag, or `all` stable ones, on every node"),
+    command(
+        "feature_flag_status",
+        &["name"],
+        "Asking node {node} how far feature flag \"{name}\" is ...",
+        Kind::Listing { columns: &["node", "step"], default: &[] },
+    )
+    .within(60)
+    .about("Shows the progress of enabling a flag"),
+    command(
+        "list_deprecated_features",
+        &[],
+        "Listing deprecated features ...",
+        Kind::Listing {
+            columns: &["name", "deprecation_phase", "state", "provided_by", "desc", "doc_url"],
+            default: &["name", "deprecation_phase", "state"],
+        },
+    )
+    .of(DIAGNOSTICS)
+    .options(&["used"])
+    .within(60)
+    .about("Lists deprecated features"),
+];

@@ -1,0 +1,100 @@
+//! Users and permissions.
+
+use super::{Command, DIAGNOSTICS, Kind, Own, command};
+
+pub const COMMANDS: &[Command] = &[
+    command("list_users", &[], "Listing users ...", Kind::Listing { columns: &["user", "tags"], default: &[] })
+        .of(DIAGNOSTICS)
+    .about("Lists users"),
+    command(
+        "add_user",
+        &["user", "password<"],
+        "Adding user \"{user}\" ...",
+        Kind::Done(
+            "Done. Don't forget to grant the user permissions to some virtual hosts! See 'rabbitmqctl help set_permissions' to learn more.",
+        ),
+    )
+    .options(&["pre-hashed-password"])
+    .about("Creates a user"),
+    command("change_password", &["user", "password<"], "Changing password for user \"{user}\" ...", Kind::Done(""))
+    .about("Changes a user's password"),
+    command("clear_password", &["user"], "Clearing password for user \"{user}\" ...", Kind::Done(""))
+    .about("Disables a user's password login"),
+    command("delete_user", &["user"], "Deleting user \"{user}\" ...", Kind::Done(""))
+    .about("Deletes a user and closes its connections"),
+    command("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
+    .about("Checks a user's password"),
+    command("set_user_tags", &["user", "tags*"], "Setting tags for user \"{user}\" to {tags} ...", Kind::Done(""))
+    .about("Replaces a user's tags"),
+    command(
+        "set_permissions",
+        &["user", "configure", "write", "read"],
+        "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Sets a user's permissions in the virtual host"),
+    command(
+        "clear_permissions",
+        &["user"],
+        "Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Revokes a user's permissions in the virtual host"),
+    command(
+        "list_permissions",
+        &[],
+        "Listing permissions for vhost \"{vhost}\" ...",
+        Kind::Listing { columns: &["user", "configure", "write", "read"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists the permissions in the virtual host"),
+    command(
+        "list_user_permissions",
+        &["user"],
+        "Listing permissions for user \"{user}\" ...",
+        Kind::Listing { columns: &["vhost", "configure", "write", "read"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists a user's permissions"),
+    command(
+        "set_topic_permissions",
+        &["user", "exchange", "write", "read"],
+        "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Restricts a user's routing keys on a topic exchange"),
+    command(
+        "clear_topic_permissions",
+        &["user", "exchange?"],
+        "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Removes a user's topic permissions on one exchange or all"),
+    command(
+        "list_topic_permissions",
+        &[],
+        "Listing topic permissions for vhost \"{vhost}\" ...",
+        Kind::Listing { columns: &["user", "exchange", "write", "read"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists the topic permissions in the virtual host"),
+    command(
+        "list_user_topic_permissions",
+        &["user"],
+        "Listing topic permissions for user \"{user}\" ...",
+        Kind::Listing { columns: &["vhost", "exchange", "write", "read"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists a user's topic permissions"),
+    command(
+        "set_user_limits",
+        &["user", "definition"],
+        "Setting user limits to \"{definition}\" for user \"{user}\" ...",
+        Kind::Done(""),
+    )
+    .about("Sets `max-connections` and `max-channels` from a JSON object"),
+    command("clear_user_limits", &["user", "limit"], "Clearing \"{limit}\" limit for user \"{user}\" ...", Kind::Done(""))
+    .about("Removes one of a user's limits, or `all`"),
+    command("list_user_limits", &[], "", Kind::Own(Own::ListLimits)).options(&["user", "global"]).of(DIAGNOSTICS)
+    .about("Lists the limits of one user or all"),
+];

@@ -1,0 +1,71 @@
+//! Virtual hosts.
+
+use super::{Command, DIAGNOSTICS, Kind, Own, command};
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "list_vhosts",
+        &[],
+        "Listing vhosts ...",
+        Kind::Listing {
+            columns: &[
+                "name",
+                "description",
+                "tags",
+                "default_queue_type",
+                "protected_from_deletion",
+                "tracing",
+                "cluster_state",
+                "metadata",
+            ],
+            default: &["name"],
+        },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists virtual hosts"),
+    command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
+        .options(&["description", "tags", "default-queue-type"])
+        .about("Creates a virtual host unless it exists"),
+    command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
+        .options(&["description", "tags", "default-queue-type"])
+        .about("Changes the given settings of a virtual host"),
+    command("set_vhost_tags", &["name", "tags*"], "Setting tags for vhost \"{name}\" to {tags} ...", Kind::Done(""))
+        .about("Replaces a virtual host's tags"),
+    command(
+        "enable_vhost_deletion_protection",
+        &["name"],
+        "Enabling deletion protection for vhost \"{name}\" ...",
+        Kind::Done(""),
+    )
+    .about("Makes delete_vhost fail for a virtual host"),
+    command(
+        "disable_vhost_deletion_protection",
+        &["name"],
+        "Disabling deletion protection for vhost \"{name}\" ...",
+        Kind::Done(""),
+    )
+    .about("Allows a virtual host to be deleted"),
+    command("delete_vhost", &["name"], "Deleting vhost \"{name}\" ...", Kind::Done(""))
+        .about("Deletes a virtual host with its contents and closes its connections"),
+    command(
+        "set_vhost_limits",
+        &["definition"],
+        "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
+        Kind::Done(""),
+    )
+    .about("Sets `max-connections` and `max-queues` from a JSON object"),
+    command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))
+        .about("Removes the virtual host's limits"),
+    command("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
+        .options(&["global"])
+        .of(DIAGNOSTICS)
+        .about("Lists the limits of one virtual host or all"),
+    command(
+        "reconcile_vhosts",
+        &[],
+        "Will make sure that all nodes serve all virtual hosts ...",
+        Kind::Result("{text}"),
+    )
+    .within(60)
+    .about("Waits until all running nodes serve the same virtual hosts"),
+];
