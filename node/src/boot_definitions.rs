@@ -51,7 +51,7 @@ impl Definitions {
         let last = GlobalParameter::get(&broker.metadata().tree(), IMPORTED_HASH).ok().flatten();
         let unchanged = last.is_some_and(|last| last.value == self.hash.as_str());
         if skip_if_unchanged && unchanged {
-            tracing::info!("the definitions are those of the last import, and are left alone");
+            tracing::info!("definitions unchanged, skipping import");
             return Ok(());
         }
         let mut is_partial = false;
@@ -85,7 +85,7 @@ impl Definitions {
         }
         let noted = broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, self.hash.into())).await;
         if let Err(error) = noted {
-            tracing::warn!(%error, "that these definitions were imported was not noted: the next start imports them again");
+            tracing::warn!(%error, "failed to save the definitions hash; the next boot imports them again");
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 pub fn tell(state: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = UnixDatagram::unbound().and_then(|socket| send(&socket, path.as_ref(), state)) {
-        tracing::warn!(%error, "the service manager could not be notified");
+        tracing::warn!(%error, "failed to notify the service manager");
     }
 }
 

@@ -1,5 +1,5 @@
 //! Values of configuration files in Warren's own form: `v2:` and `base64(salt[16] ++ nonce[12] ++ AES-256-GCM(value))`, the key from
-//! the passphrase and the salt by PBKDF2 with SHA-512 in 600,000 rounds (spec: operations.md, section 2.4). Unlike values in
+//! the passphrase and the salt by PBKDF2 with SHA-512 in 600,000 rounds. Unlike values in
 //! [RabbitMQ's form](crate::secrets) they say how they are read, and a damaged one is noticed.
 
 use aes_gcm::aead::Aead;
@@ -30,13 +30,13 @@ pub fn seal(value: &str, passphrase: &str, random: [u8; SALT + NONCE]) -> String
 
 /// The value, or why there is none.
 pub fn open(sealed: &str, passphrase: &str) -> Result<String, String> {
-    let text = sealed.trim().strip_prefix(TAG).ok_or("it does not begin with v2:")?;
-    let bytes = STANDARD.decode(text).map_err(|error| format!("it is not base64: {error}"))?;
-    let (salt, rest) = bytes.split_at_checked(SALT).ok_or("it is too short")?;
-    let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or("it is too short")?;
+    let text = sealed.trim().strip_prefix(TAG).ok_or("missing prefix v2:")?;
+    let bytes = STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))?;
+    let (salt, rest) = bytes.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
+    let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or("the ciphertext is truncated")?;
     let value = cipher(passphrase, salt).decrypt(Nonce::from_slice(nonce), sealed);
     let value = value.ok().and_then(|value| String::from_utf8(value).ok());
-    value.ok_or_else(|| "the passphrase is not the one it was encrypted with, or it was changed".to_owned())
+    value.ok_or_else(|| "wrong passphrase, or the ciphertext is corrupt".to_owned())
 }
 
 fn cipher(passphrase: &str, salt: &[u8]) -> Aes256Gcm {

@@ -1,4 +1,4 @@
-//! Values of configuration files, encrypted with a passphrase as RabbitMQ's tools do it (spec: operations.md, section 2.4):
+//! Values of configuration files, encrypted with a passphrase as RabbitMQ's tools do it:
 //! `base64(salt[16] ++ iv[16] ++ AES-CBC(payload))`, the key from the passphrase and the salt by PBKDF2; the payload is an Erlang
 //! term, of which values are binaries, strings or atoms.
 
@@ -60,7 +60,7 @@ impl Scheme {
                 "aes_256_cbc" | "aes_cbc256" => Cipher::Aes256,
                 other => {
                     return Err(format!(
-                        "the cipher {other} is not available: there are aes_128_cbc, aes_192_cbc, aes_256_cbc"
+                        "unsupported cipher {other}: expected one of aes_128_cbc, aes_192_cbc, aes_256_cbc"
                     ));
                 }
             },
@@ -71,7 +71,7 @@ impl Scheme {
                 "sha384" => Hash::Sha384,
                 "sha512" => Hash::Sha512,
                 other => {
-                    return Err(format!("the hash {other} is not available: there are sha224, sha256, sha384, sha512"));
+                    return Err(format!("unsupported hash {other}: expected one of sha224, sha256, sha384, sha512"));
                 }
             },
             iterations: match iterations {
@@ -131,9 +131,9 @@ impl Scheme {
 
     /// The value of an encrypted form.
     pub fn decrypt(&self, encrypted: &str, passphrase: &str) -> Result<Term, String> {
-        let bytes = STANDARD.decode(encrypted.trim()).map_err(|error| format!("it is not base64: {error}"))?;
-        let (salt, rest) = bytes.split_at_checked(SALT).ok_or("it is too short")?;
-        let (iv, payload) = rest.split_at_checked(SALT).ok_or("it is too short")?;
+        let bytes = STANDARD.decode(encrypted.trim()).map_err(|error| format!("invalid base64: {error}"))?;
+        let (salt, rest) = bytes.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
+        let (iv, payload) = rest.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
         let key = self.key(passphrase, salt);
         fn run<C: KeyIvInit + BlockDecryptMut>(key: &[u8], iv: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
             C::new_from_slices(key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(payload).ok()
@@ -144,9 +144,7 @@ impl Scheme {
             Cipher::Aes256 => run::<Decryptor<Aes256>>(&key, iv, payload),
         };
         let decrypted = decrypted.and_then(|payload| Term::decode(&payload));
-        decrypted.ok_or_else(|| {
-            "the passphrase, cipher, hash or number of iterations is not the one it was encrypted with".to_owned()
-        })
+        decrypted.ok_or_else(|| "wrong passphrase, cipher, hash or number of iterations".to_owned())
     }
 }
 

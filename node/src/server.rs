@@ -1,4 +1,4 @@
-//! `warren server`: the boot order, and the orderly stop (spec: operations.md, sections 5.2 and 6.3).
+//! `warren server`: the boot order, and the orderly stop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ pub struct Options {
     /// Configuration file, in rabbitmq.conf syntax
     #[arg(long)]
     config: Option<PathBuf>,
-    /// Folder that holds the nodes' data
+    /// Data directory; each node has a subdirectory in it
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Name of the node: name@host
@@ -57,7 +57,7 @@ pub struct Options {
     /// Allows long host names
     #[arg(long, short = 'l')]
     longnames: bool,
-    /// Feature flags that were enabled, where their file is lost: names with commas between them
+    /// Recreates a lost feature_flags.json from these comma-separated flags
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     recreate_feature_flags: Option<Vec<String>>,
     #[cfg(feature = "unsafe-test")]
@@ -212,7 +212,7 @@ impl Server {
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
-            .map_err(|error| Refused::new(exit_of(&error), format!("the log file cannot be opened: {error}")))?;
+            .map_err(|error| Refused::new(exit_of(&error), format!("failed to open the log file: {error}")))?;
         for warning in &configuration.warnings {
             tracing::warn!(origin = %warning.origin, "{}", warning.text);
         }
@@ -227,7 +227,7 @@ impl Server {
         let runtime = match runtime {
             Ok(runtime) => runtime,
             Err(error) => {
-                tracing::error!(%error, "the runtime could not be started");
+                tracing::error!(%error, "failed to start the async runtime");
                 return Exit::Software;
             }
         };
@@ -238,7 +238,7 @@ impl Server {
             Ok(Transition::Exit) => Exit::Ok,
             Ok(Transition::Restart(app)) => {
                 let error = app::start_again(app);
-                tracing::error!(%error, "the process could not start its program again");
+                tracing::error!(%error, "failed to restart the process");
                 Exit::Software
             }
             Err(Refused { why, exit }) => {
@@ -257,7 +257,7 @@ impl Server {
         let settings = &self.configuration.settings;
         // Read before there is anything that a mistake in them could leave behind.
         let definitions = Definitions::read(&settings.definitions)
-            .map_err(|why| Refused::new(Exit::Config, format!("definitions cannot be imported: {why}")))?;
+            .map_err(|why| Refused::new(Exit::Config, format!("failed to import definitions: {why}")))?;
         let mut node_config = self.node_config();
         next_life::begin(&node_config.data, &node_config.queues_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
@@ -306,7 +306,7 @@ impl Server {
         let broker = tokio::select! {
             started = Broker::start(node_config, Arc::new(Admin(Arc::clone(&state))), progress) => started?,
             () = signals.stop() => {
-                tracing::info!("stopped before the start was complete");
+                tracing::info!("shutdown requested during boot");
                 return Ok(Transition::Exit);
             }
             transition = state.requested() => return Ok(transition),
@@ -325,10 +325,10 @@ impl Server {
         tokio::select! {
             stopped = tokio::time::timeout(settings.shutdown_timeout, broker.shutdown()) => match stopped {
                 Ok(()) => tracing::info!("stopped"),
-                Err(_) => tracing::warn!("the orderly stop took too long and was cut short"),
+                Err(_) => tracing::warn!("graceful shutdown timed out"),
             },
             () = signals.stop() => {
-                tracing::warn!("told again: stopping at once");
+                tracing::warn!("second signal received, exiting immediately");
                 return result.map(|_| Transition::Exit);
             }
         }
@@ -355,7 +355,7 @@ impl Server {
                 Err(error) if cluster.retry_limit.is_some_and(|limit| failed >= limit) => {
                     return Err(Refused::new(Exit::Timeout, format!("peer discovery failed: {error}")));
                 }
-                Err(error) => tracing::warn!(error, "peer discovery failed: it is tried again"),
+                Err(error) => tracing::warn!(error, "peer discovery failed, retrying"),
             }
             failed += 1;
             tokio::time::sleep(cluster.retry_interval).await;
@@ -379,7 +379,7 @@ impl Server {
             transition = state.requested() => return Ok(Some(transition)),
         };
         let exit = |error: &ImportError| if error.timed_out { Exit::Timeout } else { Exit::Config };
-        imported.map_err(|error| Refused::new(exit(&error), format!("definitions cannot be imported: {error}")))?;
+        imported.map_err(|error| Refused::new(exit(&error), format!("failed to import definitions: {error}")))?;
         Ok(None)
     }
 
@@ -435,7 +435,7 @@ impl Server {
         state.set_transport(transport.clone());
         transport.on_call(Arc::new(Admin(Arc::clone(state))));
         notify::tell("READY=1\nSTATUS=its app is stopped");
-        tracing::info!(node = %self.configuration.node, "the node's app is stopped: it waits for operators");
+        tracing::info!(node = %self.configuration.node, "app stopped, serving admin commands only");
         let transition = loop {
             tokio::select! {
                 () = signals.stop() => break Transition::Exit,
@@ -451,7 +451,7 @@ impl Server {
         if let Some(file) = &self.log_file
             && let Err(error) = file.reopen()
         {
-            tracing::error!(%error, "the log file could not be opened again");
+            tracing::error!(%error, "failed to reopen the log file");
         }
     }
 
@@ -602,5 +602,5 @@ impl Signals {
 }
 
 fn listen(kind: SignalKind) -> Result<Signal, Refused> {
-    signal(kind).map_err(|error| Refused::new(Exit::Software, format!("signals cannot be awaited: {error}")))
+    signal(kind).map_err(|error| Refused::new(Exit::Software, format!("failed to install signal handlers: {error}")))
 }

@@ -233,7 +233,8 @@ fn a_node_is_waited_for_by_its_pid_file_or_its_process() {
     assert_eq!(wait(&[file.to_str().unwrap(), "--pid", "1"]).0, Some(64));
     assert_eq!(wait(&["--pid", &ended]).0, Some(70));
     assert_eq!(wait(&["--pid", "x"]).0, Some(65));
-    for (text, why) in [(None, "cannot read"), (Some("-5"), "not a process id"), (Some(ended.as_str()), "does not run")]
+    for (text, why) in
+        [(None, "cannot read"), (Some("-5"), "not a process id"), (Some(ended.as_str()), "is not running")]
     {
         text.into_iter().for_each(|text| std::fs::write(&file, text).unwrap());
         let (code, stderr) = wait(&[file.to_str().unwrap()]);

@@ -19,7 +19,7 @@ pub async fn export(call: &Call) -> Exit {
     let file = call.text("file");
     // Before anything is asked: a path that cannot be written to is no reason to keep a node busy.
     if file != "-" && Path::new(file).is_dir() {
-        complain!("Error:\n`{file}` is a folder");
+        complain!("Error:\n`{file}` is a directory");
         return Exit::Data;
     }
     let answer = match call.call(call.command.name, call.timeout).await {
@@ -107,10 +107,7 @@ fn done(call: &Call, told: Value) -> Exit {
         }
         _ if call.globals.quiet || call.globals.silent || call.command.name == "export_definitions" => {}
         formatter if told["unchanged"] == true => {
-            print(&super::format::text(
-                formatter,
-                "The definitions are those of the last import: nothing was imported",
-            ));
+            print(&super::format::text(formatter, "The definitions are unchanged: nothing was imported"));
         }
         formatter => {
             let text = format!("Successfully imported definitions: {} objects", told["objects"]);

@@ -114,7 +114,7 @@ impl Call {
             args.insert(name.to_owned(), value);
         }
         if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
-            let why = "--offline is not supported: the metadata's majority has to know that the node leaves";
+            let why = "--offline is not supported: removing a node needs a quorum of the metadata store";
             return Err(Refused::Usage(why.to_owned()));
         }
         if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {

@@ -142,7 +142,7 @@ async fn await_online_nodes(call: &Call) -> Exit {
 async fn wait(call: &Call) -> Exit {
     let (file, pid) = (call.text("pidfile"), call.text("pid"));
     if file.is_empty() == pid.is_empty() {
-        return usage::wrong(Some(call.command), "it takes either a pid file or --pid");
+        return usage::wrong(Some(call.command), "expected either a pid file or --pid");
     }
     let deadline = Instant::now() + call.timeout;
     loop {
@@ -150,15 +150,15 @@ async fn wait(call: &Call) -> Exit {
         let found = if file.is_empty() { parse_pid(pid) } else { read_pid(Path::new(file)) };
         let why = match found {
             // The file may be of the node's last life.
-            Ok(pid) if has_ended(pid) && !file.is_empty() => format!("process {} does not run", pid.as_raw_nonzero()),
+            Ok(pid) if has_ended(pid) && !file.is_empty() => format!("process {} is not running", pid.as_raw_nonzero()),
             Ok(pid) if has_ended(pid) => {
-                complain!("Error:\nprocess {} does not run", pid.as_raw_nonzero());
+                complain!("Error:\nprocess {} is not running", pid.as_raw_nonzero());
                 return Exit::Software;
             }
             Ok(_) => match call.call("is_running", left.min(ATTEMPT)).await {
                 Ok(answer) if answer.refusal.is_none() && answer.value["running"] == true => return Exit::Ok,
                 Err(failure @ Failure::Authentication(_)) => return call.failed(&failure),
-                Ok(_) | Err(_) => "it is still starting".to_owned(),
+                Ok(_) | Err(_) => "it is still booting".to_owned(),
             },
             Err(why) if file.is_empty() => {
                 complain!("Error:\n{why}");
@@ -243,7 +243,7 @@ async fn again(call: &Call) -> Exit {
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            complain!("Error:\nnode {} has not come back within {} seconds", call.target.node, call.timeout.as_secs());
+            complain!("Error:\nnode {} did not restart within {} seconds", call.target.node, call.timeout.as_secs());
             return Exit::Timeout;
         }
         if let Ok(answer) = call.call("is_running", left.min(ATTEMPT)).await {
@@ -257,7 +257,7 @@ async fn again(call: &Call) -> Exit {
             }
         }
         if pid.is_some_and(has_ended) {
-            complain!("Error:\nnode {} has ended instead of coming back: see its log", call.target.node);
+            complain!("Error:\nnode {} exited instead of restarting: see its log", call.target.node);
             return Exit::Unavailable;
         }
         tokio::time::sleep(POLL.min(left)).await;
@@ -289,12 +289,12 @@ async fn await_quorum_plus_one(call: &Call) -> Exit {
         Ok(groups) => {
             let names: Vec<&str> = groups.iter().filter_map(Value::as_str).collect();
             format!(
-                "time is up: after {seconds} seconds these would still lose their majority if node {node} stopped:\n{}",
+                "timed out: after {seconds} seconds these would still lose their majority if node {node} stopped:\n{}",
                 names.join("\n")
             )
         }
-        Err(Some(why)) => format!("time is up: node {node} did not say within {seconds} seconds: {why}"),
-        Err(None) => format!("time is up: node {node} did not answer within {seconds} seconds"),
+        Err(Some(why)) => format!("timed out: node {node} did not complete the check within {seconds} seconds: {why}"),
+        Err(None) => format!("timed out: node {node} did not reply within {seconds} seconds"),
     };
     complain!("Error:\n{why}");
     Exit::Unavailable
@@ -429,7 +429,7 @@ fn hash_password(call: &Call) -> Exit {
 fn force_standalone(call: &Call) -> Exit {
     if !call.flag("i-accept-data-loss") {
         complain!(
-            "Error:\nWhat only the other nodes have is lost, and they must never be started with their old data again. Say \
+            "Error:\nData that only the other nodes hold will be lost, and they must never start with their old data again. Pass \
              --i-accept-data-loss if the majority is gone for good."
         );
         return Exit::Usage;

@@ -25,7 +25,7 @@ pub fn run(call: &Call, secret: Secret) -> Exit {
     };
     let mut random = [0; 32];
     if let Err(error) = getrandom::fill(&mut random) {
-        complain!("Error:\nthere are no random numbers: {error}");
+        complain!("Error:\nthe random number generator failed: {error}");
         return Exit::Software;
     }
     let result = match secret {

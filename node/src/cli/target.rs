@@ -116,8 +116,8 @@ impl Target {
                     Ok(Reply::Rows(rows)) if answer.rows.len() + rows.len() <= MAX_ROWS => answer.rows.extend(rows),
                     Ok(Reply::Text(piece)) => answer.text.push_str(&piece),
                     Ok(Reply::Progress { done, total }) => complain!("{done} of {total} done"),
-                    Ok(Reply::Rows(_)) => return Err(Failure::Unreachable("the answer is too long".to_owned())),
-                    Err(error) => return Err(Failure::Unreachable(format!("the answer cannot be read: {error}"))),
+                    Ok(Reply::Rows(_)) => return Err(Failure::Unreachable("the reply is too large".to_owned())),
+                    Err(error) => return Err(Failure::Unreachable(format!("malformed reply: {error}"))),
                 },
                 Err(CallError::Failed { code, message }) => {
                     answer.refusal = Some(Error::new(Code::from_word(&code), message));

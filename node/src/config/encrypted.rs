@@ -59,7 +59,7 @@ fn passphrase(value: &str) -> Result<Option<String>, String> {
     }
     let Some(path) = value.strip_prefix("file:") else {
         return match value {
-            "prompt" => Err("a passphrase cannot be asked for: give it, or file:PATH".to_owned()),
+            "prompt" => Err("prompting for a passphrase is not supported: give the passphrase or file:PATH".to_owned()),
             passphrase => Ok(Some(passphrase.to_owned())),
         };
     };

@@ -237,7 +237,7 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("cluster_formation.dns.hostname", |d, _, v| {
         if v.is_empty() {
-            return Err("it is a host name".to_owned());
+            return Err("expected a host name".to_owned());
         }
         d.dns_hostname = Some(v.to_owned());
         Ok(())
@@ -379,7 +379,7 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("log.console.formatter", |d, _, v| formatter(&mut d.settings.log.console, v)),
     ("log.file", |d, _, v| match v {
         "false" | "off" => set(&mut d.settings.log.file.enabled, Ok(false)),
-        name if name.contains('/') => Err(format!("`{name}` is not a file name: the folder is set by log.dir")),
+        name if name.contains('/') => Err(format!("`{name}` is not a file name: the directory is set by log.dir")),
         name => {
             d.settings.log.file.enabled = true;
             d.settings.log.file_name = (!matches!(name, "true" | "on")).then(|| name.to_owned());

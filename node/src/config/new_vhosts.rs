@@ -60,7 +60,7 @@ fn pattern(text: &str) -> Result<String, String> {
 /// A number of things; -1 is no limit.
 fn limit(text: &str) -> Result<i64, String> {
     let number = text.parse::<i64>().ok().filter(|number| *number >= -1);
-    number.ok_or_else(|| format!("`{text}` is not a number of things, nor -1 for no limit"))
+    number.ok_or_else(|| format!("`{text}` is neither a count nor -1 for no limit"))
 }
 
 impl NewVhosts {

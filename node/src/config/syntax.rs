@@ -73,7 +73,7 @@ fn parse_key(key: &str) -> Result<Vec<String>, String> {
             },
             '.' => parts.push(String::new()),
             c if c.is_whitespace() || c == '#' || c == '\'' => {
-                return Err(format!("key `{key}` contains a character that keys cannot have"));
+                return Err(format!("key `{key}` contains an invalid character"));
             }
             c => last(&mut parts).push(c),
         }

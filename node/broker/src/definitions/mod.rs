@@ -1,4 +1,4 @@
-//! Definitions: everything that was declared and set, as one JSON document (spec: http-api.md, section 5). Messages are no part
+//! Definitions: everything that was declared and set, as one JSON document. Messages are no part
 //! of it.
 //!
 //! [`Document`] is such a document, read; [`export`] writes one from the tree; [`Broker::import_definitions`] carries one out.

@@ -6,7 +6,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "ping",
         &[],
-        "Will ping {node}. This only checks that its process answers. Timeout: {timeout_ms} ms.",
+        "Will ping {node}. This only checks that its process responds. Timeout: {timeout_ms} ms.",
         Kind::Own(Own::Ping),
     )
     .within(60)

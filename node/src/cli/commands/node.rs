@@ -104,7 +104,7 @@ pub const COMMANDS: &[Command] = &[
         "rotate_logs",
         &["words*"],
         "Rotating logs for node {node} ...",
-        Kind::Done("The log file was opened anew. Warren keeps no old ones: that is left to logrotate and the like."),
+        Kind::Done("Log file reopened. Use logrotate or a similar tool to rotate it."),
     )
     .within(60)
     .about("Reopens the log file"),
@@ -127,7 +127,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .options(&["address-family", "offline"])
     .about("Resolves a host name on the node"),
-    command("os_env", &[], "Listing environment variables of node {node} that concern it ...", Kind::Result("{text}"))
+    command("os_env", &[], "Listing environment variables of node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Lists the node's Warren and RabbitMQ environment variables, without secrets"),

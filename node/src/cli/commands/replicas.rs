@@ -91,7 +91,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "reclaim_quorum_memory",
         &["queue"],
-        "Will have the members of quorum queue {queue} take a snapshot and let go of memory ...",
+        "Will have the members of quorum queue {queue} take a snapshot and free memory ...",
         Kind::Done(""),
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
@@ -110,7 +110,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "list_quarantined",
         &[],
-        "Queue data of node {node} that is not used ...",
+        "Listing quarantined queue data on node {node} ...",
         Kind::Listing { columns: &["file", "bytes"], default: &[] },
     )
     .of(&[Tool::Queues, Tool::Diagnostics])

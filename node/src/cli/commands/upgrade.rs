@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "feature_flag_status",
         &["name"],
-        "Asking node {node} how far feature flag \"{name}\" is ...",
+        "Asking node {node} for the progress of feature flag \"{name}\" ...",
         Kind::Listing { columns: &["node", "step"], default: &[] },
     )
     .within(60)
