@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -331,4 +332,42 @@ fn nodes_are_found_by_dns_where_that_is_said() {
 #[test]
 fn a_missing_file_is_a_problem() {
     assert!(load_file(Path::new("/no/such/warren.conf"), &[]).unwrap_err()[0].contains("/no/such/warren.conf"));
+}
+
+/// The rows of the key tables in docs/configuration.md, as (key, default).
+fn reference() -> Vec<(String, &'static str)> {
+    let tables = include_str!("../../../docs/configuration.md").split("| key | default | meaning |\n").skip(1);
+    let mut keys = Vec::new();
+    for row in tables.flat_map(|table| table.lines().skip(1).take_while(|line| line.starts_with('|'))) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        for pattern in cells[1].split(", ").map(|key| key.replace(['`', '{', '}'], "").replace(',', "|")) {
+            keys.extend(expanded(&pattern).into_iter().map(|key| (key, cells[2])));
+        }
+    }
+    keys
+}
+
+/// A key for each alternative of a pattern.
+fn expanded(pattern: &str) -> Vec<String> {
+    match pattern.split('.').find(|part| part.contains('|')) {
+        Some(part) => part.split('|').flat_map(|word| expanded(&pattern.replacen(part, word, 1))).collect(),
+        None => vec![pattern.to_owned()],
+    }
+}
+
+#[test]
+fn the_reference_lists_exactly_the_keys_that_are_read() {
+    let documented: BTreeSet<String> = reference().into_iter().map(|(key, _)| key).collect();
+    let read: BTreeSet<String> = keys::KEYS.iter().flat_map(|(pattern, _)| expanded(pattern)).collect();
+    let differing: Vec<_> = documented.symmetric_difference(&read).collect();
+    assert!(differing.is_empty(), "docs/configuration.md and the code differ in {differing:?}");
+}
+
+#[test]
+fn setting_a_key_to_its_default_in_the_reference_changes_nothing() {
+    let settings = |text: &str| format!("{:?}", load_text(text, &[]).unwrap().settings);
+    for (key, default) in reference().into_iter().filter(|(_, default)| default.starts_with('`')) {
+        let line = format!("{} = {}", key.replace('*', "1"), default.trim_matches('`'));
+        assert_eq!(settings(&line), settings(""), "{line}");
+    }
 }
