@@ -132,6 +132,7 @@ fn limits(settings: &Settings) -> Row {
         settings.amqp091.server_properties.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
     row([
         ("max_message_size", json!(limits.max_message_size)),
+        ("max_transaction_size", json!(limits.max_transaction_size)),
         ("max_connections", limit(limits.max_connections)),
         ("channel_max_per_node", limit(limits.channels_of_node)),
         ("consumer_max_per_channel", limit(limits.consumers_of_channel)),
