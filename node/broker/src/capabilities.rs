@@ -16,18 +16,28 @@ pub struct Capabilities {
     pub conditional_delete: bool,
     /// Its consumers can share a channel-wide prefetch limit.
     pub global_qos: bool,
+    /// It takes the arguments and policy keys of quorum queues, such as a delivery limit and a dead-letter strategy.
+    pub quorum_arguments: bool,
 }
 
 impl Capabilities {
     /// The capabilities of `kind`.
     pub const fn of(kind: QueueKind) -> Self {
         match kind {
-            QueueKind::Classic => {
-                Self { replicated: false, temporary: true, conditional_delete: true, global_qos: true }
-            }
-            QueueKind::Quorum => {
-                Self { replicated: true, temporary: false, conditional_delete: false, global_qos: false }
-            }
+            QueueKind::Classic => Self {
+                replicated: false,
+                temporary: true,
+                conditional_delete: true,
+                global_qos: true,
+                quorum_arguments: false,
+            },
+            QueueKind::Quorum => Self {
+                replicated: true,
+                temporary: false,
+                conditional_delete: false,
+                global_qos: false,
+                quorum_arguments: true,
+            },
         }
     }
 }

@@ -9,8 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
 use crate::error::BrokerError;
-use crate::node::Broker;
-use crate::queue::protocol::{Body, Delivery, QueueEvent, QueuedMessage, ToSession};
+use crate::queue_rpc::protocol::{Body, Delivery, QueueEvent, QueuedMessage, ToSession};
+use crate::queue_rpc::router::QueueRouter;
 
 /// The pseudo-queue, and the prefix of every address.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -59,19 +59,19 @@ impl ReplyAddress {
     }
 
     /// Whether the session may still exist: certain for this node, a guess for others.
-    pub fn is_alive(&self, broker: &Broker) -> bool {
-        if self.session.node == broker.me() {
-            return broker.sessions().contains(self.session);
+    pub fn is_alive(&self, router: &QueueRouter) -> bool {
+        if self.session.node == router.me() {
+            return router.sessions().contains(self.session);
         }
-        broker.links().is_up(self.session.node)
+        router.links().is_up(self.session.node)
     }
 
     /// Sends a reply, at most once.
-    pub(crate) fn send(&self, message: &QueuedMessage, broker: &Broker) {
+    pub(crate) fn send(&self, message: &QueuedMessage, router: &QueueRouter) {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
-        broker.links().to_session(ToSession { session: self.session, group: NO_QUEUE, leader: broker.me(), event });
+        router.links().to_session(ToSession { session: self.session, group: NO_QUEUE, leader: router.me(), event });
     }
 }
 

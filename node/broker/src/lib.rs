@@ -14,12 +14,15 @@ mod config;
 pub mod connections;
 pub mod dead_letter;
 pub mod definitions;
+mod definitions_document;
 pub mod direct_reply;
 pub mod error;
 mod fault_injection;
 pub mod feature_flags;
 pub mod field_json;
 pub mod identity;
+#[cfg(test)]
+mod layering;
 pub mod limits;
 pub mod metadata;
 pub mod node;

@@ -17,14 +17,14 @@ use crate::cluster::formation::Peer;
 use crate::cluster::identity_file::Cluster;
 use crate::config::NodeConfig;
 use crate::connections::Connections;
-use crate::definitions::Document;
+use crate::definitions_document::Document;
 use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::limits::{Admission, ConnectionLimits};
 use crate::metadata::Metadata;
-use crate::operations::queue::OwnQueues;
 pub use crate::policy::LeaderLocator;
 use crate::queue::classic::ClassicHost;
+use crate::queue::exclusive::OwnQueues;
 use crate::queue::group::QuorumMachine;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
@@ -121,11 +121,6 @@ impl Broker {
     /// What becomes of dead messages.
     pub fn dead_letters(&self) -> &crate::dead_letter::DeadLetters {
         &self.hosts.groups.dead_letters
-    }
-
-    /// Whether a queue may refuse what is published to it, because it has a limit.
-    pub(crate) fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
-        self.router.may_refuse_publishes(target)
     }
 
     /// Feature flags and deprecated features.

@@ -90,7 +90,7 @@ impl Channel {
     /// Opens the channel of that number on a connection.
     pub fn open(number: u16, context: &Context, events: EventSender, connection: &Connection) -> Self {
         let Context { broker, caller, .. } = context;
-        let session = Session::open(broker, events);
+        let session = Session::open(broker.router(), events);
         Channel {
             number,
             listed: connection.open_channel(number, session.id()),

@@ -15,7 +15,7 @@ use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Handout};
-use crate::queue::protocol::{Body, Delivery};
+use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
 
 /// A message in the window.
@@ -76,7 +76,7 @@ impl Forwarder {
     }
 
     fn window_size(&self) -> usize {
-        self.source.broker.config().dead_letter_prefetch.max(1) as usize
+        self.source.router.settings.dead_letter_prefetch.max(1) as usize
     }
 
     /// How many messages the queue should let the worker hold.
@@ -97,7 +97,7 @@ impl Forwarder {
         if room == 0 {
             return Ok(false);
         }
-        let swept = self.parked.sweep(self.source.broker.metadata().projections().generation(), room, Instant::now());
+        let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, Instant::now());
         let mut next: Vec<_> = swept.into_iter().map(|kept| (kept, Body::InLog(kept.reference))).collect();
         if next.is_empty() {
             next.extend(self.fresh.drain(..room.min(self.fresh.len())));
@@ -188,7 +188,7 @@ impl Forwarder {
         let Some((msg_id, target)) = self.publishes.remove(&tag) else { return };
         let Some(message) = self.window.get_mut(&msg_id) else { return };
         message.pending -= 1;
-        if !self.source.broker.metadata().has_queue(target) {
+        if !self.source.router.metadata().has_queue(target) {
             // Publishes to a deleted queue are confirmed, but nothing arrived. Without another target, the next tick retries.
             self.generation = 0;
         } else if accepted {
@@ -205,9 +205,9 @@ impl Forwarder {
 
     /// Retries what is stuck in the window: after the retry interval, or when the topology has changed.
     pub fn retry(&mut self) {
-        let generation = self.source.broker.metadata().projections().generation();
+        let generation = self.source.router.metadata().projections().generation();
         let changed = std::mem::replace(&mut self.generation, generation) != generation;
-        let interval = self.source.broker.config().dead_letter_retry;
+        let interval = self.source.router.settings.dead_letter_retry;
         let due = self
             .window
             .extract_if(.., |_, message| message.pending == 0 && (changed || message.tried_at.elapsed() >= interval));

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::DeadReason;
 
-use crate::node::Broker;
+use crate::queue_rpc::router::QueueRouter;
 
 pub use drops::{DropCause, Drops};
 pub(crate) use once::Outlet;
@@ -76,7 +76,7 @@ pub const REASONS: [DeadReason; 4] =
 /// What the queues of this node share for their dead letters.
 pub struct DeadLetters {
     runtime: tokio::runtime::Handle,
-    broker: OnceLock<Weak<Broker>>,
+    router: OnceLock<Weak<QueueRouter>>,
     counts: [[AtomicU64; 3]; 4],
     confirmed: AtomicU64,
     drops: Drops,
@@ -106,11 +106,11 @@ impl Drop for Working<'_> {
 }
 
 impl DeadLetters {
-    /// For a node whose broker is [named](Self::connect) later. Tasks run on `runtime`.
+    /// For a node whose router is [named](Self::connect) later. Tasks run on `runtime`.
     pub fn new(runtime: tokio::runtime::Handle) -> Self {
         DeadLetters {
             runtime,
-            broker: OnceLock::new(),
+            router: OnceLock::new(),
             counts: Default::default(),
             confirmed: AtomicU64::new(0),
             drops: Drops::default(),
@@ -120,9 +120,9 @@ impl DeadLetters {
         }
     }
 
-    /// Names the broker. The first call counts.
-    pub fn connect(&self, broker: Weak<Broker>) {
-        let _ = self.broker.set(broker);
+    /// Names the router. The first call counts.
+    pub fn connect(&self, router: Weak<QueueRouter>) {
+        let _ = self.router.set(router);
     }
 
     /// Starts publishing: the metadata is current and this node's queues run.
@@ -168,20 +168,20 @@ impl DeadLetters {
         if count > 0
             && let Some(cause) = self.drops.add(cause, count as u64)
         {
-            let record = self.broker().and_then(|broker| broker.metadata().queue_of_group(group));
+            let record = self.router().and_then(|router| router.metadata().queue_of_group(group));
             let (queue, vhost) = record.as_ref().map(|record| (&*record.name, &*record.vhost)).unzip();
             tracing::warn!(queue, vhost, %group, cause, "dropping dead letters");
         }
     }
 
-    /// The broker, once the node has booted.
-    async fn booted(&self) -> Option<Arc<Broker>> {
+    /// The router, once the node has booted.
+    async fn booted(&self) -> Option<Arc<QueueRouter>> {
         self.phase.subscribe().wait_for(|phase| *phase != Phase::Booting).await.ok()?;
-        self.broker()
+        self.router()
     }
 
-    fn broker(&self) -> Option<Arc<Broker>> {
-        self.broker.get()?.upgrade()
+    fn router(&self) -> Option<Arc<QueueRouter>> {
+        self.router.get()?.upgrade()
     }
 
     /// A worker of the group's queue runs for as long as the answer lives.

@@ -14,9 +14,9 @@ use super::deaths::Rewritten;
 use super::pins::Pins;
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
-use crate::queue::protocol::Delivery;
+use crate::queue_rpc::protocol::Delivery;
+use crate::queue_rpc::registry::{SessionEvent, Sessions};
 use crate::session::Session;
-use crate::session::registry::{SessionEvent, Sessions};
 
 /// How long the task waits for more before it ends.
 const IDLE: Duration = Duration::from_secs(10);
@@ -146,9 +146,9 @@ async fn run(
     record: Option<Arc<Stored<Queue>>>,
     mut posts: mpsc::UnboundedReceiver<Post>,
 ) {
-    let source = shared.booted().await.and_then(|broker| match &record {
-        Some(record) => Some(Source::of(broker, record)),
-        None => Source::new(broker, group),
+    let source = shared.booted().await.and_then(|router| match &record {
+        Some(record) => Some(Source::of(router, record)),
+        None => Source::new(router, group),
     });
     if let Some(source) = source {
         serve(&shared, source, &mut posts).await;
@@ -165,8 +165,8 @@ fn unreadable(shared: &DeadLetters, group: GroupId, reason: DeadReason, count: u
 }
 
 async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::UnboundedReceiver<Post>) {
-    let (events, mut receiver) = Sessions::channel(source.broker.entry_reader());
-    let mut session = Session::open(&source.broker, events);
+    let (events, mut receiver) = Sessions::channel(source.router.entry_reader());
+    let mut session = Session::open(&source.router, events);
     // Only to count what is refused: nothing is published twice.
     session.select_confirms();
     let unconfirmed = Waiting::new(&shared.in_flight, 0);
@@ -267,7 +267,7 @@ impl Task<'_> {
             return false;
         }
         self.fenced_at = Some(Instant::now());
-        let metadata = self.source.broker.metadata();
+        let metadata = self.source.router.metadata();
         metadata.has_majority() && metadata.fence(FENCE_TIMEOUT).await.is_ok()
     }
 }

@@ -12,8 +12,8 @@ use warren_proto::message::Message;
 use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
 
 use super::deaths::{Rewritten, rewrite};
-use crate::node::Broker;
-use crate::queue::protocol::{Body, Delivery, QueuedMessage, load_bodies};
+use crate::queue_rpc::protocol::{Body, Delivery, QueuedMessage, load_bodies};
+use crate::queue_rpc::router::QueueRouter;
 
 /// Body bytes that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ const CHUNK: usize = 256;
 const MAX_TOLD: usize = 1024;
 
 pub(super) struct Source {
-    pub broker: Arc<Broker>,
+    pub router: Arc<QueueRouter>,
     pub group: GroupId,
     pub vhost: Arc<str>,
     pub name: Arc<str>,
@@ -40,15 +40,15 @@ pub(super) enum Route {
 
 impl Source {
     /// `None` if the queue is gone.
-    pub fn new(broker: Arc<Broker>, group: GroupId) -> Option<Self> {
-        let record = broker.metadata().queue_of_group(group)?;
-        Some(Source::of(broker, &record))
+    pub fn new(router: Arc<QueueRouter>, group: GroupId) -> Option<Self> {
+        let record = router.metadata().queue_of_group(group)?;
+        Some(Source::of(router, &record))
     }
 
     /// For a queue that may be gone.
-    pub fn of(broker: Arc<Broker>, queue: &Queue) -> Self {
+    pub fn of(router: Arc<QueueRouter>, queue: &Queue) -> Self {
         let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
-        Source { broker, group: queue.group, vhost, name, told: FxHashSet::default() }
+        Source { router, group: queue.group, vhost, name, told: FxHashSet::default() }
     }
 
     /// Reads the bodies of the first of `messages`, as many as are to be in memory at a time. `None` if that went wrong.
@@ -61,7 +61,7 @@ impl Source {
             chunk.push(message);
         }
         if chunk.iter().any(|message| message.body.needs_read()) {
-            let (entries, group) = (self.broker.entry_reader(), self.group);
+            let (entries, group) = (self.router.entry_reader(), self.group);
             let loading = tokio::task::spawn_blocking(move || {
                 load_bodies(group, &mut chunk, &entries);
                 chunk
@@ -87,13 +87,13 @@ impl Source {
         let message = &rewritten.message;
         let mut queues = Routed::new();
         {
-            let view = self.broker.metadata().projections().peek();
+            let view = self.router.metadata().projections().peek();
             let Some(vhost) = view.vhost(&self.vhost) else { return Route::NoExchange };
             if !message.exchange().is_empty() && vhost.exchange(message.exchange()).is_none() {
                 return Route::NoExchange;
             }
             let keys: Vec<&[u8]> = rewritten.keys.iter().map(|key| &key[..]).collect();
-            vhost.route_on(self.broker.me(), message.exchange(), &keys, Some(message), &mut queues);
+            vhost.route_on(self.router.me(), message.exchange(), &keys, Some(message), &mut queues);
         }
         let all = queues.len();
         if reason != DeadReason::Rejected {

@@ -14,9 +14,9 @@ use warren_queues::quorum::DeadLetter;
 use super::forwarder::Forwarder;
 use super::source::Source;
 use super::{DeadLetters, Kept};
-use crate::queue::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
+use crate::queue_rpc::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
+use crate::queue_rpc::registry::{SessionEvent, Sessions};
 use crate::session::Session;
-use crate::session::registry::{SessionEvent, Sessions};
 
 /// How often the worker looks at what is pending.
 const TICK: Duration = Duration::from_millis(100);
@@ -57,10 +57,10 @@ impl Worker {
 }
 
 async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::UnboundedReceiver<Handout>) {
-    let Some(source) = shared.booted().await.and_then(|broker| Source::new(broker, group)) else { return };
+    let Some(source) = shared.booted().await.and_then(|router| Source::new(router, group)) else { return };
     let _working = shared.working(group);
-    let (events, mut receiver) = Sessions::channel(source.broker.entry_reader());
-    let session = Session::open(&source.broker, events);
+    let (events, mut receiver) = Sessions::channel(source.router.entry_reader());
+    let session = Session::open(&source.router, events);
     let mut forwarder = Forwarder::new(Arc::clone(&shared), source, session);
     let mut commands = Commands { pending: Vec::new(), sent_at: Instant::now(), correlation: OWN, prefetch: 0 };
     let mut tick = tokio::time::interval(TICK);
@@ -145,10 +145,10 @@ impl Commands {
             self.correlation += 1;
             QueueItem::Command { correlation: self.correlation, request }
         });
-        let Source { broker, group, .. } = &forwarder.source;
-        broker
+        let Source { router, group, .. } = &forwarder.source;
+        router
             .links()
-            .to_queue(broker.me(), ToQueue { group: *group, from: forwarder.session.id(), items: items.collect() });
+            .to_queue(router.me(), ToQueue { group: *group, from: forwarder.session.id(), items: items.collect() });
     }
 
     /// Returns whether this worker is still wanted.

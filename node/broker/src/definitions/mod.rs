@@ -6,10 +6,11 @@
 //!
 //! [`Broker::import_definitions`]: crate::Broker::import_definitions
 
-mod document;
 pub mod export;
 mod import;
 mod unsupported;
+
+use crate::definitions_document as document;
 
 pub use document::{Document, Fault};
 pub use import::{Count, ImportError, Imported};

@@ -9,6 +9,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_queues::quorum::{MV3, PriorityMode};
 
+use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::policy::locator;
@@ -227,7 +228,7 @@ fn text<'v>(name: &str, value: &'v FieldValue, queue: Named<'_>) -> Result<&'v s
 pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
     let text = |name: &str| arguments.get(name).and_then(FieldValue::as_str);
     let Named { vhost, name } = queue;
-    if kind != QueueKind::Quorum {
+    if !Capabilities::of(kind).quorum_arguments {
         return;
     }
     if text("x-overflow") == Some("reject-publish-dlx") {
@@ -293,6 +294,14 @@ pub(super) fn show(value: Option<&FieldValue>) -> String {
         (Some(text), _) => format!("the value '{text}' of type '{kind}'"),
         (_, Some(n)) => format!("the value '{n}' of type '{kind}'"),
         _ => format!("a value of type '{kind}'"),
+    }
+}
+
+/// Whether a queue of this type stores `x-queue-type` even if it was declared without it.
+pub(crate) fn needs_type_argument(kind: QueueKind) -> bool {
+    match kind {
+        QueueKind::Classic => false,
+        QueueKind::Quorum => true,
     }
 }
 

@@ -12,10 +12,11 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Binding, DestinationKind, Queue, QueueKind, Stored};
+use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
 
 use super::members::AT_ONCE;
+use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
 use crate::node::Broker;
 
@@ -121,7 +122,7 @@ impl Broker {
     pub(crate) async fn delete_own_dead_queues(&self) -> HashSet<GroupId> {
         let dead = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) => owner.node == self.me && owner.incarnation != self.sessions.incarnation(),
-            None => queue.kind == QueueKind::Classic && queue.home == self.me && !queue.durable,
+            None => Capabilities::of(queue.kind).temporary && queue.home == self.me && !queue.durable,
         };
         self.delete_orphans(self.metadata.queues().into_iter().filter(|queue| dead(queue)).collect()).await
     }

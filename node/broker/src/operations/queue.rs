@@ -17,11 +17,12 @@ use super::arguments::{self, Named};
 use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
+use crate::capabilities::Capabilities;
 use crate::cluster::identity_file::random_u64;
 use crate::error::{BrokerError, no_queue};
 use crate::feature_flags::Feature;
 use crate::metadata::batch::{FEW, Item, write_all};
-use crate::metadata::{Metadata, WriteError, now_ms};
+use crate::metadata::{WriteError, now_ms};
 use crate::node::{Broker, LeaderLocator, QUEUE_TIMEOUT};
 use crate::policy;
 use crate::queue::protocol::QueueStats;
@@ -75,13 +76,13 @@ impl Broker {
         }
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
         let kind = asked.unwrap_or_else(|| self.default_kind(&cx.vhost, &spec));
-        if asked.is_none() && kind != QueueKind::Classic {
+        if asked.is_none() && arguments::needs_type_argument(kind) {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
         // Exclusive queues are transient whatever the client says.
         spec.durable &= !spec.exclusive;
         if spec.name.is_empty() {
-            if kind != QueueKind::Classic {
+            if !Capabilities::of(kind).temporary {
                 return Err(BrokerError::PreconditionFailed(format!(
                     "cannot declare a server-named queue of type rabbit_{}_queue",
                     kind.name()
@@ -117,14 +118,14 @@ impl Broker {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
         arguments::check(kind, &spec.arguments, named)?;
         arguments::check_flags(kind, &spec.arguments, &self.flags)?;
-        if kind == QueueKind::Quorum {
+        if !Capabilities::of(kind).temporary {
             check_quorum_flags(spec, named)?;
         }
         self.check_deprecated(spec)?;
         self.check_queue_limit(&cx.vhost, &spec.name)?;
         self.check_dead_letter(cx, spec)?;
         arguments::warn(kind, &spec.arguments, named);
-        if kind == QueueKind::Quorum {
+        if Capabilities::of(kind).quorum_arguments {
             let policies = policy::merged(&self.metadata.queue_policies(&cx.vhost, &spec.name, kind));
             let config = policy::quorum_config(&spec.arguments, &policies, &Config::default());
             policy::warn_of_fallback(&config, &cx.vhost, &spec.name);
@@ -227,7 +228,9 @@ impl Broker {
         let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.leader_locator);
         let home = match locator {
             LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(),
-            LeaderLocator::ClientLocal if kind == QueueKind::Quorum && self.is_in_maintenance() => self.node_to_lead(),
+            LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.is_in_maintenance() => {
+                self.node_to_lead()
+            }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
         };
         let members = match kind {
@@ -244,8 +247,8 @@ impl Broker {
             arguments: bare(&spec.arguments),
             group: new_group(),
             home,
-            leader: (kind == QueueKind::Quorum).then_some(home),
-            machine_version: if kind == QueueKind::Quorum { self.version_for(&members) } else { 0 },
+            leader: Capabilities::of(kind).replicated.then_some(home),
+            machine_version: if Capabilities::of(kind).replicated { self.version_for(&members) } else { 0 },
             members,
             user: Arc::clone(user),
             created_ms: now_ms(),
@@ -347,7 +350,7 @@ impl Broker {
         self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
-        if queue.kind == QueueKind::Quorum && (if_unused || if_empty) {
+        if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {
             return Err(BrokerError::NotImplemented(format!(
                 "cannot delete queue '{name}' in vhost '{}': queue type quorum does not support if-unused and if-empty",
                 cx.vhost
@@ -425,34 +428,6 @@ impl Broker {
     /// The session of requests that no client session makes.
     pub fn nobody(&self) -> SessionRef {
         SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
-    }
-}
-
-/// The exclusive queues of a connection.
-#[derive(Debug, Default)]
-pub(crate) struct OwnQueues {
-    /// Some may be gone.
-    queues: Vec<Arc<QueueTarget>>,
-    /// With so many, those that are gone are forgotten.
-    look_at: usize,
-}
-
-impl OwnQueues {
-    /// Fewer are not looked through.
-    const FEW: usize = 16;
-
-    fn add(&mut self, queue: Arc<QueueTarget>, metadata: &Metadata) {
-        if self.queues.len() >= self.look_at.max(Self::FEW) {
-            self.queues.retain(|queue| metadata.has_queue(queue.group));
-            self.look_at = self.queues.len() * 2;
-        }
-        self.queues.push(queue);
-    }
-
-    /// Those that are still there.
-    fn left(mut self, metadata: &Metadata) -> Vec<Arc<QueueTarget>> {
-        self.queues.retain(|queue| metadata.has_queue(queue.group));
-        self.queues
     }
 }
 

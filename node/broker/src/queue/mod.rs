@@ -1,11 +1,11 @@
-//! Queues as sessions reach them.
+//! The queues that run on this node.
 
 pub mod classic;
+pub(crate) mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;
 pub(crate) mod hosts;
-pub mod links;
 pub(crate) mod policies;
-pub mod protocol;
 pub(crate) mod quarantine;
-mod wire;
+
+pub use crate::queue_rpc::{links, protocol};

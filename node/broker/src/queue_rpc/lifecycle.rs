@@ -7,7 +7,7 @@ use warren_metastore::projections::QueueTarget;
 use super::router::{QUEUE_TIMEOUT, QueueRouter};
 use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
+use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
 use crate::random::random_u64;
 
 /// A queue that does not reply to a probe within this time counts as alive.

@@ -11,9 +11,9 @@ use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
-use crate::queue::links::Links;
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
-use crate::session::registry::Sessions;
+use crate::queue_rpc::links::Links;
+use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+use crate::queue_rpc::registry::Sessions;
 
 /// How long an operation waits for a queue that has no leader.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,6 +29,16 @@ pub(crate) trait QueueLocator: Send + Sync {
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool;
 }
 
+/// The settings of the queues' clients: sessions and dead-letter workers.
+pub(crate) struct ClientSettings {
+    /// Default delivery acknowledgement timeout.
+    pub consumer_timeout_ms: Option<u64>,
+    /// Unconfirmed at-least-once dead letters per queue.
+    pub dead_letter_prefetch: u32,
+    /// Delay before a rejected or unroutable dead letter is retried.
+    pub dead_letter_retry: Duration,
+}
+
 /// What a session needs to reach any queue in the cluster.
 pub struct QueueRouter {
     pub(crate) me: NodeId,
@@ -37,6 +47,7 @@ pub struct QueueRouter {
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) entries: Arc<dyn EntryReader>,
+    pub(crate) settings: ClientSettings,
     pub(crate) locator: Arc<dyn QueueLocator>,
 }
 

@@ -6,7 +6,7 @@
 use warren_proto::ids::GroupId;
 
 use super::Session;
-use crate::queue::protocol::{QueueRequest, Settlement};
+use crate::queue_rpc::protocol::{QueueRequest, Settlement};
 
 /// A point in what a session has sent to one queue.
 #[derive(Debug, Clone, Copy)]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Session;
 use super::registry::{SessionEvent, Sessions};
-use crate::queue::protocol::{QueueEvent, QueueRequest, ToSession};
+use crate::queue_rpc::protocol::{QueueEvent, QueueRequest, ToSession};
 
 /// How long an ended session goes on resending what its queues have not applied.
 const LINGER: Duration = Duration::from_secs(60);

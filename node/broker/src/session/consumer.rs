@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::queue_client::ConsumerHandle;
-use crate::queue::protocol::{QueueItem, QueueRequest, ToQueue};
+use crate::queue_rpc::protocol::{QueueItem, QueueRequest, ToQueue};
 
 /// What a client asks of `basic.consume` and its likes.
 #[derive(Debug, Clone)]

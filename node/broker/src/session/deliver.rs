@@ -12,7 +12,7 @@ use super::Session;
 use super::consumer::{Resync, redeliver};
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
-use crate::queue::protocol::{Body, Delivery, QueueRequest, Settlement};
+use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
 
 /// Something that a session has for its client.
 #[derive(Debug)]

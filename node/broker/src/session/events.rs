@@ -7,7 +7,7 @@ use warren_proto::ids::GroupId;
 use super::Session;
 use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
-use crate::queue::protocol::{QueueEvent, QueueReply, ToSession};
+use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
 
 impl Session {
     /// Takes what a queue said. What it means for the client goes to `out`; confirms wait in

@@ -12,7 +12,7 @@ use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
 use crate::error::{BrokerError, no_queue};
-use crate::queue::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
+use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 
 impl Session {
     /// Takes one message (`basic.get`). With it, how many are ready behind it.
@@ -25,7 +25,7 @@ impl Session {
         self.next_correlation += 1;
         // A tag of its own for each get, so that asking again after a leader change gives the same message.
         let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
-        let default_timeout_ms = self.broker.config().consumer_timeout_ms;
+        let default_timeout_ms = self.broker.settings.consumer_timeout_ms;
         let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
         let (key, message, ready) = match self.broker.call_queue(self.me, target, request).await? {
             QueueReply::Got { key, message, ready } => (key, message, ready),

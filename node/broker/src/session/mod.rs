@@ -15,7 +15,6 @@ mod outstanding;
 mod prefetch;
 mod publish;
 pub mod queue_client;
-pub mod registry;
 mod retry;
 mod settle;
 mod subscribe;
@@ -33,8 +32,9 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use crate::error::BrokerError;
-use crate::node::Broker;
-use crate::queue::protocol::{QueueReply, QueueRequest, ToQueue};
+use crate::queue_rpc::protocol::{QueueReply, QueueRequest, ToQueue};
+pub use crate::queue_rpc::registry;
+use crate::queue_rpc::router::QueueRouter;
 use confirms::{Confirms, Token};
 use consumer::SessionConsumer;
 use queue_client::QueueClient;
@@ -50,7 +50,7 @@ pub use publish::PublishOptions;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
-    broker: Arc<Broker>,
+    broker: Arc<QueueRouter>,
     me: SessionRef,
     events: EventSender,
     clients: FxHashMap<GroupId, QueueClient>,
@@ -69,7 +69,7 @@ pub struct Session {
 
 impl Session {
     /// A session whose events go to `events`.
-    pub fn open(broker: &Arc<Broker>, events: EventSender) -> Self {
+    pub fn open(broker: &Arc<QueueRouter>, events: EventSender) -> Self {
         Session {
             broker: Arc::clone(broker),
             me: broker.sessions().register(events.clone()),
@@ -107,7 +107,7 @@ impl Session {
 
     /// The session's client of a queue, which is then flushed by the next [`flush`](Self::flush).
     fn client<'a>(
-        broker: &Broker,
+        broker: &QueueRouter,
         clients: &'a mut FxHashMap<GroupId, QueueClient>,
         dirty: &mut Vec<GroupId>,
         me: SessionRef,

@@ -4,7 +4,7 @@ use super::Session;
 use super::consumer::SessionConsumer;
 use super::queue_client::QueueClient;
 use crate::feature_flags::Feature;
-use crate::queue::protocol::QueueRequest;
+use crate::queue_rpc::protocol::QueueRequest;
 
 impl Session {
     /// Limits the unacknowledged deliveries of all consumers of classic queues together, running ones included; 0 is

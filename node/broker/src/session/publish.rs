@@ -10,7 +10,7 @@ use super::Session;
 use super::confirms::{Resolved, Token, Unroutable};
 use super::queue_client::QueueClient;
 use crate::error::BrokerError;
-use crate::queue::protocol::{EnqueueOutcome, QueuedMessage};
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
 use crate::route::Route;
 
 /// What a publisher wants to hear about a message.

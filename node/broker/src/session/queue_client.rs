@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queues::{MsgIds, Run};
 
-use crate::queue::protocol::{EnqueueOutcome, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue};
+use crate::capabilities::Capabilities;
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue};
 
 /// Requests without an answer after which the session reports itself blocked (`quorum_queue.commands_soft_limit`).
 /// Everything that one read of the socket gives a queue is one request.
@@ -156,7 +156,7 @@ impl QueueClient {
 
     /// The leader this client last heard of. Of a classic queue there is only one that can be.
     pub fn leader(&self) -> Option<NodeId> {
-        self.leader.or_else(|| (self.target.kind == QueueKind::Classic).then_some(self.target.home))
+        self.leader.or_else(|| (!Capabilities::of(self.target.kind).replicated).then_some(self.target.home))
     }
 
     /// A node delivers for this queue; it leads, unless another is known to.

@@ -9,7 +9,7 @@ use super::consumer::SessionConsumer;
 use super::queue_client::QueueClient;
 use super::unacked::{Unacked, UnknownTag};
 use super::window::SharedWindow;
-use crate::queue::protocol::Settlement;
+use crate::queue_rpc::protocol::Settlement;
 
 impl Session {
     /// Deliveries that the client has not answered.

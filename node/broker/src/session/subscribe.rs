@@ -15,7 +15,7 @@ use super::queue_client::ConsumerHandle;
 use super::{Session, unexpected};
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, no_queue};
-use crate::queue::protocol::{QueueReply, QueueRequest};
+use crate::queue_rpc::protocol::{QueueReply, QueueRequest};
 
 impl Session {
     /// Consumers that were not cancelled.
@@ -63,7 +63,7 @@ impl Session {
             user: spec.user,
             // What counts as acknowledged once it is sent is never answered late.
             timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
-            default_timeout_ms: self.broker.config().consumer_timeout_ms,
+            default_timeout_ms: self.broker.settings.consumer_timeout_ms,
         };
         let number = self.consumers.insert(SessionConsumer {
             group: target.group,

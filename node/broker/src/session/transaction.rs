@@ -14,7 +14,7 @@ use super::queue_client::QueueClient;
 use super::settle::settle_one;
 use super::unacked::Unacked;
 use crate::error::BrokerError;
-use crate::queue::protocol::{QueuedMessage, Settlement};
+use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;
 
 /// Bytes that a commit publishes between two checks for back-pressure: about one read of a socket.

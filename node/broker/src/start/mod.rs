@@ -211,7 +211,7 @@ impl Boot {
             exclusive: parking_lot::Mutex::default(),
             config,
         });
-        broker.dead_letters().connect(Arc::downgrade(&broker));
+        broker.dead_letters().connect(Arc::downgrade(&broker.router));
         broker.flags.connect(broker.metadata.clone(), Box::new(Arc::clone(&broker.hosts)));
         broker.member.register_calls(&calls);
         broker.metadata.register_calls(&calls);

@@ -19,7 +19,7 @@ use crate::queue::group::GroupContext;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
 use crate::queue::quarantine::Quarantine;
-use crate::queue_rpc::router::QueueRouter;
+use crate::queue_rpc::router::{ClientSettings, QueueRouter};
 
 /// What queues report to background tasks.
 pub(super) struct QueueReports {
@@ -97,6 +97,11 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         metadata: boot.metadata.clone(),
         flags: Arc::clone(&boot.flags),
         entries,
+        settings: ClientSettings {
+            consumer_timeout_ms: boot.config.consumer_timeout_ms,
+            dead_letter_prefetch: boot.config.dead_letter_prefetch,
+            dead_letter_retry: boot.config.dead_letter_retry,
+        },
         locator: hosts.clone(),
     })
 }

@@ -22,7 +22,7 @@ use warren_raft::transport::{Lane, Transport};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::wire;
 use crate::metadata::Metadata;
-use crate::session::registry::Sessions;
+use crate::queue_rpc::registry::Sessions;
 
 /// Bytes of one frame after which a new one is begun.
 const FRAME_BYTES: usize = 2 << 20;

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
-use crate::queue::protocol::{QueueEvent, ToSession};
+use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
 /// Something that a connection has to hand to one of its sessions, or to all.
 #[derive(Debug)]
@@ -409,7 +409,7 @@ mod tests {
     use warren_proto::ids::Reference;
 
     use super::*;
-    use crate::queue::protocol::{Body, Delivery};
+    use crate::queue_rpc::protocol::{Body, Delivery};
 
     const SESSION: SessionRef = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
     const GROUP: GroupId = GroupId(7);
