@@ -227,9 +227,9 @@ impl Broker {
         let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
         let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.leader_locator);
         let home = match locator {
-            LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(),
+            LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(kind),
             LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.is_in_maintenance() => {
-                self.node_to_lead()
+                self.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
         };
@@ -261,9 +261,9 @@ impl Broker {
         self.metadata.projections().peek().queue_count() >= MANY_QUEUES
     }
 
-    /// The running node in service that leads the fewest queues, this one where it is no worse than the others; any of them
-    /// where there are many queues.
-    fn node_to_lead(&self) -> NodeId {
+    /// The running node in service that leads the fewest queues of that type, this one where it is no worse than the others;
+    /// any of them where there are many queues.
+    fn node_to_lead(&self, kind: QueueKind) -> NodeId {
         let (nodes, away) = (self.metadata.nodes(), self.nodes_in_maintenance());
         let serves = |id: &NodeId| self.links.is_up(*id) && !away.contains(id);
         let running: Vec<NodeId> = nodes.iter().map(|n| n.id).filter(serves).collect();
@@ -271,7 +271,7 @@ impl Broker {
             return running.get((random_u64() % running.len().max(1) as u64) as usize).copied().unwrap_or(self.me);
         }
         let mut leaders: HashMap<NodeId, usize> = HashMap::new();
-        for target in self.metadata.projections().load().queues() {
+        for target in self.metadata.projections().load().queues().filter(|target| target.kind == kind) {
             if let Some(leader) = self.leader_of(target).or_else(|| target.record().leader) {
                 *leaders.entry(leader).or_default() += 1;
             }
