@@ -3,6 +3,7 @@
 mod alarms;
 mod backlog;
 mod boot;
+mod broker_model;
 mod busy_channels;
 mod channels;
 mod classic;
@@ -26,6 +27,7 @@ mod many_definitions;
 mod many_queues;
 mod members;
 mod membership;
+mod message_safety;
 mod metadata_deaths;
 mod metadata_tree;
 mod minority;

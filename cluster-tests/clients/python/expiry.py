@@ -5,6 +5,9 @@ import time
 import scenario
 from quorum_queue import Queues, deaths, refused
 
+# A passive declare renews the expiry, so polling has to be slower than that.
+PAST_EXPIRY = 2
+
 
 def body(run):
     q = Queues(run)
@@ -14,6 +17,7 @@ def body(run):
     an_expiration_must_be_a_number(run)
     an_unused_queue_goes(run, q)
     a_used_queue_stays(run, q)
+    a_delay_queue_that_is_redeclared_loses_nothing(q)
 
 
 def dead_letter_queue(q, stem):
@@ -78,7 +82,7 @@ def an_unused_queue_goes(run, q):
         time.sleep(0.25)
         q.channel.basic_get(queue)
     run.check("basic.get keeps it", q.exists(queue))
-    run.check("then it goes", scenario.eventually(lambda: not q.exists(queue), 15))
+    run.check("then it goes", scenario.eventually(lambda: not q.exists(queue), 30, PAST_EXPIRY))
 
 
 def a_used_queue_stays(run, q):
@@ -90,7 +94,15 @@ def a_used_queue_stays(run, q):
         channel.connection.process_data_events(time_limit=0.2)
     run.check("a consumer keeps it", q.exists(queue))
     channel.basic_cancel(tag)
-    run.check("without one it goes", scenario.eventually(lambda: not q.exists(queue), 15))
+    run.check("without one it goes", scenario.eventually(lambda: not q.exists(queue), 30, PAST_EXPIRY))
+
+
+def a_delay_queue_that_is_redeclared_loses_nothing(q):
+    dlx, due = dead_letter_queue(q, "delay")
+    for n in range(12):
+        q.publish(q.new("later", {"x-message-ttl": 1000, "x-expires": 3000, "x-dead-letter-exchange": dlx}), n)
+        q.connection.sleep(0.4)
+    q.becomes("all delayed messages arrive", due, 12)
 
 
 if __name__ == "__main__":

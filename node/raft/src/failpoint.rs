@@ -15,6 +15,8 @@
 //! | `meta.project` | before a change of the metadata reaches the read models | they miss it |
 //! | `ff.enable` | before a feature flag is enabled on this node | that fails |
 //! | `queue.confirm` | before a publisher is told what became of its messages | it is not told |
+//! | `queue.event` | when an event of another node's queue arrives | it is dropped |
+//! | `queue.expire` | before an expired quorum queue is reported for deletion | it is reported later |
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |
 
 #[cfg(feature = "failpoints")]

@@ -150,6 +150,7 @@ impl Links {
     /// An event for a session of this node. A session that is gone is reported back, so that no queue keeps consumers
     /// or deliveries for one, whatever was lost on the way before.
     fn arrived(&self, from: NodeId, to: ToSession) {
+        warren_raft::failpoint!("queue.event", ());
         if self.sessions.contains(to.session) {
             self.sessions.dispatch(to);
         } else {

@@ -114,6 +114,7 @@ impl QuorumMachine {
             self.append(if undecided { &Command::Expire } else { &Command::Continue }, out);
         } else {
             self.unused_said_at = cx.now_ms;
+            warren_raft::failpoint!("queue.expire", ());
             let _ = self.context.unused.send((cx.group, std::time::Instant::now()));
         }
     }
