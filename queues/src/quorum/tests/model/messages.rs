@@ -47,7 +47,9 @@ impl Model {
         let highest = self.ready.iter().map(|(priority, _)| *priority).max()?;
         let mut at = self.ready.iter().position(|(priority, _)| *priority == highest)?;
         if !self.mv2() || self.fair {
-            let normal = self.ready.iter().position(|(priority, _)| *priority < 5);
+            // Messages from before fair mode began keep their lanes.
+            let lane = self.ready.iter().map(|(priority, _)| *priority).filter(|priority| *priority < 5).max();
+            let normal = self.ready.iter().position(|(priority, _)| Some(*priority) == lane);
             // The list is in the order of arrival: the one further to the front is older.
             if let Some(normal) = normal.filter(|normal| self.turn == 2 && *normal < at) {
                 at = normal;
