@@ -96,6 +96,7 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     let queues = broker.metadata().projections().load().queues().count();
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
     dead_letters(&mut page, broker);
+    classic_store(&mut page, broker);
     alarms(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();
     page.family("rabbitmq_process_resident_memory_bytes", "Memory of the process.", one(resident));
@@ -145,6 +146,15 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
         "Dead-lettered messages that all of their targets have confirmed.",
         [(labels(Treatment::AtLeastOnce.name()), dead.confirmed())],
     );
+    let drops = dead.drops().counts().map(|(cause, count)| (format!("{{cause=\"{cause}\"}}"), count));
+    page.family("warren_dead_letters_dropped_total", "Dead-lettered messages that were dropped, by cause.", drops);
+}
+
+fn classic_store(page: &mut Page, broker: &Broker) {
+    let stats = broker.classic().store_stats();
+    page.family("warren_classic_store_disk_bytes", "Size of the classic queues' segments.", one(stats.disk_bytes));
+    page.family("warren_classic_store_live_bytes", "Segment bytes that still hold messages.", one(stats.live_bytes));
+    page.family("warren_classic_store_memory_bytes", "Classic queue messages in memory.", one(stats.memory_bytes));
 }
 
 fn of_peers(page: &mut Page, broker: &Broker) {

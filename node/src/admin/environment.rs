@@ -151,6 +151,7 @@ fn limits(settings: &Settings) -> Row {
         ),
         ("metadata_store.visibility_wait", json!(millis(settings.metadata.visibility_wait))),
         ("metadata_store.voter_replacement_after", json!(millis(settings.metadata.voter_replacement))),
+        ("classic_queue.fsync", json!(settings.queues.classic_fsync)),
         ("raft.disk_stall_timeout", json!(millis(settings.disk_stall))),
     ])
 }

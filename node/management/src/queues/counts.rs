@@ -33,6 +33,8 @@ pub struct QueueCounts {
     pub memory: u64,
     pub publishers: u64,
     pub consumers: usize,
+    pub single_active_consumer_tag: Option<String>,
+    pub single_active_consumer_pid: Option<Pid>,
     #[serde(flatten)]
     pub quorum: Option<QuorumCounts>,
 }
@@ -54,8 +56,6 @@ pub struct QuorumCounts {
     pub message_bytes_dlx: u64,
     #[serde(serialize_with = "limit_or_unlimited")]
     pub delivery_limit: Option<u32>,
-    pub single_active_consumer_tag: Option<String>,
-    pub single_active_consumer_pid: Option<Pid>,
 }
 
 /// A consumer.
@@ -83,39 +83,41 @@ impl QueueCounts {
         let messages = stats.ready + stats.unacknowledged + stats.delayed + stats.dead;
         let bytes = stats.ready_bytes + stats.unacknowledged_bytes + stats.delayed_bytes + stats.dead_bytes;
         let counted = |status| is_active(status) || status == ConsumerStatus::Waiting;
+        let single = stats.consumers.iter().find(|consumer| consumer.status == ConsumerStatus::SingleActive);
         let common = QueueCounts {
             messages,
             messages_ready: stats.ready,
             messages_unacknowledged: stats.unacknowledged,
-            messages_persistent: messages,
+            messages_persistent: messages.saturating_sub(stats.transient),
             message_bytes: bytes,
             message_bytes_ready: stats.ready_bytes,
             message_bytes_unacknowledged: stats.unacknowledged_bytes,
-            message_bytes_persistent: bytes,
+            message_bytes_persistent: bytes.saturating_sub(stats.transient_bytes),
             publishers: stats.publishers,
             consumers: stats.consumers.iter().filter(|consumer| counted(consumer.status)).count(),
+            single_active_consumer_tag: single.map(tag),
+            single_active_consumer_pid: single.map(|consumer| channel_pid(broker, consumer)),
             ..QueueCounts::default()
         };
         match kind {
             QueueKind::Classic => QueueCounts {
-                messages_ready_ram: stats.ready,
-                messages_unacknowledged_ram: stats.unacknowledged,
-                messages_ram: messages,
-                message_bytes_ram: bytes,
-                memory: bytes,
+                messages_ready_ram: stats.in_memory.min(stats.ready),
+                messages_unacknowledged_ram: stats.in_memory.saturating_sub(stats.ready).min(stats.unacknowledged),
+                messages_ram: stats.in_memory,
+                message_bytes_ram: stats.memory_bytes,
+                memory: stats.memory_bytes,
                 ..common
             },
             // Bodies are in the log, not in memory.
-            QueueKind::Quorum => QueueCounts { quorum: Some(QuorumCounts::new(broker, stats)), ..common },
+            QueueKind::Quorum => QueueCounts { quorum: Some(QuorumCounts::new(stats)), ..common },
         }
     }
 }
 
 impl QuorumCounts {
-    fn new(broker: &Broker, stats: &QueueStats) -> Self {
+    fn new(stats: &QueueStats) -> Self {
         let high: u64 =
             stats.by_priority.iter().filter(|(priority, _)| *priority >= HIGH_PRIORITY).map(|(_, n)| n).sum();
-        let single = stats.consumers.iter().find(|consumer| consumer.status == ConsumerStatus::SingleActive);
         QuorumCounts {
             messages_ready_high: high,
             messages_ready_normal: stats.ready.saturating_sub(high + stats.returned),
@@ -128,8 +130,6 @@ impl QuorumCounts {
             messages_dlx: stats.dead,
             message_bytes_dlx: stats.dead_bytes,
             delivery_limit: stats.delivery_limit,
-            single_active_consumer_tag: single.map(tag),
-            single_active_consumer_pid: single.map(|consumer| channel_pid(broker, consumer)),
         }
     }
 }
