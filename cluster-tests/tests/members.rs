@@ -133,6 +133,7 @@ fn queues_grow_shrink_and_are_rebalanced() {
     let leaders = rows(&cluster[1], &["rebalance", "quorum"]);
     let counts: Vec<u64> = leaders.iter().filter_map(|r| r["Number of quorum queue leaders"].as_u64()).collect();
     assert_eq!(counts, [4, 4, 4], "{leaders:?}");
+    assert!(rows(&cluster[1], &["force_checkpoint", "--queue-pattern", "true"]).is_empty(), "no name contains `true`");
     let checked = rows(&cluster[1], &["force_checkpoint", "--queue-pattern", "^a1$"]);
     assert!(checked.len() == 1 && checked[0]["result"] == "ok", "{checked:?}");
 
