@@ -115,7 +115,7 @@ impl QuorumMachine {
                     self.awaited.push_back(AwaitedEntry { index, term, replies });
                 }
                 let staged = std::mem::take(&mut self.staged_publishes);
-                if self.context.confirm_on_append {
+                if cfg!(feature = "fault-injection") && self.context.confirm_on_append {
                     self.confirm_appended(&staged, cx);
                 }
             }
