@@ -6,6 +6,7 @@ use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
 use super::{Made, Run, name, named_binding, vhost_of};
+use crate::capabilities::Capabilities;
 use crate::definitions::document;
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
 use crate::field_json;
@@ -110,7 +111,7 @@ impl Run<'_> {
             None if asked.is_some() => QueueKind::Classic,
             None => self.broker.default_kind(vhost, &spec),
         };
-        if kind == QueueKind::Quorum && spec.arguments.get("x-queue-type").is_none() {
+        if arguments::needs_type_argument(kind) && spec.arguments.get("x-queue-type").is_none() {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
         let idle = arguments::not_yet(kind, &spec.arguments);
@@ -122,7 +123,7 @@ impl Run<'_> {
             return left_out(error.to_string());
         }
         arguments::check(kind, &spec.arguments, named).map_err(|error| error.to_string())?;
-        if kind == QueueKind::Quorum {
+        if !Capabilities::of(kind).temporary {
             check_quorum_flags(&spec, named).map_err(|error| error.to_string())?;
         }
         self.broker.check_deprecated(&spec).map_err(|error| error.to_string())?;
