@@ -26,6 +26,7 @@ mod pid;
 pub mod policies;
 mod process;
 mod progress;
+pub mod prune;
 pub mod queues;
 pub mod rebalance;
 pub mod topology;

@@ -173,6 +173,12 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "purge_queue" => queues::purge(broker, request).await,
         "delete_queue" => queues::delete(broker, request).await,
 
+        // For `warren migrate`.
+        "prune_queue" => reply(management::prune::queue(broker, OPERATOR, vhost, arg("name")?, timeout).await),
+        "prune_exchange" => reply(management::prune::exchange(broker, OPERATOR, vhost, arg("name")?).await),
+        "prune_binding" => reply(management::prune::binding(broker, OPERATOR, vhost, json!(request.args)).await),
+        "prune_vhost" => reply(management::prune::vhost(broker, OPERATOR, arg("name")?).await),
+
         // Replicas.
         "quorum_status" => rows(groups::quorum_status(broker, &*queue()?, timeout).await?),
         "add_member" => reply(members::add(broker, OPERATOR, &*queue()?, arg("member")?, queues::role(request)?).await),

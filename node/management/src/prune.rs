@@ -1,0 +1,89 @@
+//! Deletions for `warren migrate`. It decides from exported definitions, so these refuse to destroy what an export does
+//! not show: messages, consumers and exclusive queues. Each check comes just before its deletion; the two are not atomic.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+use warren_broker::operations::admin::DeleteConditions;
+use warren_broker::{Broker, field_json};
+use warren_metastore::records::{Binding, DeleteExchange, DestinationKind, Exchange};
+
+use crate::{Actor, Code, Error, Result, vhosts};
+
+/// A binding as definitions have it.
+#[derive(Debug, Deserialize)]
+struct ExportedBinding {
+    source: String,
+    destination_type: String,
+    destination: String,
+    routing_key: String,
+    arguments: Value,
+}
+
+/// Deletes a queue that has no consumers, and no messages in any state.
+pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, timeout: Duration) -> Result<()> {
+    actor.require_administrator()?;
+    let queue = broker.existing_queue(vhost, name)?;
+    let stats = broker.queue_stats(&queue, timeout).await;
+    let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
+    if stats.ready + stats.unacknowledged + stats.delayed + stats.dead > 0 {
+        return Err(Error::new(Code::Invalid, "it has messages"));
+    }
+    broker.delete_queue_as(actor, vhost, name, DeleteConditions { if_empty: true, if_unused: true }, timeout).await?;
+    Ok(())
+}
+
+/// Deletes an exchange and its bindings, unless one leads to an exclusive queue.
+pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str) -> Result<()> {
+    actor.require_administrator()?;
+    if name.is_empty() || name.starts_with("amq.") {
+        return Err(Error::new(Code::Invalid, "it is built in"));
+    }
+    let metadata = broker.metadata();
+    if Exchange::get(&metadata.tree(), vhost, name)?.is_none() {
+        return Ok(());
+    }
+    let is_exclusive = |binding: &Binding| {
+        binding.destination_kind == DestinationKind::Queue
+            && metadata.queue(vhost, &binding.destination).is_some_and(|queue| queue.exclusive_owner.is_some())
+    };
+    if Binding::list_from(&metadata.tree(), vhost, name)?.iter().any(is_exclusive) {
+        return Err(Error::new(Code::Invalid, "an exclusive queue is bound to it"));
+    }
+    metadata.write(Exchange::delete(vhost, name, DeleteExchange::Always)).await?;
+    tracing::info!(%actor, exchange = name, vhost, "exchange deleted");
+    Ok(())
+}
+
+/// Deletes the binding that an export shows with these fields.
+pub async fn binding(broker: &Broker, actor: &Actor, vhost: &str, fields: Value) -> Result<()> {
+    actor.require_administrator()?;
+    let ExportedBinding { source, destination_type, destination, routing_key, arguments } =
+        serde_json::from_value(fields).map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
+    let kind = match destination_type.as_str() {
+        "queue" => DestinationKind::Queue,
+        "exchange" => DestinationKind::Exchange,
+        _ => return Err(Error::new(Code::Invalid, "destination_type must be queue or exchange")),
+    };
+    let mut found = Binding::list_between(&broker.metadata().tree(), vhost, &source, kind, &destination)?;
+    found.retain(|one| *one.key == *routing_key.as_bytes() && field_json::encoded(&one.arguments) == arguments);
+    match found.as_slice() {
+        [] => {}
+        [binding] => {
+            broker.metadata().write(binding.delete()).await?;
+            tracing::info!(%actor, source, destination, routing_key, vhost, "binding deleted");
+        }
+        _ => return Err(Error::new(Code::Invalid, "a client has made it too, with other argument types")),
+    }
+    Ok(())
+}
+
+/// Deletes a virtual host that has no queues.
+pub async fn vhost(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
+    actor.require_administrator()?;
+    if broker.metadata().projections().load().vhost(name).is_some_and(|vhost| vhost.queue_count() > 0) {
+        return Err(Error::new(Code::Invalid, "it has queues"));
+    }
+    vhosts::delete(broker, actor, name).await
+}
