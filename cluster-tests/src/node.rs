@@ -157,7 +157,7 @@ impl Node {
     }
 
     /// A command with the node's environment and nothing inherited that would change its meaning.
-    fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();

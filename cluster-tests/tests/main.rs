@@ -30,6 +30,7 @@ mod membership;
 mod message_safety;
 mod metadata_deaths;
 mod metadata_tree;
+mod migrate;
 mod minority;
 mod node_deaths;
 mod old_message;

@@ -15,7 +15,7 @@ function __warren_verbs
     end
     $tool autocomplete -- (commandline -ct) 2>/dev/null
 end
-complete -c warren -n 'test (count (commandline -opc)) -eq 1' -f -a 'server ctl diagnostics queues upgrade perf'
+complete -c warren -n 'test (count (commandline -opc)) -eq 1' -f -a 'server ctl diagnostics queues upgrade migrate perf'
 for tool in warren rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade
     complete -c $tool -f -a '(__warren_verbs)'
 end

@@ -10,6 +10,8 @@ use warren_management::Code;
 pub enum Exit {
     /// Success; a check that passed.
     Ok = 0,
+    /// `warren migrate` completed with warnings, or found differences.
+    Warnings = 1,
     /// Wrong arguments, options, columns, command or formatter.
     Usage = 64,
     /// A bad argument value, an object that does not exist, an unreadable file, a failed authentication.

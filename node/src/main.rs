@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `warren server`, `rabbitmq-server` | [`server`] |
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; answered by [`admin`] |
+//! | `warren migrate` | [`warren_migrate`], through [`cli::migrate`] |
 //! | `warren perf` | [`warren_perf`] |
 
 #[macro_use]
@@ -50,6 +51,9 @@ enum Command {
     /// Generates load on any broker
     #[command(subcommand)]
     Perf(Perf),
+    /// Moves definitions from RabbitMQ
+    #[command(subcommand)]
+    Migrate(Box<warren_migrate::Command>),
     /// Operates a running node
     #[command(disable_help_flag = true)]
     Ctl(Words),
@@ -112,6 +116,7 @@ fn run() -> Exit {
             Command::Server(options) => server::run(options),
             Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(options)),
             Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
+            Command::Migrate(command) => cli::migrate::run(&command),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
             Command::Queues(Words { words }) => cli::run(Tool::Queues, words),

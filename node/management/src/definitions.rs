@@ -15,6 +15,9 @@ use crate::{Actor, Code, Error, Progress, Result};
 /// Chunks of an export that are buffered for a slow reader.
 const BUFFERED_CHUNKS: usize = 4;
 
+/// The start of the error for an object that an import stopped at. `warren migrate` matches on it.
+pub const IMPORT_FAILED: &str = "Failed to import definitions: ";
+
 /// The result of an import.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct ImportSummary {
@@ -71,7 +74,7 @@ pub async fn import(
     };
     let imported = imported.map_err(|error| {
         let code = if error.timed_out { Code::Timeout } else { Code::Unavailable };
-        Error::new(code, format!("Failed to import definitions: {error}"))
+        Error::new(code, format!("{IMPORT_FAILED}{error}"))
     })?;
     if let Some(hash) = hash {
         broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, hash.into())).await?;

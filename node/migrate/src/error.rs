@@ -5,6 +5,21 @@ use std::path::PathBuf;
 
 use crate::TargetError;
 
+/// How a command ended, and its exit status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// Complete.
+    Ok = 0,
+    /// Completed with warnings, or found differences.
+    Warnings = 1,
+    /// Wrong arguments.
+    Usage = 64,
+    /// The input was refused.
+    Refused = 65,
+    /// A cluster or an output file failed.
+    Failed = 69,
+}
+
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
@@ -59,10 +74,9 @@ impl Error {
         Error::Usage { option, problem: problem.into() }
     }
 
-    /// The exit status, from sysexits.h.
-    pub fn status(&self) -> u8 {
+    pub fn status(&self) -> Status {
         match self {
-            Error::Usage { .. } => 64,
+            Error::Usage { .. } => Status::Usage,
             Error::Read { .. }
             | Error::NotMnesia(_)
             | Error::NoMetadata(_)
@@ -74,8 +88,10 @@ impl Error {
             | Error::Unauthorized { .. }
             | Error::Document { .. }
             | Error::Conflicts(_)
-            | Error::OtherCluster(_) => 65,
-            Error::Write { .. } | Error::Fetch { .. } | Error::Rejected(_) | Error::Random(_) | Error::Target(_) => 69,
+            | Error::OtherCluster(_) => Status::Refused,
+            Error::Write { .. } | Error::Fetch { .. } | Error::Rejected(_) | Error::Random(_) | Error::Target(_) => {
+                Status::Failed
+            }
         }
     }
 }

@@ -19,4 +19,5 @@ mod tests;
 
 pub use cli::{Command, Console, TargetOptions};
 pub use definitions::Kind;
+pub use error::Status;
 pub use sync::{Target, TargetError};

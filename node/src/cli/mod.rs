@@ -11,6 +11,7 @@ mod definitions;
 mod document;
 mod format;
 mod limits;
+pub mod migrate;
 mod own;
 #[cfg(test)]
 mod reference;

@@ -9,7 +9,7 @@ use super::destination::{Destination, seconds, take_cluster_id};
 use super::{Console, TargetOptions};
 use crate::Target;
 use crate::definitions::{Key, Kind, Transform, diff};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Status};
 use crate::http::{Source, SourceOptions};
 use crate::progress::Progress;
 use crate::report::Report;
@@ -114,8 +114,7 @@ pub struct DiffOptions {
 }
 
 impl DiffOptions {
-    /// Returns the exit status: 1 if anything differs.
-    pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>) -> Result<u8> {
+    pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>) -> Result<Status> {
         let source = Source::new(&self.source, self.target.timeout)?.fetch()?;
         let mut source = self.transform.apply(source, &mut Report::default())?;
         take_cluster_id(&mut source);
@@ -129,6 +128,6 @@ impl DiffOptions {
             differences += 1;
         }
         console.note(&format!("{} objects in the source, {differences} differences", source.len()));
-        Ok(u8::from(differences > 0))
+        Ok(if differences > 0 { Status::Warnings } else { Status::Ok })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Console;
 use crate::definitions::{Definitions, Key, Kind, diff, document, normalize, obfuscate};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Status};
 use crate::progress::{self, Progress};
 use crate::report::Report;
 use crate::sync::{self, OnConflict, Placement, Plan};
@@ -80,7 +80,7 @@ impl Destination {
         &self,
         console: &mut Console<'_>,
         work: impl FnOnce(&mut Console<'_>, &mut Report) -> Result<()>,
-    ) -> Result<u8> {
+    ) -> Result<Status> {
         if self.report.is_some() && self.report == self.out {
             return Err(Error::usage("--report", "names the same file as --out"));
         }
@@ -100,7 +100,7 @@ impl Destination {
             })
         });
         let incomplete = report.import.is_some_and(|stats| stats.not_imported > 0);
-        result.and(saved).map(|()| u8::from(incomplete || report.warning_count() > 0))
+        result.and(saved).map(|()| if incomplete || report.warning_count() > 0 { Status::Warnings } else { Status::Ok })
     }
 
     pub(super) fn deliver(

@@ -11,7 +11,7 @@ pub use console::Console;
 pub use destination::TargetOptions;
 
 use crate::Target;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Status};
 
 /// The subcommands of `warren migrate`.
 #[derive(clap::Subcommand)]
@@ -41,14 +41,14 @@ impl Command {
 
     /// Runs the command and returns its exit status. `target` is used only with `--to`. A message on `stop` ends
     /// `--follow` after the current poll.
-    pub fn run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> u8 {
+    pub fn run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Status {
         self.try_run(target, stop, console).unwrap_or_else(|error| {
             console.note(&format!("Error: {error}"));
             error.status()
         })
     }
 
-    fn try_run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<u8> {
+    fn try_run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<Status> {
         // Checked here because clap would print the value, with any password in it.
         if self.target().to.as_ref().is_some_and(|node| node.contains('/')) {
             return Err(Error::usage("--to", "expected a node name, as for `warren ctl -n`, not a URL"));
@@ -58,7 +58,9 @@ impl Command {
                 options.check_outputs()?;
                 options.destination.reported(console, |console, report| options.run(target, console, report))
             }
-            Command::Definitions(options) if options.follow => options.follow(target, stop, console).map(|()| 0),
+            Command::Definitions(options) if options.follow => {
+                options.follow(target, stop, console).map(|()| Status::Ok)
+            }
             Command::Definitions(options) => {
                 options.destination.reported(console, |console, report| options.run(target, console, report))
             }
