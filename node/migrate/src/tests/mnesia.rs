@@ -49,7 +49,7 @@ fn every_table_is_what_mnesia_itself_loads_and_the_directory_is_untouched() {
 fn the_definitions_are_the_durable_part_of_rabbitmqs_export() {
     for name in ["3.10-clean", "3.12-killed", "3.13-killed"] {
         let fixture = Fixture::new(name);
-        let mut read = fixture.run("--out - --keep-ha-keys --keep-obsolete-arguments --keep-cluster-id").definitions();
+        let read = fixture.run("--out - --keep-ha-keys --keep-obsolete-arguments --keep-cluster-id").definitions();
         // RabbitMQ exports the decimal 314.15 as 2.31415, and a void as a string.
         let text = String::from_utf8(fixture.read("definitions.json")).unwrap();
         let text = text.replace("2.31415", "314.15").replace(r#""void": "undefined""#, r#""void": null"#);
@@ -57,8 +57,6 @@ fn the_definitions_are_the_durable_part_of_rabbitmqs_export() {
         let transient = |key: &Key| all.get(key).is_some_and(|body| body["durable"] == false);
         let mut exported = all.clone();
         exported.retain(|key, _| !transient(key) && !key.parents().iter().any(transient));
-        // It also exports no internal exchanges.
-        read.retain(|key, body| body["internal"] != true || exported.contains_key(key));
         assert_eq!(diff::all(&exported, &read).collect::<Vec<_>>(), [""; 0], "{name}");
     }
 }
