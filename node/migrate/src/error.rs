@@ -30,7 +30,10 @@ pub enum Error {
     Read { path: PathBuf, source: io::Error },
     #[error("cannot write {path:?}: {source}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("{0:?} has no schema.DAT; name a disc node's directory, such as /var/lib/rabbitmq/mnesia/rabbit@HOST")]
+    #[error(
+        "{0:?} has no schema.DAT; name a disc node's directory, such as /var/lib/rabbitmq/mnesia/rabbit@HOST \
+         (with Khepri there is none: export definitions from a running node instead)"
+    )]
     NotMnesia(PathBuf),
     #[error(
         "{0:?} has no virtual hosts: it is corrupt, was reset, or its metadata is in Khepri; \
