@@ -4,9 +4,13 @@
 //! the typed layer that everything above uses (`Queue::get`, `Binding::put`, never a path), and [`projections`] the
 //! read models that each node keeps for routing and permission checks. [`export`] writes the tree as text and reads it
 //! back, [`subscription`] lets others follow its changes. All of it is pure: no I/O, no clock, no runtime.
+//!
+//! [`legacy`] holds the same tree as rows of the legacy store, and [`migration`] moves those into the Raft group.
 
 pub mod export;
+pub mod legacy;
 pub mod machine;
+pub mod migration;
 pub mod projections;
 pub mod records;
 pub mod subscription;

@@ -28,6 +28,7 @@ pub use command::{Request, RequestId, Write, encode_dedup_ack, encode_drop_dedup
 pub use dedup::MAX_DEDUPS;
 use dedup::{Dedups, Remembered};
 pub use snapshot::RestoreError;
+pub(crate) use snapshot::{encode_node, take_node};
 
 use crate::tree::{Changes, Edit, KeepWhile, MAX_OPS, MetaError, Op, OpResult, Report, Touched, Tree, regexes, run};
 
@@ -129,6 +130,11 @@ impl Machine {
     /// An empty tree.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// A machine that continues from `tree`, whose revisions are at most `applied`.
+    pub(crate) fn with_tree(tree: Tree, applied: Reference, version: MachineVersion) -> Self {
+        Machine { tree, dedups: Dedups::default(), applied, version }
     }
 
     /// A handle to the tree as it is now.

@@ -116,6 +116,14 @@ fn put_node(depth: u8, component: Option<&Component>, node: &Node, out: &mut Vec
     if let Some(component) = component {
         component.encode(out);
     }
+    encode_node(node, out);
+    for (component, child) in node.children() {
+        put_node(depth + 1, Some(component), child, out);
+    }
+}
+
+/// Encodes a node without its name and children.
+pub(crate) fn encode_node(node: &Node, out: &mut Vec<u8>) {
     let keep = match &node.keep {
         Keep::Always => 0,
         Keep::Placeholder => PLACEHOLDER,
@@ -133,9 +141,6 @@ fn put_node(depth: u8, component: Option<&Component>, node: &Node, out: &mut Vec
     out.put_u64_le(node.mod_revision.0);
     if let Keep::While(keep) = &node.keep {
         put_bytes(&encode::keep_while(keep).encode_to_vec(), out);
-    }
-    for (component, child) in node.children() {
-        put_node(depth + 1, Some(component), child, out);
     }
 }
 
@@ -177,7 +182,7 @@ type Conditions<'a> = (&'a [u8], Option<Arc<KeepWhile>>);
 
 /// Reads a node. It shares its conditions with the last one that had any, where they are the same, as those of all bindings of a
 /// queue are.
-fn take_node<'a>(input: &mut &'a [u8], shared: &mut Conditions<'a>) -> Option<Node> {
+pub(crate) fn take_node<'a>(input: &mut &'a [u8], shared: &mut Conditions<'a>) -> Option<Node> {
     let flags = input.try_get_u8().ok()?;
     let payload = if flags & HAS_PAYLOAD != 0 {
         let kind = input.try_get_u16_le().ok()?;

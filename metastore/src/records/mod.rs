@@ -31,7 +31,7 @@ pub use exchange::{Balancing, DeleteExchange, Exchange, ExchangeKind};
 pub use feature_flags::FeatureFlags;
 pub use fields::{Fields, described};
 pub(crate) use fields::{fields_match, patched};
-pub(crate) use layout::SCHEMA_WORDS;
+pub(crate) use layout::{Place, SCHEMA_WORDS};
 pub use legacy::{Legacy, LegacyKey, LegacyTable};
 pub use maintenance::{MaintenanceStatus, NodeMaintenance};
 pub use node::Node;

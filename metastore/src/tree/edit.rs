@@ -337,7 +337,7 @@ impl Tree {
         }
     }
 
-    fn node_mut(&mut self, path: &Path) -> Option<&mut Node> {
+    pub(super) fn node_mut(&mut self, path: &Path) -> Option<&mut Node> {
         let mut node = self.root_mut();
         for component in path.components() {
             node = Arc::make_mut(node.children.get_mut(component)?);

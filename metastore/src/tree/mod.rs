@@ -15,6 +15,7 @@ pub(crate) mod ordered_map;
 mod path;
 mod pattern;
 mod predicate;
+mod raw;
 mod read;
 mod report;
 #[cfg(test)]
