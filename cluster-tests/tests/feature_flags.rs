@@ -155,7 +155,7 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "+quorum_queue,khepri_db");
     let (code, log) = cluster[0].refused_start(READY);
     assert!(code == Some(78) && log.contains("cannot be mixed"), "{code:?}: {log}");
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db");
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db,-warren_0.2.0");
     let (code, log) = cluster[0].refused_start(READY);
     assert!(code == Some(78) && log.contains("khepri_db"), "{code:?}: {log}");
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-no_such_flag");

@@ -188,10 +188,10 @@ impl From<StartError> for Refused {
             StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
             StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
             StartError::Store(_) => Exit::Io,
-            StartError::Removed => Exit::Config,
+            StartError::Removed | StartError::PartitionHandling => Exit::Config,
             StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
             StartError::Flags(_) => Exit::Config,
-            StartError::NoLeader { .. } | StartError::Defaults(_) => Exit::Timeout,
+            StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
             StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
         };
         Refused::new(exit, error.to_string())
@@ -478,6 +478,7 @@ impl Server {
                 timeout: settings.metadata.timeout,
                 fail_fast_after: settings.metadata.fail_fast_after,
             },
+            legacy: settings.metadata.legacy,
             leader_wait: settings.metadata.leader_wait_timeout,
             visibility_wait: settings.metadata.visibility_wait,
             voter_replacement: settings.metadata.voter_replacement,

@@ -23,6 +23,7 @@ pub mod field_json;
 pub mod identity;
 #[cfg(test)]
 mod layering;
+pub mod legacy_store;
 pub mod limits;
 pub mod metadata;
 pub mod node;

@@ -45,6 +45,8 @@ pub struct Broker {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) links: Arc<Links>,
     pub(crate) metadata: Metadata,
+    /// Set during boot if the cluster is on the legacy store.
+    pub(crate) legacy: std::sync::OnceLock<Arc<crate::legacy_store::LegacyService>>,
     pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) queues: Host<QuorumMachine>,
     pub(crate) hosts: Arc<QueueHosts>,
@@ -212,6 +214,7 @@ impl Broker {
 
     /// Whether the user may open one more connection to the virtual host.
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
+        self.check_not_paused()?;
         self.limits.admit_connection(user, vhost).await
     }
 

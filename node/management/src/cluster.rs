@@ -24,7 +24,7 @@ pub struct ClusterStatus {
     pub cpu_cores: usize,
     pub maintenance_status: BTreeMap<String, &'static str>,
     pub alarms: Vec<AlarmInfo>,
-    /// Empty: with Raft, the sides of a partition do not diverge.
+    /// The nodes from which each has diverged. Only the legacy store diverges.
     pub partitions: BTreeMap<String, Vec<String>>,
     pub listeners: BTreeMap<String, Vec<ListenerInfo>>,
     pub feature_flags: Vec<FlagInfo>,
@@ -58,6 +58,7 @@ pub struct NodeFacts {
     listeners: Vec<ListenerInfo>,
     rabbitmq_version: String,
     ready: bool,
+    partitions: Vec<String>,
 }
 
 /// This node's contribution to [`status`].
@@ -67,6 +68,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
         listeners: node::listeners(process),
         rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
         ready: process.is_ready(),
+        partitions: process.broker().map(|broker| broker.partitions()).unwrap_or_default(),
     }
 }
 
@@ -88,7 +90,8 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
     };
     for node in &nodes {
         let name = node.name.to_string();
-        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, ready }) = facts.remove(&node.id) else {
+        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, ready, partitions }) = facts.remove(&node.id)
+        else {
             status.maintenance_status.insert(name, "unknown");
             continue;
         };
@@ -98,6 +101,9 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
         status.versions.insert(name.clone(), versions);
         status.maintenance_status.insert(name.clone(), maintenance);
         status.listeners.insert(name.clone(), listeners);
+        if !partitions.is_empty() {
+            status.partitions.insert(name.clone(), partitions);
+        }
         if ready {
             status.running_nodes.push(name);
         }

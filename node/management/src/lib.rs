@@ -20,6 +20,7 @@ pub mod lifecycle;
 pub mod maintenance;
 pub mod members;
 pub mod metrics;
+pub mod migration;
 pub mod node;
 mod peers;
 mod pid;

@@ -13,6 +13,7 @@
 //! | `seg.delete` | before dead segments are dropped | they are dropped later |
 //! | `meta.apply` | before a command changes the metadata | this node leaves it out |
 //! | `meta.project` | before a change of the metadata reaches the read models | they miss it |
+//! | `mig.PHASE` | when the metadata migration enters a phase, as `migration_status` names it | |
 //! | `ff.enable` | before a feature flag is enabled on this node | that fails |
 //! | `queue.confirm` | before a publisher is told what became of its messages | it is not told |
 //! | `queue.event` | when an event of another node's queue arrives | it is dropped |

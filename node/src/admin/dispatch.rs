@@ -8,7 +8,7 @@ use warren_management::access::Scope;
 use warren_management::wire::{self, Request};
 use warren_management::{
     self as management, App, Process, Progress, feature_flags, forget, groups, lifecycle, maintenance, members,
-    topology, vhosts,
+    migration, topology, vhosts,
 };
 use warren_proto::ids::GroupId;
 
@@ -78,7 +78,12 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "export_definitions" => management::definitions::export(broker, OPERATOR).map(Response::Text),
         "import_definitions" => cluster::import_definitions(state, request, progress).await,
         "list_feature_flags" => rows(feature_flags::list(broker).await),
-        "enable_feature_flag" => reply(feature_flags::enable(broker, OPERATOR, cluster::flags(request)?).await),
+        "enable_feature_flag" => {
+            let enable = feature_flags::enable(broker, OPERATOR, cluster::flags(request)?);
+            reply(migration::with_progress(broker, progress, enable).await)
+        }
+        "migration_status" => value(broker.migration_status().await),
+        "purge_legacy_store" => listing(migration::purge(broker, OPERATOR).await?, "nodes"),
         // Not an option of `enable_feature_flag`: a node that ignored the option would enable the flag.
         wire::PLAN_FEATURE_FLAG => rows(feature_flags::plan(broker, cluster::flags(request)?).await?),
         "feature_flag_status" => rows(feature_flags::status(broker, arg("name")?)),
@@ -210,6 +215,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         wire::LOCAL_GROUPS => rows(groups::local_replicas(broker)),
         wire::LOCAL_MEMBER => rows(groups::local_member(broker, GroupId(request.integer("group")?))),
         wire::LOCAL_CHECKPOINT => reply(members::snapshot_local(broker, GroupId(request.integer("group")?))),
+        wire::LOCAL_PURGE_LEGACY_STORE => value(broker.purge_legacy_store().await?),
         wire::LOCAL_SEES => value(forget::sees(broker, arg("member")?).await),
         _ => Err(unavailable(format!("node {} does not support the command `{command}`", broker.name()))),
     }

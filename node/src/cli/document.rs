@@ -180,7 +180,15 @@ fn cluster_status(value: &Value) -> String {
     }
     list(&mut out, "Alarms", &value["alarms"], alarms::line);
     heading(&mut out, "Network Partitions");
-    out.push_str("(none)\n");
+    match value["partitions"].as_object().filter(|partitions| !partitions.is_empty()) {
+        Some(partitions) => {
+            for (node, others) in partitions {
+                let others: Vec<&str> = others.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+                let _ = writeln!(out, "Node {node} cannot communicate with {}", others.join(", "));
+            }
+        }
+        None => out.push_str("(none)\n"),
+    }
     heading(&mut out, "Listeners");
     for listeners in value["listeners"].as_object().into_iter().flat_map(|map| map.values()) {
         for item in listeners.as_array().into_iter().flatten() {

@@ -9,6 +9,7 @@ mod commands;
 mod connectivity;
 mod definitions;
 mod document;
+mod force_boot;
 mod format;
 mod limits;
 pub mod migrate;

@@ -49,6 +49,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
             Exit::Ok
         }
         Own::HashPassword => hash_password(call),
+        Own::ForceBoot => super::force_boot::run(call),
         Own::ForceStandalone => force_standalone(call),
         Own::ExportDefinitions => definitions::export(call).await,
         Own::ImportDefinitions => definitions::import(call).await,
@@ -473,16 +474,19 @@ fn force_standalone(call: &Call) -> Exit {
     }
 }
 
-/// The configuration, without a node; its problems are printed.
-fn configuration(call: &Call, file: Option<PathBuf>) -> Result<Configuration, Exit> {
-    let overrides = Overrides {
+pub(super) fn overrides(call: &Call, file: Option<PathBuf>) -> Overrides {
+    Overrides {
         config: file,
         data_dir: call.globals.data_dir.clone(),
         node: call.globals.node.clone(),
         long_names: call.globals.long_names,
         recreate_flags: None,
-    };
-    config::load(&overrides, &Environment::new(&environment::process)).map_err(|problems| {
+    }
+}
+
+/// The configuration, without a node; its problems are printed.
+fn configuration(call: &Call, file: Option<PathBuf>) -> Result<Configuration, Exit> {
+    config::load(&overrides(call, file), &Environment::new(&environment::process)).map_err(|problems| {
         for problem in &problems {
             complain!("Error: {problem}");
         }

@@ -1,5 +1,7 @@
 //! The keys that mean something in this version, and what each does to the settings.
 
+use warren_broker::legacy_store::PartitionHandling;
+
 use super::new_vhosts::NewVhosts;
 use super::settings::{
     DefinitionsHash, LeaderLocator, LogFormat, LogLevel, LogOutput, Mechanism, MemoryStrategy, NodeName, QueueType,
@@ -263,6 +265,16 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("metadata_store.khepri.snapshot_interval", |d, _, v| {
         set(&mut d.settings.metadata.snapshot_interval, value::integer(v, 1..=u64::MAX))
     }),
+    ("cluster_partition_handling", |d, _, v| {
+        set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v)))
+    }),
+    ("mnesia_table_loading_retry_timeout", |d, _, v| {
+        set(&mut d.settings.metadata.legacy.load_timeout, value::milliseconds(v))
+    }),
+    ("mnesia_table_loading_retry_limit", |d, _, v| {
+        let attempts = value::limit(v)?.and_then(|limit| limit.try_into().ok());
+        set(&mut d.settings.metadata.legacy.load_attempts, Ok(attempts.unwrap_or(u32::MAX)))
+    }),
     ("metadata_store.leader_wait_timeout", |d, _, v| {
         set(&mut d.settings.metadata.leader_wait_timeout, value::milliseconds(v))
     }),
@@ -405,6 +417,10 @@ pub const KEYS: &[(&str, Apply)] = &[
 
 /// Keys that are read and that nothing in this version acts on yet.
 pub const WITHOUT_EFFECT: &[&str] = &["quorum_queue.commands_soft_limit"];
+
+/// Keys that only the legacy metadata store uses.
+pub const LEGACY_ONLY: &[&str] =
+    &["cluster_partition_handling", "mnesia_table_loading_retry_timeout", "mnesia_table_loading_retry_limit"];
 
 fn more_than_zero(text: &str) -> Result<std::time::Duration, String> {
     match value::milliseconds(text)? {

@@ -197,6 +197,8 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
         if let Some(parts) = pattern::matches(key, &assignment.key) {
             if let Err(why) = apply(draft, &parts, &assignment.value) {
                 problems.push(wrong(why));
+            } else if keys::LEGACY_ONLY.contains(key) {
+                warn_once(warnings, assignment, "has no effect once the feature flag khepri_db is enabled");
             } else if keys::WITHOUT_EFFECT.contains(key) {
                 warn_once(warnings, assignment, "is read but has no effect in this version");
             }

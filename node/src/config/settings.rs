@@ -235,6 +235,8 @@ pub struct Metadata {
     pub snapshot_interval: u64,
     /// How long a booting node waits for a leader.
     pub leader_wait_timeout: Duration,
+    /// Used while `khepri_db` is disabled.
+    pub legacy: warren_broker::legacy_store::LegacySettings,
     /// How long an answer waits for other nodes to have seen the change.
     pub visibility_wait: Duration,
     /// A voter whose node is away for so long gives its vote to a follower.
@@ -452,6 +454,7 @@ impl Default for Settings {
                 timeout: Duration::from_secs(30),
                 fail_fast_after: None,
                 snapshot_interval: 50_000,
+                legacy: Default::default(),
                 leader_wait_timeout: Duration::from_secs(300),
                 visibility_wait: Duration::from_millis(50),
                 voter_replacement: Duration::from_secs(600),

@@ -17,7 +17,8 @@ use identity_file::{Cluster, Founder, NodeIdentity};
 /// The file of a founder of a cluster of two.
 static WRITTEN: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let founder = |name: &str, uid| Founder { name: name.into(), incarnation: uid, uid, address: "h:1".into() };
-    let cluster = Cluster { id: 1, founders: vec![founder("a@h", 2), founder("b@h", 3)], uid: 2 };
+    let founders = vec![founder("a@h", 2), founder("b@h", 3)];
+    let cluster = Cluster { id: 1, founders, uid: 2, formed_on_legacy_store: false };
     let identity = NodeIdentity { name: "a@h".into(), incarnation: 2, cluster: Some(cluster), has_databases: true };
     identity.to_json().expect("an identity can be written")
 });

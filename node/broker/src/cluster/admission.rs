@@ -54,7 +54,7 @@ impl LocalMember {
         }
         if request.returns {
             // This node may have been cut off, and another leader have admitted the member meanwhile.
-            self.metadata.fence(FENCE_TIMEOUT).await.map_err(|e| retry(&e.to_string()))?;
+            self.metadata.fence_membership(FENCE_TIMEOUT).await.map_err(|e| retry(&e.to_string()))?;
             status = look()?;
             if is_in(&status) {
                 return Ok(());

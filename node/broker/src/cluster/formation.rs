@@ -153,7 +153,11 @@ pub async fn find_cluster(
         } else if hellos.len() == others.len() && others.iter().all(|p| me.name < p.name) {
             let begin: Vec<BTreeSet<String>> = hellos.iter().map(|hello| hello.begins_with.clone()).collect();
             flags.found(forced, &begin)?;
-            return Ok(Membership::Founder(found(identity, me, &others, &hellos)));
+            let cluster = found(identity, me, &others, &hellos);
+            return Ok(Membership::Founder(Cluster {
+                formed_on_legacy_store: forced.selects_legacy_store(),
+                ..cluster
+            }));
         } else if round.is_multiple_of(ROUNDS_A_WORD) {
             let missing: Vec<&str> =
                 others.iter().filter(|p| !hellos.iter().any(|h| h.name == p.name)).map(|p| p.name.as_str()).collect();
@@ -283,7 +287,7 @@ fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello])
             });
         }
     }
-    Cluster { id: random_u64(), founders, uid }
+    Cluster { id: random_u64(), founders, uid, formed_on_legacy_store: false }
 }
 
 pub(super) async fn join(

@@ -39,6 +39,9 @@ pub struct Cluster {
     /// This node's member of the metadata group.
     #[serde(deserialize_with = "not_zero")]
     pub uid: u64,
+    /// Whether it was formed with `khepri_db` disabled. Stays set after the migration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub formed_on_legacy_store: bool,
 }
 
 /// Contents of the file.
@@ -224,7 +227,7 @@ mod tests {
             address: "localhost:25672".to_owned(),
         };
         let founders = vec![founder("a@h", 11), founder("b@h", 12), founder("c@h", 13)];
-        let cluster = Cluster { id: u64::MAX, founders, uid: 12 };
+        let cluster = Cluster { id: u64::MAX, founders, uid: 12, formed_on_legacy_store: false };
         NodeIdentity { name: "b@h".to_owned(), incarnation: 12 << 40, cluster: Some(cluster), has_databases: true }
     }
 

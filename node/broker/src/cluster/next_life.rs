@@ -15,6 +15,7 @@ use super::contacts::store_contacts;
 use super::formation::Peer;
 use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths, random_u64};
 use crate::feature_flags::file::FlagFile;
+use crate::legacy_store;
 
 const NEXT_LIFE: &str = "next-life.json";
 
@@ -66,7 +67,10 @@ pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
     // As strict as with the file that it becomes.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
     let [metadata, queues] = database_paths(data, queues_data);
-    for old in [metadata, queues, data.join("classic"), queues_data.join("quarantine")] {
+    for old in [metadata, queues, data.join("classic"), queues_data.join("quarantine")]
+        .into_iter()
+        .chain(legacy_store::directories(data))
+    {
         match fs::remove_dir_all(&old) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -109,7 +113,7 @@ mod tests {
 
     fn cluster() -> Cluster {
         let founder = Founder { name: "a@h".into(), incarnation: 1, uid: 2, address: "h:25672".into() };
-        Cluster { id: 3, founders: vec![founder], uid: 9 }
+        Cluster { id: 3, founders: vec![founder], uid: 9, formed_on_legacy_store: false }
     }
 
     fn with_data() -> (tempfile::TempDir, NodeIdentity) {

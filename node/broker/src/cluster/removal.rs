@@ -101,7 +101,7 @@ impl LocalMember {
         if question.cluster != self.cluster.id {
             return Err("this node belongs to another cluster".to_owned());
         }
-        self.metadata.fence(COMPARE).await.map_err(|error| error.to_string())?;
+        self.metadata.fence_membership(COMPARE).await.map_err(|error| error.to_string())?;
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let membership = status.ok_or("this node is starting")?.membership;
         let id = NodeId::of_name(&question.from.name);

@@ -15,6 +15,7 @@ use crate::alarms::AlarmSettings;
 use crate::cluster::formation::Peer;
 use crate::fault_injection::FaultInjection;
 use crate::feature_flags::FlagSettings;
+use crate::legacy_store::LegacySettings;
 use crate::metadata::WriteLimits;
 use crate::policy::LeaderLocator;
 use vhost_defaults::VhostDefaults;
@@ -85,6 +86,8 @@ pub struct NodeConfig {
     pub metadata_limits: WriteLimits,
     /// How long the answer to a metadata write waits for other nodes to have seen it; zero: not at all.
     pub visibility_wait: Duration,
+    /// Used while `khepri_db` is disabled.
+    pub legacy: LegacySettings,
     /// How long to wait for a metadata leader at boot.
     pub leader_wait: Duration,
     /// A voter of the metadata group whose node is away for so long gives its vote to a follower, where there is one.

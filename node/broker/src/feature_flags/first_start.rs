@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::catalogue::KHEPRI_DB;
+use super::catalogue::{KHEPRI_DB, WARREN_0_2};
 use super::file::Enabled;
 use super::registry::{CORE, Registry, Stability};
 
@@ -24,6 +24,11 @@ pub enum Forced {
 }
 
 impl Forced {
+    /// Whether the list has `-khepri_db`. A plain list that omits the flag does not select the legacy store.
+    pub fn selects_legacy_store(&self) -> bool {
+        matches!(self, Forced::Changes { without, .. } if without.contains(KHEPRI_DB))
+    }
+
     /// Reads `a,b`, which may be empty, or `+a,-b`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (mut plain, mut with, mut without) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -101,13 +106,9 @@ pub fn initial(
             of(Stability::Stable).filter(|name| !without.contains(name)).chain(with.iter().cloned()).collect()
         }
     };
-    if matches!(forced, Forced::Changes { without, .. } if without.contains(KHEPRI_DB)) {
-        return Err(StartRefused::Forced(format!(
-            "without `{KHEPRI_DB}` the metadata would be in the store of older versions, which this version does not have"
-        )));
+    if !forced.selects_legacy_store() {
+        names.extend(registry.get(KHEPRI_DB).map(|entry| entry.properties.name.clone()));
     }
-    // There is no other store: what is in force is not shown as off.
-    names.extend(registry.get(KHEPRI_DB).map(|entry| entry.properties.name.clone()));
     names.extend(of(Stability::Required));
     // What was asked for brings along what it needs.
     let mut next: Vec<String> = match forced {
@@ -129,9 +130,14 @@ pub fn initial(
                 |d: &String| registry.get(d).is_some_and(|e| !e.properties.is_deprecated()) && !names.contains(d);
             flag.stability != Stability::Required && (!supported(name) || flag.depends_on.iter().any(needs))
         };
-        let Some(out) = names.iter().find(lacks).cloned() else { return Ok(names) };
+        let Some(out) = names.iter().find(lacks).cloned() else { break };
         names.remove(&out);
     }
+    // That flag keeps out binaries that have no legacy store.
+    if forced.selects_legacy_store() && !names.contains(WARREN_0_2) {
+        return Err(StartRefused::Forced(format!("`-{KHEPRI_DB}` requires `{WARREN_0_2}` on all nodes")));
+    }
+    Ok(names)
 }
 
 /// Whether a node may start with what its file says.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::defect::{Defect, broken};
 use super::file::{Enabled, FlagFile};
 use super::inventory::Inventory;
-use super::registry::{FlagId, Properties, Registry, Run};
+use super::registry::{Callback, FlagId, Properties, Registry, Run};
 use super::states::{State, States};
 
 /// How long a lease lasts that is not renewed.
@@ -155,6 +155,7 @@ pub struct Member {
     states: Arc<States>,
     file: FlagFile,
     host: OnceLock<Box<dyn Host>>,
+    coordinator_callback: OnceLock<(&'static str, Arc<dyn Callback>)>,
     inner: Mutex<Inner>,
     /// The lease is another one, or none.
     lease_changed: Notify,
@@ -186,6 +187,7 @@ impl Member {
             states: Arc::new(states),
             file,
             host: OnceLock::new(),
+            coordinator_callback: OnceLock::new(),
             inner: Mutex::new(inner),
             lease_changed: Notify::new(),
         }
@@ -241,6 +243,23 @@ impl Member {
     /// The node belongs to a cluster from now on.
     pub fn joined(&self) {
         self.inner.lock().virgin = false;
+    }
+
+    /// Gives a flag an `enable` callback that runs once, on the node that holds the lease.
+    pub(crate) fn set_coordinator_callback(&self, name: &'static str, callback: Arc<dyn Callback>) {
+        let _ = self.coordinator_callback.set((name, callback));
+    }
+
+    /// Enables a flag whose commit point lies outside the controller's protocol.
+    pub(crate) fn mark_enabled(&self, name: &str) {
+        let Some(id) = self.registry().id(name) else { return };
+        let mut inner = self.inner.lock();
+        inner.changing.remove(&id);
+        self.states.set(id, State::Enabled);
+        // Until a joining node has adopted the required flags, a file would keep it from restarting. Adopting writes one.
+        if self.file.load().is_ok_and(|file| file.is_some()) {
+            self.write(&mut inner);
+        }
     }
 
     fn registry(&self) -> &Registry {
@@ -391,7 +410,10 @@ impl Member {
     async fn run(&self, lease: Lease, name: &str, nodes: Vec<String>) -> Result<Answer, AskError> {
         check(&self.inner.lock(), &lease)?;
         let entry = self.registry().get(name).ok_or(AskError::Unknown)?;
-        let Some(callback) = &entry.callback else { return Ok(Answer::Done) };
+        let once = self.coordinator_callback.get().filter(|(flag, _)| *flag == name && lease.owner == self.node());
+        let Some(callback) = once.map(|(_, callback)| callback).or(entry.callback.as_ref()) else {
+            return Ok(Answer::Done);
+        };
         let run = Run { node: self.description.node.clone(), flag: entry.properties.clone(), nodes };
         let running = AssertUnwindSafe(callback.enable(&run)).catch_unwind();
         let lost = async {

@@ -494,7 +494,14 @@ impl FeatureFlags {
         self.check_wanted(name, opt_in).await?;
         let (controller, names) = (Arc::clone(&self.controller), vec![name.to_owned()]);
         // It goes on when nobody waits for it any more.
-        on_its_own(async move { controller.enable(&names).await }).await
+        let was_legacy = self.is_on_legacy_store();
+        let result = on_its_own(async move { controller.enable(&names).await }).await;
+        // Past the migration's commit point, losing a node does not undo the flag.
+        if name == catalogue::KHEPRI_DB && was_legacy && !self.is_on_legacy_store() { Ok(()) } else { result }
+    }
+
+    fn is_on_legacy_store(&self) -> bool {
+        self.cluster.metadata.get().is_some_and(Metadata::is_legacy)
     }
 
     /// Enables all stable and required flags on all nodes.

@@ -7,10 +7,9 @@ use std::sync::atomic::Ordering;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use warren_metastore::machine::{Machine, Meta, encode_drop_dedups};
-use warren_metastore::records::{Delta, Queue, RecordChange, record_changes};
-use warren_metastore::tree::Changes;
+use warren_metastore::migration::{self, Migration};
 use warren_proto::batch::{Batch, BatchBuilder};
-use warren_proto::ids::{MachineVersion, NodeId, Reference};
+use warren_proto::ids::{MachineVersion, NodeId};
 use warren_raft::machine::{
     Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
 };
@@ -27,9 +26,10 @@ const DROP_DEDUPS_AT_ONCE: usize = 10_000;
 /// Octets of a batch that is soon applied, at most.
 const BRIEF_BATCH: usize = 32 << 10;
 
-/// See the module's head.
+/// This node's member of the metadata group.
 pub struct MetaMachine {
     machine: Machine,
+    migration: Migration,
     shared: Arc<Shared>,
     reclaimable: u64,
     dedups_dropped_at: u64,
@@ -37,36 +37,22 @@ pub struct MetaMachine {
 
 impl MetaMachine {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        MetaMachine { machine: Machine::new(), shared, reclaimable: 0, dedups_dropped_at: 0 }
+        MetaMachine {
+            machine: Machine::new(),
+            migration: Migration::default(),
+            shared,
+            reclaimable: 0,
+            dedups_dropped_at: 0,
+        }
     }
 
-    fn project(&self, changes: &Changes, reference: Reference) {
-        warren_raft::failpoint!("meta.project", ());
-        self.shared.projections.apply(changes, self.machine.tree(), reference);
-    }
-
-    /// Names what others have to follow.
-    fn note_changes(&self, changes: &Changes) {
-        let (mut policies, mut nodes) = (false, false);
-        for change in record_changes(changes) {
-            match change {
-                RecordChange::Queue(delta) => self.note_queue(&delta),
-                RecordChange::Policy(_) | RecordChange::OperatorPolicy(_) | RecordChange::Vhost(_) => policies = true,
-                RecordChange::Node(_) => nodes = true,
-                _ => {}
+    fn apply_migration(&mut self, meta: Meta, command: migration::Command) {
+        match self.migration.apply(meta, command) {
+            Some(machine) => {
+                self.machine = machine;
+                self.shared.switch(self.migration.attempt(), &self.machine);
             }
-        }
-        if policies {
-            self.shared.policies.send_replace(());
-        }
-        if nodes {
-            self.shared.nodes.send_replace(());
-        }
-    }
-
-    fn note_queue(&self, delta: &Delta<Queue>) {
-        for observer in self.shared.observers.read().iter() {
-            observer.queue_changed(delta);
+            None => drop(self.shared.gate.attempt.send_replace(self.migration.attempt().clone())),
         }
     }
 }
@@ -100,18 +86,21 @@ impl StateMachine for MetaMachine {
         let mut finished = Vec::new();
         for (position, command) in entry.batch.iter().enumerate() {
             let meta = Meta {
-                reference: Reference::new(entry.index, position as u16),
+                reference: self.migration.revision(entry.index, position as u16),
                 ts_ms: entry.batch.ts_ms(),
                 version: entry.version,
             };
             if is_left_out() {
                 continue;
             }
+            // Staged rows are not reclaimable: a snapshot would only repeat them.
+            if let Some(command) = migration::Command::from_bytes(&command) {
+                self.apply_migration(meta, command);
+                continue;
+            }
             let outcome = self.machine.apply(meta, &command);
             self.reclaimable += RECLAIMABLE_PER_COMMAND + command.len() as u64;
-            self.project(&outcome.changes, meta.reference);
-            self.note_changes(&outcome.changes);
-            self.shared.followed.push(meta.reference, outcome.changes);
+            self.shared.publish(meta.reference, outcome.changes, self.machine.tree());
             if let Some(request) = outcome.request.filter(|r| r.origin == self.shared.origin) {
                 finished.push((request.seq, outcome.reply));
             }
@@ -125,8 +114,8 @@ impl StateMachine for MetaMachine {
     }
 
     fn is_brief(&self, batch: &Bytes) -> bool {
-        batch.len() <= BRIEF_BATCH
-            && Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().all(|command| Machine::is_brief(&command)))
+        let is_brief = |command: Bytes| !migration::Command::matches(&command) && Machine::is_brief(&command);
+        batch.len() <= BRIEF_BATCH && Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().all(is_brief))
     }
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {
@@ -163,8 +152,8 @@ impl StateMachine for MetaMachine {
     fn snapshot(&mut self) -> MachineSnapshot {
         self.reclaimable = 0;
         // Neither this node's clients nor, where it leads, the others wait while a large tree is encoded.
-        let frozen = self.machine.clone();
-        let state = State::Frozen(Frozen::new(move || frozen.snapshot().into()));
+        let (migration, machine) = (self.migration.clone(), self.machine.clone());
+        let state = State::Frozen(Frozen::new(move || migration.snapshot(&machine).into()));
         MachineSnapshot { state, live: Vec::new() }
     }
 
@@ -175,13 +164,9 @@ impl StateMachine for MetaMachine {
         _version: MachineVersion,
         _cx: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
-        let old = self.machine.tree();
-        self.machine = Machine::restore(state).map_err(|e| RestoreError(e.to_string()))?;
+        (self.migration, self.machine) = Migration::restore(state).map_err(|e| RestoreError(e.to_string()))?;
         self.reclaimable = 0;
-        let changes = self.machine.tree().changes_since(&old);
-        self.shared.projections.install(self.machine.tree(), self.machine.applied());
-        self.note_changes(&changes);
-        self.shared.followed.replace(self.machine.applied());
+        self.shared.restore(self.migration.attempt(), &self.machine);
         Ok(())
     }
 

@@ -2,9 +2,11 @@
 
 pub(crate) mod batch;
 mod follow;
+pub(crate) mod gate;
 mod machine;
 mod peers;
 mod pending;
+mod publish;
 mod reads;
 pub(crate) mod visibility;
 
@@ -100,6 +102,7 @@ struct Shared {
     queue_defaults: Config,
     visibility: OnceLock<Visibility>,
     followed: Followed,
+    gate: gate::Gate,
 }
 
 /// A handle to the replicated metadata. Cheap to clone.
@@ -183,6 +186,7 @@ impl Metadata {
                 queue_defaults,
                 visibility: OnceLock::new(),
                 followed: Followed::default(),
+                gate: gate::Gate::default(),
             }),
             next_seq: Arc::new(AtomicU64::new(1)),
             host: Arc::default(),
@@ -219,6 +223,7 @@ impl Metadata {
         let Some(visibility) = self.shared.visibility.get() else { return };
         // What the group says of itself is a moment older than what was answered.
         let applied = self.shared.projections.peek().applied().index();
+        let applied = applied.saturating_sub(self.shared.gate.attempt.borrow().base());
         visibility.wait(applied, self.shared.others().into_iter()).await;
     }
 
@@ -286,10 +291,13 @@ impl Metadata {
 
     /// [`write`](Self::write) with a time limit of its own.
     pub async fn write_within(&self, write: Write, timeout: Duration) -> Result<Reply, WriteError> {
+        let deadline = Instant::now() + timeout;
+        if let Some(result) = self.try_legacy(Some(&write), deadline).await {
+            return result;
+        }
         if self.fails_fast() {
             return Err(WriteError::NoQuorum);
         }
-        let deadline = Instant::now() + timeout;
         loop {
             match self.request(&write, deadline).await {
                 // The log's time is ahead of what this node knew of it. It knows now, and nothing was done.
@@ -376,8 +384,11 @@ impl Metadata {
         self.shared.leaderless.lock().is_some_and(|since| since.elapsed() >= limit)
     }
 
-    /// Whether a majority of the group's voters is there, as far as this node knows.
+    /// Whether a majority of the group's voters is there, as far as this node knows. The legacy store needs none.
     pub(crate) fn has_majority(&self) -> bool {
+        if self.is_legacy() {
+            return true;
+        }
         let Some(host) = self.host.get() else { return false };
         host.status(GroupId::METADATA).is_some_and(|status| {
             let voters = status.membership.voters().count();
@@ -400,6 +411,21 @@ impl Metadata {
     /// Waits until this node's tree contains everything that was committed when the call began. Calls that come while the
     /// leader is being asked share the next question.
     pub async fn fence(&self, timeout: Duration) -> Result<(), WriteError> {
+        let deadline = Instant::now() + timeout;
+        match self.try_legacy(None, deadline).await {
+            Some(result) => result.map(drop),
+            None => self.fence_raft(deadline).await,
+        }
+    }
+
+    /// A [`fence`](Self::fence) that also covers the cluster's membership, which is in the Raft group with either store.
+    pub(crate) async fn fence_membership(&self, timeout: Duration) -> Result<(), WriteError> {
+        let deadline = Instant::now() + timeout;
+        self.try_legacy(None, deadline).await.transpose()?;
+        self.fence_raft(deadline).await
+    }
+
+    async fn fence_raft(&self, deadline: Instant) -> Result<(), WriteError> {
         let Some(host) = self.host.get() else { return Err(WriteError::Timeout) };
         let fence = async {
             loop {
@@ -413,7 +439,7 @@ impl Metadata {
                 }
             }
         };
-        tokio::time::timeout(timeout, fence).await.map_err(|_| WriteError::Timeout)
+        tokio::time::timeout_at(deadline, fence).await.map_err(|_| WriteError::Timeout)
     }
 }
 

@@ -8,7 +8,7 @@ use warren_metastore::machine::Reply;
 use warren_metastore::tree::MetaError;
 
 /// What a write is answered with.
-pub(super) type Answer = Result<Reply, MetaError>;
+pub(crate) type Answer = Result<Reply, MetaError>;
 
 /// See the module's head.
 #[derive(Default)]

@@ -128,7 +128,10 @@ impl Broker {
     /// Whether a node may be taken out: something of it is left, and it does not run. What this node knows is as new as
     /// the metadata's leader's then. Changes nothing.
     pub async fn check_forgettable(&self, name: &str) -> Result<(), ForgetError> {
-        self.metadata.fence(self.config.metadata_limits.timeout).await.map_err(|_| ForgetError::NoMajority)?;
+        self.metadata
+            .fence_membership(self.config.metadata_limits.timeout)
+            .await
+            .map_err(|_| ForgetError::NoMajority)?;
         let node = NodeId::of_name(name);
         let known = self.metadata.has_node(node)
             || !self.metadata_removals(node).is_empty()
@@ -237,7 +240,7 @@ impl Broker {
     /// A node that has just joined may be missing from what this node knows: whoever cannot be sure says nothing, and is
     /// asked again.
     async fn tell_of_left_nodes(&self, questions: BTreeMap<NodeId, Vec<GroupId>>) {
-        if self.metadata.fence(SURE).await.is_err() {
+        if self.metadata.fence_membership(SURE).await.is_err() {
             return;
         }
         for (node, groups) in questions.into_iter().filter(|(node, _)| self.has_left(*node)) {

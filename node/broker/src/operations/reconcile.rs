@@ -111,6 +111,9 @@ impl Broker {
     /// Compares the records of queues that are led here with their groups; answers what is left to be seen again.
     pub(crate) async fn repair_records(&self, before: Doubts) -> Doubts {
         let mut now = Doubts::default();
+        if !self.nodes_out_of_sync().is_empty() {
+            return now;
+        }
         let mut work = Vec::new();
         for (queue, status) in self.led_here() {
             let found = differences(&queue, &status.membership, |node| self.is_away(node));
@@ -164,6 +167,9 @@ impl Broker {
     /// One round: every queue that is led here and has too few members gets one more, where there is a node for it.
     /// Answers whether another round may find more to do.
     async fn reconcile_members(&self, settings: &Reconciliation) -> bool {
+        if !self.nodes_out_of_sync().is_empty() {
+            return true;
+        }
         let nodes = self.metadata.nodes();
         let mut loads = self.members_by_node();
         let (mut tried, mut changed) = (0, false);

@@ -125,7 +125,8 @@ impl Broker {
         let Some(queue) = self.metadata.queue_of_group(group) else { return };
         let own = queue.members.iter().find(|m| m.node == self.me).map(|m| m.uid);
         if Capabilities::of(queue.kind).replicated && local.is_some() && local != own {
-            if own.is_some() {
+            // Legacy tables may have diverged, so their word is not enough to delete data.
+            if own.is_some() || self.metadata.is_legacy() {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "local replica was replaced");
                 if let Err(error) = self.queues.close_group(queue.group) {
                     tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to stop replaced replica, will retry");

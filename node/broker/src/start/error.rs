@@ -40,6 +40,20 @@ pub enum StartError {
         /// Names of the members that cannot be reached.
         missing: Vec<String>,
     },
+    /// The legacy tables were not loaded in time.
+    #[error(
+        "timeout_waiting_for_tables: no current legacy tables within {within:?}; start these nodes, or run force_boot \
+         if they are lost: {}", missing.join(", ")
+    )]
+    NoTables {
+        /// The timeout.
+        within: Duration,
+        /// Nodes that may have newer tables.
+        missing: Vec<String>,
+    },
+    /// The configured strategy does not exist.
+    #[error("cluster_partition_handling: the legacy store supports only ignore and pause_minority")]
+    PartitionHandling,
     /// The cluster goes on without this node.
     #[error("{ADVICE}")]
     Removed,

@@ -14,8 +14,10 @@ use crate::cluster::formation::{self, Membership, Peer};
 use crate::cluster::identity_file::{Cluster, NodeIdentity};
 use crate::cluster::{LocalMember, known_peers, voters};
 use crate::config::NodeConfig;
-use crate::feature_flags::{FeatureFlags, FlagsError};
+use crate::feature_flags::FlagsError;
+use crate::legacy_store;
 use crate::metadata::MetaMachine;
+use crate::node::Broker;
 
 /// Interval between progress logs while waiting for a metadata leader.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,6 +39,9 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
     let cluster = join_or_form(boot, &own, host).await?;
     let Boot { identity, config, transport, metadata, hello, .. } = boot;
     if !identity.has_databases {
+        if cluster.formed_on_legacy_store && cluster.founders.iter().any(|founder| founder.uid == cluster.uid) {
+            legacy_store::create(&config.data, cluster.founders.iter().map(|founder| founder.name.clone()).collect())?;
+        }
         identity.has_databases = true;
         identity.store(&config.data)?;
     }
@@ -129,13 +134,10 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
     Ok(cluster)
 }
 
-/// Waits until the local metadata has caught up with a leader.
-pub(super) async fn wait_for_metadata(
-    member: &LocalMember,
-    flags: &FeatureFlags,
-    timeout: Duration,
-) -> Result<(), StartError> {
-    let deadline = Instant::now() + timeout;
+/// Waits until the local metadata has caught up with a leader, or the legacy tables are loaded.
+pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError> {
+    let Broker { member, flags, config, .. } = broker;
+    let (started, timeout) = (Instant::now(), config.leader_wait);
     loop {
         let removed = async {
             tokio::time::sleep(REMOVAL_CHECK_DELAY).await;
@@ -145,7 +147,8 @@ pub(super) async fn wait_for_metadata(
         };
         tokio::select! {
             fenced = member.metadata.fence(PROGRESS_INTERVAL) => if fenced.is_ok() {
-                return Ok(());
+                let unsupported = member.metadata.is_legacy() && config.legacy.partition_handling.is_none();
+                return if unsupported { Err(StartError::PartitionHandling) } else { Ok(()) };
             },
             () = removed => return Err(StartError::Removed),
         }
@@ -153,8 +156,18 @@ pub(super) async fn wait_for_metadata(
         if let Some(why) = flags.incompatibility() {
             return Err(FlagsError::Incompatible(why).into());
         }
+        if member.metadata.is_legacy() {
+            let missing = Some(broker.nodes_out_of_sync()).filter(|nodes| !nodes.is_empty());
+            let missing = missing.unwrap_or_else(|| member.missing_members());
+            let within = config.legacy.load_timeout.saturating_mul(config.legacy.load_attempts);
+            if started.elapsed() >= within {
+                return Err(StartError::NoTables { within, missing });
+            }
+            tracing::info!(?missing, "waiting for nodes that may have newer legacy tables");
+            continue;
+        }
         let missing = member.missing_members();
-        if Instant::now() >= deadline {
+        if started.elapsed() >= timeout {
             return Err(StartError::NoLeader { within: timeout, missing });
         }
         tracing::info!(?missing, "waiting for a majority of the metadata members");

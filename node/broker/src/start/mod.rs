@@ -75,11 +75,17 @@ impl Broker {
 
         progress("looking for the cluster");
         let member = membership::join(&mut boot, &meta_host).await?;
+        let calls = Arc::clone(&boot.calls);
         let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine);
         background::follow_peers(&broker);
+        broker.start_legacy_store(&calls).await?;
 
-        progress("waiting for a metadata leader");
-        membership::wait_for_metadata(&broker.member, &broker.flags, broker.config.leader_wait).await?;
+        progress(if broker.metadata.is_legacy() {
+            "waiting for the legacy tables"
+        } else {
+            "waiting for a metadata leader"
+        });
+        membership::wait_for_metadata(&broker).await?;
         broker.metadata.set_current();
         broker.seed_metadata().await?;
         // A node that starts is in service.
@@ -115,6 +121,7 @@ impl Broker {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         self.dead_letters().drain().await;
+        self.leave_legacy_store().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
         let ended = tokio::task::spawn_blocking(move || {
             queues.shutdown();
@@ -203,6 +210,7 @@ impl Boot {
             transport,
             stores,
             quarantine,
+            legacy: std::sync::OnceLock::new(),
             tasks: Tasks::default(),
             started: Instant::now(),
             stranger: access::stranger(),

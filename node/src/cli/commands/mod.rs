@@ -79,6 +79,8 @@ pub enum Own {
     FollowLog,
     /// Makes a stopped node the only one of its cluster.
     ForceStandalone,
+    /// Lets a stopped node start from its own legacy tables.
+    ForceBoot,
     /// Writes the definitions to a file or to standard output.
     ExportDefinitions,
     /// Reads definitions from a file or from standard input.

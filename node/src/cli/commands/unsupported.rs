@@ -28,14 +28,6 @@ pub const COMMANDS: &[Command] = &[
         Kind::Deprecated("DEPRECATED: use check_running. This command does nothing."),
     )
     .of(DIAGNOSTICS),
-    command(
-        "force_boot",
-        &["words*"],
-        "",
-        Kind::Deprecated(
-            "DEPRECATED: a node starts with whichever nodes make a majority. This command does nothing; force_standalone_boot is for a majority that is lost.",
-        ),
-    ),
     command("await_online_synchronized_mirror", &["words*"], "", Kind::Deprecated(NO_MIRRORS)).of(UPGRADE),
     command("check_if_node_is_mirror_sync_critical", &["words*"], "", Kind::Deprecated(NO_MIRRORS))
         .of(&[Tool::Queues, Tool::Diagnostics]),

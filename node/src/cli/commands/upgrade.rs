@@ -60,6 +60,9 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .about("Shows the progress of enabling a flag"),
+command("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document).within(60).about("Shows the metadata store in use and the progress of its migration"),
+command("purge_legacy_store", &[], "Deleting the migrated legacy tables ...", Kind::Listing { columns: &["node", "deleted"], default: &[] }).within(60).about("Deletes the migrated legacy tables on all nodes"),
+command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot)).about("Lets a stopped node start from its own legacy tables; does nothing on the Raft store"),
     command(
         "list_deprecated_features",
         &[],

@@ -1,0 +1,105 @@
+//! What nodes of the legacy store send each other, and the header that each stores.
+
+use prost::{Message, Oneof};
+use warren_metastore::legacy::{Batch, Position, Row};
+
+use super::progress::Progress;
+
+/// The nodes that took part in the last commit.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct View {
+    /// Rises whenever they change, or one of them restarts.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Sorted. Empty on a node that has no tables.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: Vec<String>,
+}
+
+/// Stored with every change of the rows.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Header {
+    #[prost(message, required, tag = "1")]
+    pub position: Position,
+    #[prost(fixed64, tag = "2")]
+    pub digest: u64,
+    #[prost(message, required, tag = "3")]
+    pub view: View,
+    /// The migration attempt that froze the tables. Only its abort, read from the Raft log, thaws them.
+    #[prost(uint64, optional, tag = "4")]
+    pub frozen_by: Option<u64>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct Request {
+    #[prost(fixed64, tag = "1")]
+    pub cluster: u64,
+    #[prost(string, tag = "2")]
+    pub from: String,
+    #[prost(oneof = "Call", tags = "3, 4, 5, 6, 7, 8, 9")]
+    pub call: Option<Call>,
+}
+
+#[derive(Clone, Oneof)]
+pub(super) enum Call {
+    /// Takes the write lock for a round. Replies `header` and `loaded`.
+    #[prost(fixed64, tag = "3")]
+    Lock(u64),
+    /// Ends a round and releases the lock. Replies `header`.
+    #[prost(message, tag = "4")]
+    Commit(Commit),
+    /// Succeeds if the callee's round is still running.
+    #[prost(fixed64, tag = "5")]
+    IsActive(u64),
+    /// Replies the `batches` after a position; fails if they are not available.
+    #[prost(message, tag = "6")]
+    BatchesSince(Position),
+    /// Replies all `rows` and their `header`.
+    #[prost(message, tag = "7")]
+    Tables(()),
+    /// Waits until the callee has staged these chunks. Replies `spare_disk`.
+    #[prost(message, tag = "8")]
+    Staged(Staged),
+    /// Replies the `progress` of the last migration that the callee coordinated.
+    #[prost(message, tag = "9")]
+    Progress(()),
+}
+
+#[derive(Clone, Message)]
+pub(super) struct Commit {
+    #[prost(fixed64, tag = "1")]
+    pub round: u64,
+    /// Any that the callee missed, then the new one.
+    #[prost(message, repeated, tag = "2")]
+    pub batches: Vec<Batch>,
+    /// `None` only releases the lock.
+    #[prost(message, optional, tag = "3")]
+    pub view: Option<View>,
+    #[prost(uint64, optional, tag = "4")]
+    pub freeze: Option<u64>,
+}
+
+#[derive(Clone, Copy, Message)]
+pub(super) struct Staged {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub chunks: u64,
+}
+
+/// Each [`Call`] names the fields that its response has.
+#[derive(Clone, Message)]
+pub(super) struct Response {
+    #[prost(message, required, tag = "1")]
+    pub header: Header,
+    #[prost(bool, tag = "2")]
+    pub loaded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub batches: Vec<Batch>,
+    #[prost(message, repeated, tag = "4")]
+    pub rows: Vec<Row>,
+    #[prost(uint64, tag = "5")]
+    pub spare_disk: u64,
+    #[prost(message, optional, tag = "6")]
+    pub progress: Option<Progress>,
+}

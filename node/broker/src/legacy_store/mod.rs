@@ -1,0 +1,184 @@
+//! The legacy metadata store, and the online migration from it to the Raft group.
+//!
+//! Every node has all tables. A node commits its clients' writes in a [`round`] of two phases: it locks all running nodes
+//! in name order, then has each apply and sync the batch. There is no quorum, so the sides of a partition diverge.
+//! [`recovery`] decides where a starting node gets its tables; [`migration`] ends the store's life.
+//!
+//! The protocol does all I/O through an [`Environment`]. [`runtime`] is the real one, and the simulation has another.
+
+mod disk;
+mod lock;
+mod messages;
+mod migration;
+mod participant;
+mod progress;
+mod recovery;
+mod round;
+mod runtime;
+mod service;
+#[cfg(test)]
+mod simulation;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+use warren_metastore::legacy::{Committed, Replica, Row, Tables};
+use warren_metastore::migration::{Attempt, Command};
+use warren_metastore::records::Node;
+
+pub(crate) use disk::{create, directories, purge};
+pub use disk::{exists, force_boot};
+pub use progress::MigrationStatus;
+pub(crate) use service::{LegacyContext, LegacyService};
+
+use crate::metadata::gate::Answer;
+use messages::{Call, Header, Request, Response};
+
+/// What a node does when it cannot reach a majority (`cluster_partition_handling`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PartitionHandling {
+    /// Keeps accepting writes.
+    #[default]
+    Ignore,
+    /// Closes client connections, and reloads its tables once it reaches a majority again.
+    PauseMinority,
+}
+
+impl PartitionHandling {
+    /// `None` for a strategy that Warren does not have.
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "ignore" => Some(PartitionHandling::Ignore),
+            "pause_minority" => Some(PartitionHandling::PauseMinority),
+            _ => None,
+        }
+    }
+}
+
+/// Settings of the legacy store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LegacySettings {
+    /// `cluster_partition_handling`. `None` if it is unsupported, which is an error only on the legacy store.
+    pub partition_handling: Option<PartitionHandling>,
+    /// `mnesia_table_loading_retry_timeout`. A boot waits this long for its tables, `load_attempts` times.
+    pub load_timeout: Duration,
+    /// `mnesia_table_loading_retry_limit`.
+    pub load_attempts: u32,
+}
+
+impl Default for LegacySettings {
+    fn default() -> Self {
+        LegacySettings {
+            partition_handling: Some(PartitionHandling::Ignore),
+            load_timeout: Duration::from_secs(30),
+            load_attempts: 10,
+        }
+    }
+}
+
+/// The network, disk and broker around one node's store.
+trait Environment: Send + Sync {
+    /// The other nodes that are believed to be running.
+    fn running(&self) -> Vec<String>;
+    /// Calls another node, possibly more than once. `None` if it is down or has no legacy store.
+    fn call<'a>(&'a self, node: &'a str, request: Request) -> BoxFuture<'a, Option<Response>>;
+    /// Runs blocking work to its end.
+    fn offload(&self, work: Box<dyn FnOnce() + Send>);
+    /// Stores rows and header atomically and durably, or exits the process.
+    fn store(&self, rows: &[Row], header: &Header);
+    /// Bytes that may be written before the disk alarm is raised.
+    fn spare_disk(&self) -> u64;
+    /// Shows a batch to the broker and returns the replies to its commands.
+    fn publish(&self, committed: Committed, digest: u64) -> Vec<Answer>;
+    /// Shows freshly loaded tables to the broker, and admits clients.
+    fn resume(&self, replica: &Replica);
+    /// Disconnects and refuses clients.
+    fn pause(&self);
+    /// Proposes a command to the Raft group. It may get lost.
+    fn propose(&self, command: &Command);
+}
+
+/// One node's part of the store.
+struct LegacyStore {
+    name: String,
+    cluster: u64,
+    partition_handling: PartitionHandling,
+    env: Arc<dyn Environment>,
+    /// The migration, as far as this node has applied the Raft log.
+    attempt: watch::Receiver<Attempt>,
+    /// Locked during disk writes, so async code goes through [`with_state`](Self::with_state).
+    state: Mutex<State>,
+    lock: lock::WriteLock,
+    health: Mutex<Health>,
+    progress: progress::Tracker,
+}
+
+#[derive(Default)]
+struct State {
+    replica: Replica,
+    header: Header,
+    /// Whether the tables are current and take part in commits.
+    loaded: bool,
+}
+
+/// What the last round found.
+#[derive(Clone, Default)]
+struct Health {
+    /// Reachable nodes whose tables have diverged from this node's.
+    partitions: Vec<String>,
+    /// Nodes that took no part, or that this node waits for while loading.
+    missing: Vec<String>,
+}
+
+impl LegacyStore {
+    fn has_switched(&self) -> bool {
+        self.attempt.borrow().switch.is_some()
+    }
+
+    /// Calls a node, which may be this one.
+    fn call<'a>(self: &'a Arc<Self>, node: &'a str, call: Call) -> BoxFuture<'a, Option<Response>> {
+        let request = Request { cluster: self.cluster, from: self.name.clone(), call: Some(call) };
+        if node == self.name { Box::pin(self.handle(request)) } else { self.env.call(node, request) }
+    }
+
+    /// Runs blocking work. It completes even if the caller is cancelled.
+    async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, result) = oneshot::channel();
+        self.env.offload(Box::new(move || drop(sender.send(work()))));
+        match result.await {
+            Ok(result) => result,
+            // The process is exiting.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    async fn with_state<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut State) -> T + Send + 'static,
+    ) -> T {
+        let store = Arc::clone(self);
+        self.offload(move || work(&store, &mut store.state.lock())).await
+    }
+
+    /// A quick read, which changes threads only if a write is in progress.
+    async fn read<T: Send + 'static>(self: &Arc<Self>, read: impl FnOnce(&State) -> T + Send + 'static) -> T {
+        if let Some(state) = self.state.try_lock() {
+            return read(&state);
+        }
+        self.with_state(|_, state| read(state)).await
+    }
+
+    async fn tables(self: &Arc<Self>) -> Tables {
+        self.read(|state| state.replica.tables().clone()).await
+    }
+
+    /// The cluster's nodes according to the local tables.
+    async fn members(self: &Arc<Self>) -> Vec<String> {
+        let nodes = Node::list(self.tables().await.tree()).unwrap_or_default();
+        nodes.iter().map(|node| node.name.to_string()).collect()
+    }
+}

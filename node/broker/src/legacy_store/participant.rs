@@ -1,0 +1,84 @@
+//! Handles the calls of other nodes' rounds, and of this node's own.
+
+use std::sync::Arc;
+
+use warren_metastore::legacy::{Batch, Row};
+
+use super::messages::{Call, Commit, Header, Request, Response};
+use super::{LegacyStore, State};
+use crate::metadata::gate::Answer;
+
+impl LegacyStore {
+    /// `None` refuses the request.
+    pub(super) async fn handle(self: &Arc<Self>, request: Request) -> Option<Response> {
+        let mut response = Response::default();
+        match request.call.filter(|_| request.cluster == self.cluster)? {
+            Call::Lock(round) => {
+                self.acquire(request.from, round).await;
+                (response.header, response.loaded) = self.read(|state| (state.header.clone(), state.loaded)).await;
+                if self.has_switched() {
+                    response.header.frozen_by = Some(self.attempt.borrow().epoch);
+                }
+            }
+            Call::Commit(commit) => response.header = self.commit(commit).await?.0,
+            Call::IsActive(round) => return self.lock.is_active(round).then_some(response),
+            Call::BatchesSince(position) => {
+                response.batches = self.read(move |state| state.replica.batches_since(position)).await?;
+            }
+            Call::Tables(()) => {
+                let (header, tables) = self.read(|state| (state.header.clone(), state.replica.tables().clone())).await;
+                (response.header, response.rows) = (header, self.offload(move || tables.rows()).await);
+            }
+            Call::Staged(staged) => {
+                self.wait_until_staged(staged).await;
+                response.spare_disk = self.env.spare_disk();
+            }
+            Call::Progress(()) => response.progress = self.progress.get(),
+        }
+        Some(response)
+    }
+
+    /// The second phase of a round. Returns the new header and the replies to the last batch; `None` if the round has
+    /// lost the lock.
+    pub(super) async fn commit(self: &Arc<Self>, commit: Commit) -> Option<(Header, Vec<Answer>)> {
+        let holder = self.lock.take(commit.round)?;
+        let Some(view) = commit.view else { return Some(Default::default()) };
+        self.with_state(move |store, state| {
+            let _holder = holder;
+            // The view first: a node that has a batch must know who else may have newer ones.
+            if state.header.view != view {
+                state.header.view = view;
+                store.persist(state, &[]);
+            }
+            let replies = store.apply(state, commit.batches)?;
+            if commit.freeze.is_some() {
+                state.header.frozen_by = commit.freeze;
+                store.persist(state, &[]);
+            }
+            Some((state.header.clone(), replies))
+        })
+        .await
+    }
+
+    /// Applies, syncs and publishes batches. Returns the replies to the last; `None` if one is out of order.
+    pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<Answer>> {
+        let count = batches.len();
+        let mut applied: Vec<_> = batches.into_iter().map_while(|batch| state.replica.apply(batch)).collect();
+        let complete = applied.len() == count;
+        if !applied.is_empty() {
+            let rows: Vec<Row> = applied.iter_mut().flat_map(|committed| committed.rows.drain(..)).collect();
+            self.persist(state, &rows);
+        }
+        let mut replies = Vec::new();
+        for committed in applied.into_iter().filter(|_| state.loaded) {
+            replies = self.env.publish(committed, state.header.digest);
+        }
+        complete.then_some(replies)
+    }
+
+    pub(super) fn persist(&self, state: &mut State, rows: &[Row]) {
+        state.header.position = state.replica.position();
+        state.header.digest = state.replica.tables().digest();
+        self.env.store(rows, &state.header);
+    }
+}

@@ -1,0 +1,179 @@
+//! Two-phase commit across the running nodes.
+//!
+//! Locks are taken in name order, so the lowest-named running node orders all writes and rounds cannot deadlock. A round
+//! also repairs: if a node died halfway through its commit, the next round spreads the batch from wherever it arrived.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use warren_metastore::legacy::Batch;
+
+use super::lock::ActiveRound;
+use super::messages::{Call, Commit, Header, Response, View};
+use super::{Health, LegacyStore, PartitionHandling};
+use crate::metadata::gate::Answer;
+
+/// Bounds the retries under an asymmetric partition, where the view changes with every round.
+const MAX_RELOCKS: usize = 3;
+
+/// The locked nodes, this one included, with their responses to [`Call::Lock`].
+pub(super) type Locked = BTreeMap<String, Response>;
+
+/// A round between its two phases.
+pub(super) struct Round<'s> {
+    store: &'s Arc<LegacyStore>,
+    active: ActiveRound<'s>,
+    locked: Locked,
+    /// Whether this node loaded its tables in this round.
+    joins: bool,
+}
+
+/// The result of a round.
+pub(super) struct RoundResult {
+    /// The nodes that committed, with their new headers.
+    pub headers: BTreeMap<String, Header>,
+    pub replies: Vec<Answer>,
+    pub health: Health,
+}
+
+impl<'s> Round<'s> {
+    /// Locks the running nodes and brings this one up to date. `None` while it is frozen, paused or waiting for tables.
+    pub async fn begin(store: &'s Arc<LegacyStore>) -> Option<Self> {
+        let mut round = Round::lock(store).await;
+        // A node may have joined while this round waited for a lock. Leave one out only after trying it in the current view.
+        let mut tried = None;
+        for _ in 0..MAX_RELOCKS {
+            let view = round.view_with_absent_node();
+            if view.is_none() || view == tried {
+                break;
+            }
+            tried = view;
+            round.release().await;
+            round = Round::lock(store).await;
+        }
+        if round.prepare().await.is_some() {
+            return Some(round);
+        }
+        round.release().await;
+        None
+    }
+
+    async fn lock(store: &'s Arc<LegacyStore>) -> Self {
+        let mut round = Round { store, active: store.lock.begin_round(), locked: Locked::new(), joins: false };
+        let mut nodes = store.env.running();
+        nodes.push(store.name.clone());
+        nodes.sort();
+        for node in nodes {
+            if let Some(response) = store.call(&node, Call::Lock(round.active.id)).await {
+                round.locked.insert(node, response);
+            }
+        }
+        round
+    }
+
+    /// The number of the newest view with a node that this round has not locked.
+    fn view_with_absent_node(&self) -> Option<u64> {
+        let views = self.locked.values().filter(|peer| peer.loaded).map(|peer| &peer.header.view);
+        views.filter(|view| view.nodes.iter().any(|node| !self.locked.contains_key(node))).map(|view| view.number).max()
+    }
+
+    async fn release(self) {
+        join_all(self.locked.keys().map(|node| self.store.call(node, Call::Commit(self.unlock())))).await;
+    }
+
+    fn unlock(&self) -> Commit {
+        Commit { round: self.active.id, ..Commit::default() }
+    }
+
+    async fn prepare(&mut self) -> Option<()> {
+        let store = self.store;
+        if self.locked.values().any(|node| node.header.frozen_by.is_some()) || self.pause_in_minority().await {
+            return None;
+        }
+        if !self.locked.get(&store.name)?.loaded {
+            store.load(&self.locked).await?;
+            self.joins = true;
+        }
+        for (node, peer) in self.locked.iter().filter(|(_, peer)| peer.loaded) {
+            if peer.header.position.index > store.read(|state| state.header.position.index).await {
+                store.catch_up(node).await;
+            }
+        }
+        let own = self.locked.get_mut(&store.name)?;
+        (own.header, own.loaded) = (store.read(|state| state.header.clone()).await, true);
+        Some(())
+    }
+
+    async fn pause_in_minority(&self) -> bool {
+        if self.store.partition_handling != PartitionHandling::PauseMinority {
+            return false;
+        }
+        let (reached, missing): (Vec<_>, Vec<_>) =
+            self.store.members().await.into_iter().partition(|node| self.locked.contains_key(node));
+        if missing.is_empty() || reached.len() > missing.len() {
+            return false;
+        }
+        if self.store.with_state(|_, state| std::mem::take(&mut state.loaded)).await {
+            tracing::warn!(?missing, "node is in a minority, pausing");
+            self.store.env.pause();
+        }
+        self.store.health.lock().missing = missing;
+        true
+    }
+
+    /// Commits `commands`, which may be none, on every node that shares this one's history, and releases all locks. With
+    /// `freeze`, those nodes accept no more writes until that migration attempt is aborted.
+    pub async fn commit(mut self, commands: Vec<Bytes>, freeze: Option<u64>) -> RoundResult {
+        let store = self.store;
+        let parent = store.read(|state| state.header.position).await;
+        let batch = (!commands.is_empty()).then_some(Batch { parent, commands });
+        let (mut participants, mut partitions) = (BTreeMap::new(), Vec::new());
+        for (node, peer) in self.locked.iter().filter(|(_, peer)| peer.loaded) {
+            let position = peer.header.position;
+            match store.read(move |state| state.replica.batches_since(position)).await {
+                Some(missed) => drop(participants.insert(node.clone(), missed)),
+                None => partitions.push(node.clone()),
+            }
+        }
+        let view = self.next_view(participants.keys().cloned().collect());
+        let mut message = |node: &String| match participants.remove(node) {
+            Some(mut batches) => {
+                batches.extend(batch.clone());
+                Commit { round: self.active.id, batches, view: Some(view.clone()), freeze }
+            }
+            None => self.unlock(),
+        };
+        let local = store.commit(message(&store.name));
+        let peers: Vec<String> = self.locked.keys().filter(|node| **node != store.name).cloned().collect();
+        let remote = join_all(peers.iter().map(|node| store.call(node, Call::Commit(message(node)))));
+        let (local, remote) = join(local, remote).await;
+
+        let (own, mut replies) = local.unzip();
+        let committed = peers.iter().zip(remote).filter(|(node, _)| view.nodes.contains(node));
+        let mut headers: BTreeMap<_, _> =
+            committed.filter_map(|(node, reply)| Some((node.clone(), reply?.header))).collect();
+        headers.extend(own.map(|header| (store.name.clone(), header)));
+        // A node that was cut off between the phases must not acknowledge what the majority may never get.
+        self.locked.retain(|node, _| headers.contains_key(node) || !view.nodes.contains(node));
+        if self.pause_in_minority().await {
+            replies = None;
+        }
+        let mut missing = store.members().await;
+        missing.retain(|node| !headers.contains_key(node));
+        let health = Health { partitions, missing };
+        let before = std::mem::replace(&mut *store.health.lock(), health.clone());
+        if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
+            tracing::error!(nodes = ?health.partitions, "legacy store diverged; restart the nodes whose changes may be discarded");
+        }
+        RoundResult { headers, replies: replies.unwrap_or_default(), health }
+    }
+
+    fn next_view(&self, nodes: Vec<String>) -> View {
+        let views = || nodes.iter().filter_map(|node| self.locked.get(node)).map(|peer| &peer.header.view);
+        let newest = views().map(|view| view.number).max().unwrap_or(0);
+        let changed = self.joins || views().any(|view| view.nodes != nodes);
+        View { number: newest + u64::from(changed), nodes }
+    }
+}

@@ -1,0 +1,167 @@
+//! Connects the legacy store to the broker: boot, the feature flag, and what operators ask of it.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::runtime::Handle;
+use warren_proto::ids::NodeId;
+use warren_raft::log_store::StoreError;
+use warren_raft::transport::Transport;
+
+use super::disk::Disk;
+use super::lock::WriteLock;
+use super::messages::Request;
+use super::runtime::{METHOD, NodeEnvironment};
+use super::{LegacyStore, MigrationStatus, PartitionHandling, State};
+use crate::alarms::Alarms;
+use crate::feature_flags::catalogue::KHEPRI_DB;
+use crate::feature_flags::member::Member;
+use crate::feature_flags::registry::{Callback, Run, Running};
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls};
+use crate::random::random_u64;
+use crate::tasks::Tasks;
+
+/// What the store needs from its node.
+pub(crate) struct LegacyContext {
+    pub name: String,
+    pub cluster: u64,
+    pub data: PathBuf,
+    pub partition_handling: PartitionHandling,
+    pub transport: Transport,
+    pub metadata: Metadata,
+    pub alarms: Arc<Alarms>,
+    /// Closes all client connections.
+    pub close_connections: Box<dyn Fn() + Send + Sync>,
+}
+
+/// The legacy store of a running node.
+pub(crate) struct LegacyService {
+    store: Arc<LegacyStore>,
+    env: Arc<NodeEnvironment>,
+}
+
+impl LegacyService {
+    /// Reads the stored tables, and routes metadata writes to the legacy store until the switch.
+    pub async fn start(
+        context: LegacyContext,
+        flags: &Arc<Member>,
+        calls: &PeerCalls,
+        tasks: &Tasks,
+    ) -> Result<Arc<Self>, StoreError> {
+        let service = Arc::new(LegacyService::open(context).await?);
+        calls.register(METHOD, Callers::Nodes, Arc::downgrade(&service), |service, payload, replies| async move {
+            let Ok(request) = Request::decode(payload) else {
+                return replies.fail("invalid", "undecodable request").await;
+            };
+            service.env.heard_from(NodeId::of_name(&request.from));
+            tokio::select! {
+                response = service.store.handle(request) => match response {
+                    Some(response) => drop(replies.send(response.encode_to_vec()).await),
+                    None => replies.fail("refused", "refused by the legacy store").await,
+                },
+                () = replies.closed() => {}
+            }
+        });
+        flags.set_coordinator_callback(KHEPRI_DB, service.clone());
+        let writes = Arc::new(tokio::sync::Mutex::new(service.env.metadata.attach_legacy()));
+        tasks.spawn("legacy store", (Arc::clone(&service.store), writes), |(store, writes)| async move {
+            store.run_writer(&mut *writes.lock().await).await;
+        });
+        let state = (Arc::clone(&service), Arc::clone(flags));
+        tasks.spawn("metadata migration", state, |(service, flags)| async move {
+            service.store.watch_migration().await;
+            // The switch decides, whatever becomes of the node that was enabling the flag.
+            service.store.offload(move || flags.mark_enabled(KHEPRI_DB)).await;
+            match service.retire().await {
+                Ok(()) => tracing::info!("metadata switched to the Raft store"),
+                Err(error) => tracing::warn!(%error, "failed to move the migrated legacy store aside"),
+            }
+        });
+        Ok(service)
+    }
+
+    async fn open(context: LegacyContext) -> Result<Self, StoreError> {
+        let LegacyContext { name, cluster, data, partition_handling, transport, metadata, alarms, close_connections } =
+            context;
+        let env = Arc::new(NodeEnvironment {
+            transport,
+            metadata,
+            alarms,
+            close_connections,
+            runtime: Handle::current(),
+            disk: Mutex::new(Disk::new(&data)),
+            data,
+            down_since: Mutex::default(),
+            paused: false.into(),
+        });
+        let store = Arc::new(LegacyStore {
+            name,
+            cluster,
+            partition_handling,
+            env: env.clone(),
+            attempt: env.metadata.migration(),
+            state: Mutex::default(),
+            lock: WriteLock::new(random_u64()),
+            health: Mutex::default(),
+            progress: Default::default(),
+        });
+        let service = LegacyService { store, env: Arc::clone(&env) };
+        service
+            .store
+            .with_state(move |store, state| env.disk.lock().load(&store.name).map(|read| *state = read))
+            .await?;
+        Ok(service)
+    }
+
+    /// Reachable nodes whose tables have diverged from this node's.
+    pub fn partitions(&self) -> Vec<String> {
+        self.store.health.lock().partitions.clone()
+    }
+
+    /// Nodes that took no part in the last commit, or that this node waits for.
+    pub fn missing_nodes(&self) -> Vec<String> {
+        self.store.health.lock().missing.clone()
+    }
+
+    /// Whether `pause_minority` has paused this node.
+    pub fn is_paused(&self) -> bool {
+        self.env.paused.load(Ordering::Acquire)
+    }
+
+    pub async fn status(&self) -> MigrationStatus {
+        self.store.status().await
+    }
+
+    /// Frees the tables' memory and moves their files aside.
+    pub async fn retire(&self) -> std::io::Result<()> {
+        let env = Arc::clone(&self.env);
+        let tables: State = self.store.with_state(|_, state| std::mem::take(state)).await;
+        self.store
+            .offload(move || {
+                drop(tables);
+                env.disk.lock().retire()
+            })
+            .await
+    }
+}
+
+impl fmt::Debug for LegacyService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LegacyService").finish_non_exhaustive()
+    }
+}
+
+impl Callback for LegacyService {
+    fn enable<'a>(&'a self, _: &'a Run) -> Running<'a> {
+        Box::pin(async { self.store.migrate().await.map_err(|error| error.to_string()) })
+    }
+
+    fn post_enable<'a>(&'a self, _: &'a Run, _: bool) -> Running<'a> {
+        Box::pin(async { Ok(()) })
+    }
+}

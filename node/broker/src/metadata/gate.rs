@@ -1,0 +1,134 @@
+//! The gate between the two metadata stores. Writes go to the legacy store, if one is attached, until this node applies
+//! the migration's switch; only the active store feeds the projections.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use warren_metastore::legacy::{Committed, Replica};
+use warren_metastore::machine::{MAX_COMMAND, Machine, Reply, Write};
+use warren_metastore::migration::{Attempt, Command};
+use warren_metastore::tree::{Changes, MetaError};
+
+pub(crate) use super::pending::Answer;
+use super::publish::Absent;
+use super::{Metadata, Shared, WriteError};
+
+/// Writes that queue for the legacy store; further callers wait.
+const QUEUED_WRITES: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct Gate {
+    legacy: OnceLock<mpsc::Sender<LegacyWrite>>,
+    pub attempt: watch::Sender<Attempt>,
+    /// The digest of the legacy tables while the projections show them. The lock orders the switch against their updates.
+    shown: Mutex<Option<u64>>,
+}
+
+/// A write for the legacy store.
+pub(crate) struct LegacyWrite {
+    /// `None` only waits until this node has all earlier writes.
+    pub command: Option<Bytes>,
+    pub reply: oneshot::Sender<Answer>,
+}
+
+impl LegacyWrite {
+    /// Queues a write and waits for its reply. `None` if the store dropped it.
+    pub async fn submit(queue: &mpsc::Sender<LegacyWrite>, command: Option<Bytes>) -> Option<Answer> {
+        let (reply, replied) = oneshot::channel();
+        queue.send(LegacyWrite { command, reply }).await.ok()?;
+        replied.await.ok()
+    }
+}
+
+impl Shared {
+    /// Shows the Raft member's tree from the commit point on.
+    pub(super) fn switch(&self, attempt: &Attempt, machine: &Machine) {
+        let mut shown = self.gate.shown.lock();
+        if shown.take() == attempt.switch.map(|switch| switch.digest) {
+            // Equal trees need no comparison, which would prolong the freeze.
+            self.publish(machine.applied(), Changes::default(), machine.tree());
+        } else {
+            self.install(machine.tree(), machine.applied(), Absent::Unknown);
+        }
+        self.gate.attempt.send_replace(attempt.clone());
+    }
+
+    /// Shows a snapshot of the Raft group, unless the legacy store still holds the metadata.
+    pub(super) fn restore(&self, attempt: &Attempt, machine: &Machine) {
+        let mut shown = self.gate.shown.lock();
+        if shown.is_none() || attempt.switch.is_some() {
+            let absent = if shown.take().is_some() { Absent::Unknown } else { Absent::Deleted };
+            self.install(machine.tree(), machine.applied(), absent);
+        }
+        self.gate.attempt.send_replace(attempt.clone());
+    }
+}
+
+impl Metadata {
+    /// Whether the legacy store holds the metadata.
+    pub fn is_legacy(&self) -> bool {
+        self.shared.gate.legacy.get().is_some() && self.shared.gate.attempt.borrow().switch.is_none()
+    }
+
+    /// Sends writes to the returned queue until the switch.
+    pub(crate) fn attach_legacy(&self) -> mpsc::Receiver<LegacyWrite> {
+        let (sender, receiver) = mpsc::channel(QUEUED_WRITES);
+        let _ = self.shared.gate.legacy.set(sender);
+        receiver
+    }
+
+    /// The latest migration attempt that this node has applied.
+    pub(crate) fn migration(&self) -> watch::Receiver<Attempt> {
+        self.shared.gate.attempt.subscribe()
+    }
+
+    /// Sends a migration command to the Raft leader, if there is one.
+    pub(crate) fn propose_migration(&self, command: &Command) {
+        if let Some(leader) = self.leader() {
+            self.forward(leader, command.to_bytes().into());
+        }
+    }
+
+    /// Publishes a batch of the legacy store and returns its replies; none after the switch.
+    pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) -> Vec<Answer> {
+        let (mut shown, mut replies) = (self.shared.gate.shown.lock(), Vec::new());
+        if self.is_legacy() {
+            *shown = Some(digest);
+            for (revision, outcome, tree) in committed.commands {
+                self.shared.publish(revision, outcome.changes, tree);
+                replies.push(outcome.reply);
+            }
+        }
+        replies
+    }
+
+    /// Publishes freshly loaded legacy tables.
+    pub(crate) fn reload_legacy(&self, replica: &Replica) {
+        let mut shown = self.shared.gate.shown.lock();
+        if self.is_legacy() {
+            *shown = Some(replica.tables().digest());
+            self.shared.install(replica.tables().tree().clone(), replica.position().revision(), Absent::Unknown);
+        }
+    }
+
+    /// Runs a write, or with `None` a fence, on the legacy store. Returns `None` if the Raft group has to run it instead.
+    pub(super) async fn try_legacy(
+        &self,
+        write: Option<&Write>,
+        deadline: Instant,
+    ) -> Option<Result<Reply, WriteError>> {
+        let queue = self.shared.gate.legacy.get().filter(|_| self.is_legacy())?;
+        let command = write.map(|write| Bytes::from(write.to_bytes(None)));
+        if command.as_ref().is_some_and(|command| command.len() > MAX_COMMAND) {
+            return Some(Err(MetaError::TxnTooLarge.into()));
+        }
+        match tokio::time::timeout_at(deadline, LegacyWrite::submit(queue, command)).await {
+            Ok(Some(reply)) => Some(reply.map_err(WriteError::from)),
+            Ok(None) if !self.is_legacy() => None,
+            Ok(None) | Err(_) => Some(Err(WriteError::Timeout)),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Shows applied changes to the rest of the node, whichever store they come from.
+
+use warren_metastore::records::{RecordChange, record_changes};
+use warren_metastore::tree::{Changes, Tree};
+use warren_proto::ids::Reference;
+
+use super::Shared;
+
+/// What it means that a new tree lacks a queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absent {
+    /// The queue was deleted.
+    Deleted,
+    /// The trees may have diverged. Observers are not told, so the queue's data is quarantined instead of deleted.
+    Unknown,
+}
+
+impl Shared {
+    /// Publishes one command; `tree` is the tree after it.
+    pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree) {
+        self.project(&changes, tree, revision);
+        self.notify(&changes, Absent::Deleted);
+        self.followed.push(revision, changes);
+    }
+
+    /// Replaces the whole tree.
+    pub(super) fn install(&self, tree: Tree, revision: Reference, absent: Absent) {
+        let changes = tree.changes_since(self.projections.load().tree());
+        self.projections.install(tree, revision);
+        self.notify(&changes, absent);
+        self.followed.replace(revision);
+    }
+
+    fn project(&self, changes: &Changes, tree: Tree, revision: Reference) {
+        warren_raft::failpoint!("meta.project", ());
+        self.projections.apply(changes, tree, revision);
+    }
+
+    fn notify(&self, changes: &Changes, absent: Absent) {
+        let (mut policies, mut nodes) = (false, false);
+        for change in record_changes(changes) {
+            match change {
+                RecordChange::Queue(mut delta) => {
+                    if absent == Absent::Unknown {
+                        delta.old.take_if(|old| delta.new.as_ref().is_none_or(|new| new.group != old.group));
+                    }
+                    if delta.old.is_some() || delta.new.is_some() {
+                        self.observers.read().iter().for_each(|observer| observer.queue_changed(&delta));
+                    }
+                }
+                RecordChange::Policy(_) | RecordChange::OperatorPolicy(_) | RecordChange::Vhost(_) => policies = true,
+                RecordChange::Node(_) => nodes = true,
+                _ => {}
+            }
+        }
+        if policies {
+            self.policies.send_replace(());
+        }
+        if nodes {
+            self.nodes.send_replace(());
+        }
+    }
+}

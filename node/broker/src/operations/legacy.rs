@@ -1,0 +1,96 @@
+//! The broker's side of the legacy store and its migration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_raft::log_store::StoreError;
+
+use crate::CloseReason;
+use crate::error::BrokerError;
+use crate::feature_flags::catalogue::KHEPRI_DB;
+use crate::legacy_store::{self, LegacyContext, LegacyService, MigrationStatus};
+use crate::node::Broker;
+use crate::peer_calls::PeerCalls;
+
+const PAUSED: &str = "the node is paused because it cannot reach a majority of the cluster";
+/// Timeout of the round in which a stopping node records who is still running.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Broker {
+    /// Starts the legacy store, unless the cluster never had one or this node has left it.
+    pub(crate) async fn start_legacy_store(&self, calls: &PeerCalls) -> Result<(), StoreError> {
+        let has_left = self.flags.enabled().contains(KHEPRI_DB) && !legacy_store::exists(&self.config.data);
+        if !self.cluster().formed_on_legacy_store || has_left {
+            return Ok(());
+        }
+        let sessions = Arc::clone(&self.sessions);
+        let context = LegacyContext {
+            name: self.config.name.clone(),
+            cluster: self.cluster().id,
+            data: self.config.data.clone(),
+            partition_handling: self.config.legacy.partition_handling.unwrap_or_default(),
+            transport: self.transport.clone(),
+            metadata: self.metadata.clone(),
+            alarms: Arc::clone(&self.alarms),
+            close_connections: Box::new(move || {
+                sessions.close_all(&CloseReason::Operator(PAUSED.to_owned()));
+            }),
+        };
+        let _ = self.legacy.set(LegacyService::start(context, self.flags.member(), calls, &self.tasks).await?);
+        Ok(())
+    }
+
+    /// Records which nodes are still running, so that the last one to stop can start alone.
+    pub(crate) async fn leave_legacy_store(&self) {
+        if self.metadata.is_legacy() {
+            let _ = self.metadata.fence(LAST_ROUND_TIMEOUT).await;
+        }
+    }
+
+    fn active_legacy(&self) -> Option<&LegacyService> {
+        self.legacy.get().map(Arc::as_ref).filter(|_| self.metadata.is_legacy())
+    }
+
+    /// Reachable nodes whose legacy tables have diverged from this node's. Always empty on the Raft store.
+    pub fn partitions(&self) -> Vec<String> {
+        self.active_legacy().map(LegacyService::partitions).unwrap_or_default()
+    }
+
+    /// Nodes that may have legacy tables other than this node's. Always empty on the Raft store.
+    pub(crate) fn nodes_out_of_sync(&self) -> Vec<String> {
+        self.active_legacy().map(LegacyService::missing_nodes).unwrap_or_default()
+    }
+
+    /// Fails while `pause_minority` has paused this node.
+    pub(crate) fn check_not_paused(&self) -> Result<(), BrokerError> {
+        if self.active_legacy().is_some_and(LegacyService::is_paused) {
+            return Err(BrokerError::Timeout(PAUSED.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The state of the migration from the legacy store.
+    pub async fn migration_status(&self) -> MigrationStatus {
+        if let Some(service) = self.legacy.get() {
+            return service.status().await;
+        }
+        let phase = if self.cluster().formed_on_legacy_store { "finished" } else { "not_needed" };
+        MigrationStatus { store: "raft", phase, ..MigrationStatus::default() }
+    }
+
+    /// Deletes this node's migrated legacy tables, and returns whether it had any. Fails before the migration.
+    pub async fn purge_legacy_store(&self) -> Result<bool, BrokerError> {
+        if self.metadata.is_legacy() {
+            let reason = format!("the legacy store is in use: enable the feature flag '{KHEPRI_DB}' first");
+            return Err(BrokerError::PreconditionFailed(reason));
+        }
+        let purged = async {
+            if let Some(service) = self.legacy.get() {
+                service.retire().await?;
+            }
+            let data = self.config.data.clone();
+            tokio::task::spawn_blocking(move || legacy_store::purge(&data)).await?
+        };
+        purged.await.map_err(|error| BrokerError::Internal(format!("failed to delete the legacy store: {error}")))
+    }
+}
