@@ -14,7 +14,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-lint setup-jepsen build release install run check test test-full lint bench jepsen jepsen-full
+.PHONY: help env setup setup-build setup-clients setup-lint setup-jepsen build release install run migration-demo check test test-full lint bench jepsen jepsen-full
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -26,7 +26,7 @@ JEPSEN_SEED ?= 1
 JEPSEN_JOBS ?= 2
 
 help: ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 20
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 23
 
 env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1'
@@ -66,6 +66,13 @@ install: release ## install the binary, RabbitMQ's names for it, and completion 
 
 run: release ## three nodes on loopback, until Ctrl-C
 	@cluster-tests/local-cluster.sh $(CARGO_TARGET_DIR)/release/warren
+
+QUEUES ?= 20000
+BINDINGS ?= 100000
+CLIENTS ?= 20
+
+migration-demo: setup-clients release ## migrate three local nodes from the legacy store under load (QUEUES, BINDINGS, CLIENTS)
+	@cluster-tests/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
 
 check: lint ## lint, unit and property tests: starts no cluster
 	@cluster-tests/run-tests.sh --quick

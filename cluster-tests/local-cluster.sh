@@ -2,7 +2,8 @@
 # Three Warren nodes on loopback, in the foreground, until Ctrl-C.
 #   local-cluster.sh PATH/TO/warren
 # WARREN_RUN_DIR (default: run/ in the clone) keeps the nodes' data and logs; WARREN_RUN_AMQP_PORTS and
-# WARREN_RUN_PEER_PORTS name other ports than 5672 5673 5674 and 25672 25682 25692.
+# WARREN_RUN_PEER_PORTS name other ports than 5672 5673 5674 and 25672 25682 25692. WARREN_RUN_CONFIG holds
+# further lines for the configuration files.
 set -euo pipefail
 warren=${1:?usage: local-cluster.sh PATH/TO/warren}
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -47,6 +48,7 @@ for i in 0 1 2; do
     echo "peer.port = ${peer[i]}"
     echo "cluster_formation.peer_discovery_backend = classic_config"
     for j in 0 1 2; do echo "cluster_formation.classic_config.nodes.$((j + 1)) = ${nodes[j]}:${peer[j]}"; done
+    echo "${WARREN_RUN_CONFIG:-}"
   } >"$run/w$((i + 1)).conf"
 done
 

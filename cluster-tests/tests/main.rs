@@ -34,6 +34,7 @@ mod migrate;
 mod minority;
 mod node_deaths;
 mod old_message;
+mod online_migration;
 mod policies;
 mod quorum_queues;
 mod real_disks;
