@@ -15,8 +15,8 @@ use crate::check::faults::Faults;
 use crate::check::outcome::{Outcome, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
-    append, dead_letter, flags, membership, ownership, queue_records, references, register_records, remains, run_rules,
-    set_full, single_active_rules, unique_create,
+    append, dead_letter, flags, membership, migration, ownership, queue_records, references, register_records, remains,
+    run_rules, set_full, single_active_rules, unique_create,
 };
 use crate::history::Record;
 use crate::options::{Expect, Options};
@@ -203,6 +203,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
             outcome.tell("refused-for-missing-nodes", flags::refused(records));
             vec![("flags", outcome)]
         }
+        "migrate" => vec![("migration", migration::check(records))],
         "members" => vec![("membership", membership::check(records))],
         _ => vec![("checker", unjudged(workload))],
     }

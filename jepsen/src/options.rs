@@ -185,6 +185,10 @@ pub struct Options {
     /// Further options of every node: --unsafe-no-fsync for example
     #[arg(long, allow_hyphen_values = true)]
     pub node_option: Vec<String>,
+    /// A line of every node's configuration file, KEY=VALUE
+    #[arg(long)]
+    #[serde(default)]
+    pub node_setting: Vec<String>,
     /// A failpoint of one node, NODE:NAME=ACTION, set when faults begin
     #[arg(long)]
     pub failpoint: Vec<String>,
@@ -207,7 +211,8 @@ impl Options {
     pub fn title(&self) -> String {
         let (workload, nemesis) = (self.workload.join(","), self.nemesis.join(","));
         let title = format!("{workload} + {nemesis}, {} nodes, {} s", self.nodes, self.time_limit);
-        if self.node_option.is_empty() { title } else { format!("{title}, {}", self.node_option.join(" ")) }
+        let extras = [&self.node_option[..], &self.node_setting].concat();
+        if extras.is_empty() { title } else { format!("{title}, {}", extras.join(" ")) }
     }
 
     /// The command that makes this run again: what differs from the defaults.
@@ -247,6 +252,7 @@ impl Options {
         say("old-bin", self.old_bin.as_ref().map_or(String::new(), |path| path.display().to_string()), "");
         say("replicas", self.replicas.map_or(String::new(), |number| number.to_string()), "");
         self.node_option.iter().for_each(|option| say("node-option", option.clone(), ""));
+        self.node_setting.iter().for_each(|line| say("node-setting", line.clone(), ""));
         self.failpoint.iter().for_each(|failpoint| say("failpoint", failpoint.clone(), ""));
         say("seed", self.seed.map_or(String::new(), |seed| seed.to_string()), "");
         words

@@ -32,12 +32,13 @@ const CI: &[(&str, &str)] = &[
     ("--workload register,meta-append --nemesis partition-meta-leader --rate 10 --time-limit 30 --calm 0", OFTEN),
     ("--workload meta-set,exclusive --nemesis partition-oneway --rate 10 --time-limit 30 --calm 0", OFTEN),
     ("--workload queue,meta-set,members --nemesis partition-random-node --rate 10 --time-limit 50", LONG_CUTS),
+    ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
     ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     ("--workload classic-fsync --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
 ];
 
 /// The controls that every change goes through.
-const CI_CONTROLS: &[&str] = &["no-fsync", "local-reads"];
+const CI_CONTROLS: &[&str] = &["no-fsync", "local-reads", "legacy-diverges"];
 
 /// Runs that must be judged as they say, by the checkers that they name.
 const CONTROLS: &[(&str, &str, &str)] = &[
@@ -81,6 +82,25 @@ const CONTROLS: &[(&str, &str, &str)] = &[
         "no-fsync-kill",
         "--workload queue --nemesis kill-all --node-option=--unsafe-no-fsync --rate 20 --time-limit 40",
         OFTEN,
+    ),
+    (
+        "legacy-diverges",
+        "--workload meta-set --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
+         --expect invalid:set-full --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
+        OFTEN,
+    ),
+    (
+        "legacy-creates-twice",
+        "--workload unique-create --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
+         --expect invalid:unique-create --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
+        OFTEN,
+    ),
+    // Quorum queues stay safe whatever the metadata does.
+    (
+        "legacy-quorum-queue",
+        "--workload queue --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db --rate 10 \
+         --time-limit 40",
+        LONG_CUTS,
     ),
     (
         "classic-no-fsync",
@@ -129,6 +149,8 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     // Longer than any time limit that a node has for others.
     ("exclusive", "partition-random-node", "--partition-duration 90"),
     ("flag-enable", "partition-random-node,kill", ""),
+    ("migrate,meta-set,queue", "kill", ""),
+    ("migrate,meta-set,queue", "partition-random-node", ""),
     ("queue,meta-set,members", "partition-random-node", ""),
     ("crash-all", "kill-all,power-loss-all", "--concurrency 5"),
 ];
@@ -163,8 +185,9 @@ pub fn runs(set: Set, bin: &Path, store: &Path, seed: u64) -> Vec<Options> {
         }
         Set::Nightly => {
             for (workload, nemesis, options) in NIGHTLY {
-                // The mix wipes and removes nodes, which an unreplicated queue does not survive.
-                let mix = (!workload.starts_with("classic")).then_some("all");
+                // The mix wipes and removes nodes, which an unreplicated queue does not survive. It also makes the
+                // legacy store diverge.
+                let mix = (!workload.starts_with("classic") && !workload.starts_with("migrate")).then_some("all");
                 for nemesis in std::iter::once(*nemesis).chain(mix) {
                     let cuts = if options.contains("--partition-duration") { "" } else { NIGHTLY_CUTS };
                     let words = format!("--workload {workload} --nemesis {nemesis} --nodes 5 --rate 8 {options}");
@@ -220,7 +243,7 @@ mod tests {
         }
         let expected = runs(Set::Negative, Path::new("w"), Path::new("s"), 1);
         let controls: Vec<_> = expected.iter().filter(|run| run.expect.verdict != Validity::Valid).collect();
-        assert_eq!(controls.len(), 7);
+        assert_eq!(controls.len(), 9);
         for options in controls {
             let results = judge(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
             assert!(!options.expect.by.is_empty(), "{}", options.title());

@@ -37,6 +37,7 @@ pub mod flags;
 pub mod history;
 pub mod linearizable;
 pub mod membership;
+pub mod migration;
 pub mod order;
 pub mod outcome;
 pub mod ownership;

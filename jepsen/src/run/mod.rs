@@ -140,7 +140,7 @@ async fn on_host(
     let settings = Settings {
         binary: options.bin.canonicalize()?,
         secret: format!("jepsen-{}", options.seed.unwrap_or_default()),
-        lines: workloads.iter().flat_map(|workload| workload.settings()).collect(),
+        lines: workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()).collect(),
         arguments,
         folder: folder.join("nodes"),
     };

@@ -14,6 +14,7 @@ mod members;
 mod meta_append;
 mod meta_refs;
 mod meta_set;
+mod migrate;
 mod publisher;
 mod queue;
 mod queue_multi;
@@ -133,6 +134,9 @@ const ALL: &[(&str, &str, Make)] = &[
     ("meta-refs", "objects that refer to each other, looked at in exports", |_| Arc::new(MetaRefs)),
     ("exclusive", "queues that live as long as their owners", |_| Arc::new(Exclusive::default())),
     ("flag-enable", "feature flags enabled by way of all nodes", |_| Arc::new(FlagEnable::default())),
+    ("migrate", "starts on the legacy store and enables khepri_db; combine with other workloads", |_| {
+        Arc::new(migrate::Migrate)
+    }),
     ("members", "nodes that join and leave, and a queue whose members move", |_| Arc::new(Members::default())),
 ];
 
