@@ -232,8 +232,10 @@ mod tests {
     fn what_every_change_goes_through_takes_twelve_minutes_at_most() {
         // Start, quiet time, recovery and last reads of a run take less than this.
         let others_s = 25;
+        // `make jepsen` makes this many runs at a time.
+        let jobs = 2;
         let runs = runs(Set::Ci, Path::new("w"), Path::new("s"), 1);
-        assert!(runs.iter().map(|run| run.time_limit + others_s).sum::<u64>() <= 12 * 60);
+        assert!(runs.iter().map(|run| run.time_limit + others_s).sum::<u64>() / jobs <= 12 * 60);
     }
 
     #[test]
