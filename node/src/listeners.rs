@@ -6,30 +6,37 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use warren_amqp091::{Listener, TcpOptions};
 use warren_broker::Broker;
 use warren_management::Listening;
+use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions, TcpOptions};
 
-use crate::config::settings::Listeners;
+use crate::config::settings::Settings;
 use crate::config::value::Listen;
 
 /// Why a socket could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// This version has no such listeners.
-    #[error("listeners.tcp: Unix sockets such as {0} are not supported yet")]
+    #[error("listeners: Unix sockets such as {0} are not supported yet")]
     Unsupported(String),
     /// The address is not to be had.
     #[error("cannot listen on {0}: {1}")]
     Unusable(String, io::Error),
 }
 
+/// One protocol with or without TLS, and the addresses that serve it.
+struct Service {
+    addresses: Vec<Listen>,
+    /// As listings name it, such as `amqp/ssl`.
+    protocol: &'static str,
+    purpose: &'static str,
+    options: ListenerOptions,
+    handler: Handler,
+}
+
 /// The client listeners of a node.
 pub struct ClientListeners {
-    wanted: Vec<Listen>,
-    options: TcpOptions,
-    amqp091: Arc<warren_amqp091::Settings>,
-    broker: Arc<Broker>,
+    services: Vec<Service>,
     open: Mutex<Vec<(Listening, JoinHandle<()>)>>,
     /// One change at a time.
     turn: tokio::sync::Mutex<()>,
@@ -37,22 +44,43 @@ pub struct ClientListeners {
 
 impl ClientListeners {
     /// The listeners of the configuration, none of them open.
-    pub fn new(settings: &Listeners, amqp091: warren_amqp091::Settings, broker: Arc<Broker>) -> Self {
-        let options = TcpOptions {
-            backlog: settings.backlog,
-            nodelay: settings.nodelay,
-            keepalive: settings.keepalive,
-            sndbuf: bytes(settings.sndbuf),
-            recbuf: bytes(settings.recbuf),
+    pub fn new(settings: &Settings, amqp091: warren_amqp091::Settings, broker: Arc<Broker>) -> Self {
+        let listeners = &settings.listeners;
+        let plain = ListenerOptions {
+            tcp: TcpOptions {
+                backlog: listeners.backlog,
+                nodelay: listeners.nodelay,
+                keepalive: listeners.keepalive,
+                sndbuf: bytes(listeners.sndbuf),
+                recbuf: bytes(listeners.recbuf),
+            },
+            proxy_protocol: listeners.proxy_protocol,
+            handshake_timeout: settings.tls.handshake_timeout,
+            ..ListenerOptions::default()
         };
-        ClientListeners {
-            wanted: settings.amqp(),
-            options,
-            amqp091: Arc::new(amqp091),
-            broker,
-            open: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+        let amqp = AmqpDispatch {
+            timeout: amqp091.handshake_timeout,
+            amqp091: warren_amqp091::handler(broker, amqp091),
+            amqp10: None,
         }
+        .into_handler();
+        let mut services = vec![Service {
+            addresses: listeners.amqp(),
+            protocol: "amqp",
+            purpose: "AMQP 0-9-1",
+            options: plain.clone(),
+            handler: amqp.clone(),
+        }];
+        if let Some(tls) = &settings.tls.clients {
+            services.push(Service {
+                addresses: listeners.ssl.clone(),
+                protocol: "amqp/ssl",
+                purpose: "AMQP 0-9-1 over TLS",
+                options: ListenerOptions { tls: Some(tls.clone()), ..plain },
+                handler: amqp,
+            });
+        }
+        ClientListeners { services, open: Mutex::default(), turn: tokio::sync::Mutex::default() }
     }
 
     /// Opens them unless they are. All are bound before the first one serves.
@@ -62,13 +90,20 @@ impl ClientListeners {
             return Ok(());
         }
         let mut bound = Vec::new();
-        for listen in &self.wanted {
-            let listener = bind(listen, &self.options)?;
-            let address = listener.local_addr().map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
-            bound.push((Listening::new(address, "amqp", "AMQP 0-9-1"), listener));
+        for service in &self.services {
+            for listen in &service.addresses {
+                let listener = bind(listen, &service.options)?;
+                let address =
+                    listener.local_addr().map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
+                bound.push((service, address, listener));
+            }
         }
-        let serve = |listener: Listener| listener.serve(Arc::clone(&self.broker), Arc::clone(&self.amqp091));
-        *self.open.lock() = bound.into_iter().map(|(listening, listener)| (listening, serve(listener))).collect();
+        let mut open = self.open.lock();
+        for (Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
+            tracing::info!(%address, "listening for {purpose}");
+            let listening = Listening { tls: options.tls.clone(), ..Listening::new(address, protocol, purpose) };
+            open.push((listening, listener.serve(handler.clone())));
+        }
         Ok(())
     }
 
@@ -101,7 +136,7 @@ pub fn any_address() -> IpAddr {
     }
 }
 
-fn bind(listen: &Listen, options: &TcpOptions) -> Result<Listener, ListenError> {
+fn bind(listen: &Listen, options: &ListenerOptions) -> Result<Listener, ListenError> {
     let address = match listen {
         Listen::Tcp { ip, port } => SocketAddr::new(ip.unwrap_or_else(any_address), *port),
         Listen::Unix(path) => return Err(ListenError::Unsupported(path.display().to_string())),

@@ -22,7 +22,7 @@ use crate::config::settings::{Log, LogFormat, LogLevel, LogOutput};
 
 /// What each category of RabbitMQ's is called here: the crates' module paths.
 const CATEGORIES: &[(&str, &[&str])] = &[
-    ("connection", &["warren_amqp091::connection", "warren_amqp091::listener"]),
+    ("connection", &["warren_amqp091::connection", "warren_net::listener", "warren_net::dispatch"]),
     ("channel", &["warren_amqp091::channel"]),
     ("queue", &["warren_broker::queue", "warren_queues"]),
     ("ra", &["warren_raft"]),

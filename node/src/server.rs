@@ -393,7 +393,7 @@ impl Server {
     ) -> Result<Transition, Refused> {
         let settings = &self.configuration.settings;
         let amqp091 = amqp091_settings(settings, broker);
-        let listeners = Arc::new(ClientListeners::new(&settings.listeners, amqp091, Arc::clone(broker)));
+        let listeners = Arc::new(ClientListeners::new(settings, amqp091, Arc::clone(broker)));
         listeners.open().await?;
         state.set_clients(Arc::clone(&listeners));
         state.set_ready(true);
@@ -545,6 +545,7 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
         Mechanism::Plain => warren_amqp091::Mechanism::Plain,
         Mechanism::AmqPlain => warren_amqp091::Mechanism::AmqPlain,
         Mechanism::Anonymous => warren_amqp091::Mechanism::Anonymous,
+        Mechanism::External => warren_amqp091::Mechanism::External,
     });
     let mut server_properties = FieldTable::new();
     for (name, value) in &settings.amqp091.server_properties {
@@ -569,6 +570,7 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
         auth_failure_delay: settings.amqp091.auth_failure_delay,
         channel_max_per_node: count(settings.limits.channels_of_node),
         mechanisms: mechanisms.collect(),
+        login_from: settings.tls.login_from,
         anonymous: settings.auth.anonymous.clone().map(|(user, password)| AnonymousLogin { user, password }),
         server_properties,
         cluster_name,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use warren_net::LoginFrom;
 use warren_proto::amqp091::{FieldTable, Tuning};
 
-pub use crate::connection::handshake::Mechanism;
+pub use crate::connection::login::Mechanism;
 
 /// Settings of every AMQP 0-9-1 connection of the node.
 #[derive(Debug, Clone)]
@@ -29,6 +30,8 @@ pub struct Settings {
     pub channel_max_per_node: Option<usize>,
     /// The ways to log in that are offered, the preferred one first (`auth_mechanisms`).
     pub mechanisms: Vec<Mechanism>,
+    /// Where EXTERNAL finds the user name in a certificate (`ssl_cert_login_from`).
+    pub login_from: LoginFrom,
     /// Whom an ANONYMOUS login becomes (`anonymous_login_user`, `anonymous_login_pass`); `None`: nobody.
     pub anonymous: Option<AnonymousLogin>,
     /// Entries that are added to the server properties or replace them (`server_properties.KEY`).
@@ -65,30 +68,10 @@ impl Default for Settings {
             auth_failure_delay: Duration::from_secs(3),
             channel_max_per_node: None,
             mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous],
+            login_from: LoginFrom::default(),
             anonymous: None,
             server_properties: FieldTable::new(),
             cluster_name: String::new(),
         }
-    }
-}
-
-/// TCP options of a listener (`tcp_listen_options.*`).
-#[derive(Debug, Clone)]
-pub struct TcpOptions {
-    /// Connections that wait to be accepted.
-    pub backlog: u32,
-    /// Whether small segments go out at once.
-    pub nodelay: bool,
-    /// Whether the kernel probes idle peers.
-    pub keepalive: bool,
-    /// Kernel's send buffer in bytes, if it is not to choose.
-    pub sndbuf: Option<usize>,
-    /// Kernel's receive buffer in bytes, if it is not to choose.
-    pub recbuf: Option<usize>,
-}
-
-impl Default for TcpOptions {
-    fn default() -> Self {
-        TcpOptions { backlog: 128, nodelay: true, keepalive: false, sndbuf: None, recbuf: None }
     }
 }

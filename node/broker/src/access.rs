@@ -5,6 +5,7 @@ use std::sync::Arc;
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, Stored, User};
+use warren_net::{Certificate, LoginFrom};
 
 use crate::cluster::identity_file::random_u64;
 use crate::error::BrokerError;
@@ -26,10 +27,29 @@ impl Broker {
         let refused = || BrokerError::AccessRefused(format!("user '{name}' - invalid credentials"));
         let matches = user.as_ref().map_or(&self.stranger, |u| &u.record).verify(password);
         let user = user.filter(|_| matches).ok_or_else(refused)?;
+        self.check_origin(name, loopback)?;
+        Ok(user)
+    }
+
+    /// Finds the user that a verified client certificate names.
+    pub fn authenticate_certificate(
+        &self,
+        certificate: &Certificate,
+        from: LoginFrom,
+        loopback: bool,
+    ) -> Result<Arc<Stored<User>>, BrokerError> {
+        let Some(name) = certificate.login_name(from) else {
+            return Err(BrokerError::AccessRefused("the certificate lacks the name for ssl_cert_login_from".into()));
+        };
+        self.check_origin(&name, loopback)?;
+        self.metadata.user(&name).ok_or_else(|| BrokerError::AccessRefused(format!("user '{name}' does not exist")))
+    }
+
+    fn check_origin(&self, name: &str, loopback: bool) -> Result<(), BrokerError> {
         if !loopback && self.config.loopback_users.iter().any(|u| u == name) {
             return Err(BrokerError::AccessRefused(format!("user '{name}' can only connect via localhost")));
         }
-        Ok(user)
+        Ok(())
     }
 
     /// Whether the user may open connections to the vhost.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_net::TlsInfo;
 use warren_proto::ids::SessionRef;
 
 use crate::alarms::Resources;
@@ -54,6 +55,8 @@ pub struct ConnectionInfo {
     pub peer: SocketAddr,
     /// This node's end.
     pub local: SocketAddr,
+    /// What the TLS handshake established; `None` without TLS.
+    pub tls: Option<Box<TlsInfo>>,
     /// `connection_name` of the client's properties, if given.
     pub client_name: Option<String>,
     /// The client's properties, as an encoded field table.

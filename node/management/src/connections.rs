@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::field_json::encoded;
 use warren_broker::{Broker, Channel, CloseReason, Connection};
+use warren_net::Certificate;
 use warren_proto::ids::NodeId;
 
 use crate::wire::{LOCAL_CHANNELS, LOCAL_CLOSE, LOCAL_CONNECTIONS, Request};
@@ -24,6 +25,22 @@ pub struct ConnectionInfo {
     pub peer_port: u16,
     pub peer_host: String,
     pub ssl: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ssl_protocol: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ssl_key_exchange: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ssl_cipher: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ssl_hash: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_cert_subject: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_cert_issuer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_cert_serial_number: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_cert_validity: Option<String>,
     /// `running`, `flow`, `blocking` or `blocked`.
     pub state: String,
     pub channels: usize,
@@ -118,6 +135,8 @@ fn pid(broker: &Broker, connection: &Connection) -> Pid {
 
 fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
     let info = &connection.info;
+    let tls = info.tls.as_deref();
+    let certificate = tls.and_then(|tls| tls.peer_certificate.as_ref());
     ConnectionInfo {
         pid: pid(broker, connection),
         name: connection.name(),
@@ -125,7 +144,16 @@ fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
         host: info.local.ip().to_canonical().to_string(),
         peer_port: info.peer.port(),
         peer_host: info.peer.ip().to_canonical().to_string(),
-        ssl: false,
+        ssl: tls.is_some(),
+        ssl_protocol: tls.map(|tls| tls.protocol.to_owned()),
+        ssl_key_exchange: tls.map(|tls| tls.key_exchange.to_owned()),
+        ssl_cipher: tls.map(|tls| tls.cipher.to_owned()),
+        // No suite has a separate MAC.
+        ssl_hash: tls.map(|_| "aead".to_owned()),
+        peer_cert_subject: certificate.map(Certificate::subject),
+        peer_cert_issuer: certificate.map(Certificate::issuer),
+        peer_cert_serial_number: certificate.map(Certificate::serial_number),
+        peer_cert_validity: certificate.map(Certificate::validity),
         state: connection.state(broker.alarms().now()).to_owned(),
         channels: connection.channel_count(),
         protocol: info.protocol.to_owned(),

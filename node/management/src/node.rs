@@ -132,7 +132,7 @@ pub async fn status(process: &dyn Process) -> NodeStatus {
 
 /// The open listeners of this node.
 pub fn listeners(process: &dyn Process) -> Vec<ListenerInfo> {
-    let info = |Listening { interface, port, protocol, purpose }| ListenerInfo {
+    let info = |Listening { interface, port, protocol, purpose, .. }| ListenerInfo {
         node: process.own().name,
         protocol: protocol.to_owned(),
         interface,

@@ -11,6 +11,7 @@ use warren_broker::Broker;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_net::TlsAcceptor;
 use warren_raft::transport::Transport;
 
 use crate::Result;
@@ -104,6 +105,8 @@ pub struct Listening {
     pub protocol: &'static str,
     /// For people.
     pub purpose: &'static str,
+    /// The certificates of a TLS listener.
+    pub tls: Option<TlsAcceptor>,
 }
 
 impl Listening {
@@ -113,6 +116,6 @@ impl Listening {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
-        Listening { interface, port: address.port(), protocol, purpose }
+        Listening { interface, port: address.port(), protocol, purpose, tls: None }
     }
 }

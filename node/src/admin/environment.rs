@@ -71,11 +71,24 @@ pub fn environment(state: &NodeState) -> Outcome {
     });
     if let Value::Object(all) = &mut all {
         all.extend(limits(settings));
+        all.extend(network(settings));
         all.extend(flags(settings));
         all.extend(alarms(settings));
         all.extend(new_vhosts(settings));
     }
     Ok(Response::Value(all))
+}
+
+/// TLS and proxies.
+fn network(settings: &Settings) -> Row {
+    let listeners: Vec<String> = settings.listeners.ssl.iter().map(ToString::to_string).collect();
+    let required = settings.tls.peers.as_ref().is_some_and(|tls| tls.is_required());
+    row([
+        ("listeners.ssl", json!(listeners)),
+        ("proxy_protocol", json!(settings.listeners.proxy_protocol)),
+        ("ssl_handshake_timeout", json!(millis(settings.tls.handshake_timeout))),
+        ("peer.tls.required", json!(required)),
+    ])
 }
 
 /// Feature flags and deprecated features.

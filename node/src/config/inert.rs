@@ -40,38 +40,15 @@ fn port(text: &str) -> Result<(), String> {
 fn fraction(text: &str) -> Result<(), String> {
     value::number(text, f64::MAX).map(drop)
 }
-fn listener(text: &str) -> Result<(), String> {
-    match text {
-        "none" => Ok(()),
-        _ => value::listener(text).map(drop),
-    }
-}
 
 /// The keys. `*` matches one part, a last `**` all that follow.
 pub const INERT: &[(&str, Check, Why)] = &[
-    ("listeners.ssl", listener, Why::NotYet),
-    ("listeners.ssl.*", listener, Why::NotYet),
     ("listeners.startup_delay", integer, Why::NotYet),
-    ("ssl_options", any, Why::NotYet),
-    ("ssl_options.cacertfile", file, Why::NotYet),
-    ("ssl_options.certfile", file, Why::NotYet),
-    ("ssl_options.keyfile", file, Why::NotYet),
-    ("ssl_options.dhfile", file, Why::NotYet),
-    ("ssl_options.fail_if_no_peer_cert", boolean, Why::NotYet),
-    ("ssl_options.depth", integer, Why::NotYet),
-    ("ssl_options.**", any, Why::NotYet),
-    ("ssl_cert_login_from", any, Why::NotYet),
-    ("ssl_cert_login_san_type", any, Why::NotYet),
-    ("ssl_cert_login_san_index", integer, Why::NotYet),
-    ("ssl_handshake_timeout", time, Why::NotYet),
+    ("ssl_options.crl_sources.*.*", any, Why::NotYet),
     ("ssl_allow_poodle_attack", boolean, Why::NoMeaning),
     ("trust_store.**", any, Why::NotYet),
-    ("peer.tls.cacertfile", file, Why::NotYet),
-    ("peer.tls.certfile", file, Why::NotYet),
-    ("peer.tls.keyfile", file, Why::NotYet),
     ("tcp_listen_options", any, Why::NoMeaning),
     ("tcp_listen_options.**", any, Why::NotYet),
-    ("proxy_protocol", boolean, Why::NotYet),
     ("reverse_dns_lookups", boolean, Why::NotYet),
     ("session_max_per_connection", integer, Why::NotYet),
     ("link_max_per_session", integer, Why::NotYet),

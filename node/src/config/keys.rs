@@ -2,11 +2,13 @@
 
 use warren_broker::legacy_store::PartitionHandling;
 
+use super::listener_list::ListenerList;
 use super::new_vhosts::NewVhosts;
 use super::settings::{
     DefinitionsHash, LeaderLocator, LogFormat, LogLevel, LogOutput, Mechanism, MemoryStrategy, NodeName, QueueType,
     Seed, Settings,
 };
+use super::tls::{self, TlsDraft};
 use super::value;
 use warren_broker::MACHINE_VERSIONS;
 use warren_broker::feature_flags::first_start::Forced;
@@ -16,10 +18,14 @@ use warren_broker::feature_flags::first_start::Forced;
 pub struct Draft {
     /// The settings so far.
     pub settings: Settings,
-    /// Numbered lists, by the number or name that orders them.
-    pub listeners: Vec<(String, value::Listen)>,
-    /// Whether `listeners.tcp = none` was said.
-    pub no_listeners: bool,
+    /// `listeners.tcp`.
+    pub listeners: ListenerList,
+    /// `listeners.ssl`.
+    pub ssl_listeners: ListenerList,
+    /// TLS options.
+    pub tls: TlsDraft,
+    /// Set by a key to warn that its line has no effect, and why.
+    pub no_effect: Option<&'static str>,
     /// Seeds by their key.
     pub seeds: Vec<(String, Seed)>,
     /// Whether nodes are found by DNS rather than listed.
@@ -59,16 +65,21 @@ pub type Apply = fn(&mut Draft, parts: &[&str], text: &str) -> Result<(), String
 
 /// The keys and what they do. `*` matches one part, `a|b` one of several.
 pub const KEYS: &[(&str, Apply)] = &[
-    ("listeners.tcp", |d, _, v| {
-        d.no_listeners = value::word(v, &[("none", true)])?;
-        d.listeners.clear();
-        Ok(())
-    }),
-    ("listeners.tcp.*", |d, key, v| {
-        d.no_listeners = false;
-        put(&mut d.listeners, key, value::listener(v)?);
-        Ok(())
-    }),
+    ("listeners.tcp", |d, key, v| d.listeners.set(key, v)),
+    ("listeners.tcp.*", |d, key, v| d.listeners.set(key, v)),
+    ("listeners.ssl", |d, _, v| d.ssl_listeners.set(if v == "none" { &[] } else { &["default"] }, v)),
+    ("listeners.ssl.*", |d, key, v| d.ssl_listeners.set(key, v)),
+    ("proxy_protocol", |d, _, v| set(&mut d.settings.listeners.proxy_protocol, value::boolean(v))),
+    ("ssl_options", |_, _, v| value::word(v, &[("none", ())])),
+    ("ssl_options.*", tls::client_option),
+    ("ssl_options.*.*", tls::client_option),
+    ("ssl_handshake_timeout", |d, _, v| set(&mut d.settings.tls.handshake_timeout, value::milliseconds_or_infinity(v))),
+    ("ssl_cert_login_from", |d, _, v| set(&mut d.settings.tls.login_from, tls::login_from(v))),
+    ("ssl_cert_login_san_type", |d, _, v| set(&mut d.tls.san_type, tls::san_type(v))),
+    ("ssl_cert_login_san_index", |d, _, v| set(&mut d.tls.san_index, value::integer(v, 0..=9999).map(|n| n as usize))),
+    ("peer.tls.required", |d, _, v| set(&mut d.tls.peers_required, value::boolean(v))),
+    ("peer.tls.*", tls::peer_option),
+    ("peer.tls.*.*", tls::peer_option),
     ("tcp_listen_options.backlog", |d, _, v| {
         d.settings.listeners.backlog = value::integer(v, 1..=65_535)? as u32;
         Ok(())
@@ -204,10 +215,8 @@ pub const KEYS: &[(&str, Apply)] = &[
         Ok(())
     }),
     ("auth_mechanisms.*", |d, key, v| {
-        let mechanism = value::word(
-            v,
-            &[("PLAIN", Mechanism::Plain), ("AMQPLAIN", Mechanism::AmqPlain), ("ANONYMOUS", Mechanism::Anonymous)],
-        )?;
+        let known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous, Mechanism::External];
+        let mechanism = value::word(v, &known.map(|mechanism| (mechanism.name(), mechanism)))?;
         put(&mut d.mechanisms, key, mechanism);
         Ok(())
     }),

@@ -8,12 +8,14 @@ pub mod environment;
 mod identity;
 mod inert;
 pub mod keys;
+mod listener_list;
 mod new_vhosts;
 mod node_name;
 mod pattern;
 pub mod problem;
 pub mod settings;
 mod syntax;
+pub mod tls;
 pub mod value;
 
 use std::path::{Path, PathBuf};
@@ -88,12 +90,14 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         let name = assignment.name();
         peer_port_given |= name == "peer.port" || name == "distribution.listener.port_range.min";
     }
-    let ports_in_files = !draft.listeners.is_empty() || draft.no_listeners;
+    let ports_in_files = draft.listeners.is_set();
+    let tls = std::mem::take(&mut draft.tls);
     let mut settings = finish(draft, &mut problems, &mut warnings);
     let from_environment = identity::apply_environment(&mut settings, ports_in_files, environment, &mut problems);
     peer_port_given |= from_environment;
     if let Some(node) = &node {
         own_seed(&mut settings, node, peer_port_given, &files, &mut warnings);
+        tls.finish(&mut settings, node, &assignments, &mut problems, &mut warnings);
     }
     let data_dir = data_dir(overrides, environment);
     match node {
@@ -199,6 +203,8 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
                 problems.push(wrong(why));
             } else if keys::LEGACY_ONLY.contains(key) {
                 warn_once(warnings, assignment, "has no effect once the feature flag khepri_db is enabled");
+            } else if let Some(reason) = draft.no_effect.take() {
+                warn_once(warnings, assignment, &format!("has no effect: {reason}"));
             } else if keys::WITHOUT_EFFECT.contains(key) {
                 warn_once(warnings, assignment, "is read but has no effect in this version");
             }
@@ -252,11 +258,8 @@ fn ordered<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
 /// Turns what the lines said into settings.
 fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
     let mut settings = draft.settings;
-    if draft.no_listeners {
-        settings.listeners.tcp = Some(Vec::new());
-    } else if !draft.listeners.is_empty() {
-        settings.listeners.tcp = Some(ordered(draft.listeners));
-    }
+    settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
+    settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
     if draft.by_dns {
         match draft.dns_hostname {
             Some(hostname) => settings.cluster.dns = Some(hostname),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::tls::Tls;
 use super::value::Listen;
 
 pub use warren_broker::LeaderLocator;
@@ -18,6 +19,8 @@ use warren_broker::operations::vhost::VhostDefaults;
 pub struct Settings {
     /// Listeners for clients.
     pub listeners: Listeners,
+    /// TLS for clients and between nodes.
+    pub tls: Tls,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
     /// Limits on what clients may do.
@@ -55,6 +58,10 @@ pub struct Settings {
 pub struct Listeners {
     /// AMQP over TCP; `None`: not configured (the default port), empty: `none`.
     pub tcp: Option<Vec<Listen>>,
+    /// AMQP over TLS.
+    pub ssl: Vec<Listen>,
+    /// Whether AMQP connections begin with a PROXY header.
+    pub proxy_protocol: bool,
     /// Length of the accept queue.
     pub backlog: u32,
     /// Whether small packets are sent at once.
@@ -181,6 +188,8 @@ pub enum Mechanism {
     AmqPlain,
     /// The anonymous user.
     Anonymous,
+    /// The user that the client's certificate names.
+    External,
 }
 
 impl Mechanism {
@@ -190,6 +199,7 @@ impl Mechanism {
             Mechanism::Plain => "PLAIN",
             Mechanism::AmqPlain => "AMQPLAIN",
             Mechanism::Anonymous => "ANONYMOUS",
+            Mechanism::External => "EXTERNAL",
         }
     }
 }
@@ -399,8 +409,11 @@ impl Default for Settings {
     fn default() -> Self {
         let output = |enabled| LogOutput { enabled, level: LogLevel::Info, format: LogFormat::Plain };
         Settings {
+            tls: Tls::default(),
             listeners: Listeners {
                 tcp: None,
+                ssl: Vec::new(),
+                proxy_protocol: false,
                 backlog: 128,
                 nodelay: true,
                 keepalive: false,

@@ -72,6 +72,19 @@ fn a_cluster_of_three_on_one_host_is_read() {
 }
 
 #[test]
+fn none_turns_listeners_off_in_either_order() {
+    for key in ["listeners.tcp", "listeners.ssl"] {
+        let (none, port) = (format!("{key} = none\n"), format!("{key}.default = 5673\n"));
+        for text in [format!("{none}{port}"), format!("{port}{none}")] {
+            let Configuration { settings, warnings, .. } = load_text(&text, &[]).unwrap();
+            assert!(settings.listeners.ssl.is_empty());
+            assert_eq!(settings.listeners.amqp().is_empty(), key == "listeners.tcp");
+            assert!(warnings[0].text.starts_with(&format!("{key}.default has no effect")), "{warnings:?}");
+        }
+    }
+}
+
+#[test]
 fn every_problem_is_listed_with_its_line() {
     let text = "hartbeat = 1\nmax_message_size = 10XB\nssl_options.certfile = /no/such/file.pem\nframe_max = 10\n";
     let problems = load_text(text, &[]).unwrap_err();

@@ -1,4 +1,4 @@
-//! From the protocol header to `connection.open-ok`.
+//! From `connection.start` to `connection.open-ok`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,11 +10,12 @@ use warren_broker::limits::Admission;
 use warren_broker::{Broker, identity};
 use warren_metastore::records::{Stored, User};
 use warren_proto::amqp091::{
-    ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTuneOk,
-    Credentials, FieldTable, FrameKind, FrameSink, Method, Mistake, Opening, ProtocolError, ReplyCode, Tuning,
+    ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FrameKind,
+    Method, ProtocolError, ReplyCode, Tuning,
 };
 
 use super::link::{Link, LinkError};
+use super::login::{Mechanism, login};
 use crate::errors::from_broker;
 use crate::settings::Settings;
 
@@ -35,37 +36,6 @@ pub struct Opened {
     pub client: ClientProperties,
     /// Has it count until it is registered.
     pub admission: Admission,
-}
-
-/// How a client logs in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mechanism {
-    /// NUL user NUL password.
-    Plain,
-    /// A field table.
-    AmqPlain,
-    /// As the configured user.
-    Anonymous,
-}
-
-impl Mechanism {
-    /// Its SASL name.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Mechanism::Plain => "PLAIN",
-            Mechanism::AmqPlain => "AMQPLAIN",
-            Mechanism::Anonymous => "ANONYMOUS",
-        }
-    }
-
-    fn offered(settings: &Settings) -> impl Iterator<Item = Self> + '_ {
-        let can = |mechanism: &Mechanism| *mechanism != Mechanism::Anonymous || settings.anonymous.is_some();
-        settings.mechanisms.iter().copied().filter(can)
-    }
-
-    fn chosen(name: &str, settings: &Settings) -> Option<Self> {
-        Mechanism::offered(settings).find(|mechanism| mechanism.name() == name)
-    }
 }
 
 /// What a client said of itself in `connection.start-ok`.
@@ -104,15 +74,9 @@ impl ClientProperties {
 /// How a handshake ends short of an open connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
-    /// A load balancer's probe: not a byte was sent.
-    #[error("closed without a byte")]
-    Probe,
     /// The socket failed or was closed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// Wrong protocol.
-    #[error("not an AMQP 0-9-1 client: {0:?}")]
-    NotAmqp091(Mistake),
     /// Wrong user or password, or from the wrong place.
     #[error("login refused")]
     Login,
@@ -125,14 +89,8 @@ pub enum Failed {
 }
 
 /// Runs the handshake. The caller bounds its time.
-pub async fn handshake(
-    link: &mut Link,
-    broker: &Arc<Broker>,
-    settings: &Settings,
-    peer: SocketAddr,
-) -> Result<Opened, Failed> {
-    protocol_header(link).await?;
-    match negotiate(link, broker, settings, peer).await {
+pub async fn handshake(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
+    match negotiate(link, broker, settings).await {
         Err(Failed::Refused(error)) => {
             refuse(link, &error).await?;
             link.part().await;
@@ -148,39 +106,16 @@ pub async fn handshake(
     }
 }
 
-async fn protocol_header(link: &mut Link) -> Result<(), Failed> {
-    let header = match link.read_exact(8).await {
-        Ok(header) => header,
-        Err(LinkError::Eof) if link.unread().is_empty() => return Err(Failed::Probe),
-        Err(error) => return Err(error.into()),
-    };
-    let mut octets = [0; 8];
-    octets.copy_from_slice(&header);
-    let (answer, mistake) = match Opening::judge(&octets) {
-        Opening::Amqp091 => return Ok(()),
-        Opening::Amqp10Sasl => (warren_proto::amqp091::HEADER_0_9_1, Mistake::OtherVersion),
-        Opening::Refuse { answer, mistake } => (answer, mistake),
-    };
-    link.egress.buffer().extend_from_slice(&answer);
-    link.flush().await?;
-    link.part().await;
-    Err(Failed::NotAmqp091(mistake))
-}
-
-async fn negotiate(
-    link: &mut Link,
-    broker: &Arc<Broker>,
-    settings: &Settings,
-    peer: SocketAddr,
-) -> Result<Opened, Failed> {
-    link.send(0, &start(settings).into());
+async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
+    let offered = Mechanism::offered(settings, link.socket().peer_certificate().is_some());
+    link.send(0, &start(settings, &offered).into());
     link.flush().await?;
     let start_ok = match method(link).await? {
         Method::ConnectionStartOk(start_ok) => start_ok,
         other => return Err(out_of_turn(&other)),
     };
     let client = ClientProperties::read(&start_ok.client_properties);
-    let (mechanism, user) = login(broker, settings, peer, &start_ok, &client).await?;
+    let (mechanism, user) = login(broker, settings, link.socket(), &offered, &start_ok, &client).await?;
 
     link.send(0, &settings.tuning.offer().into());
     link.flush().await?;
@@ -253,50 +188,6 @@ async fn refuse(link: &mut Link, error: &ProtocolError) -> Result<(), LinkError>
     Ok(())
 }
 
-async fn login(
-    broker: &Arc<Broker>,
-    settings: &Settings,
-    peer: SocketAddr,
-    start_ok: &ConnectionStartOk,
-    client: &ClientProperties,
-) -> Result<(Mechanism, Arc<Stored<User>>), Failed> {
-    let Some(mechanism) = Mechanism::chosen(&start_ok.mechanism, settings) else {
-        warn!(%peer, mechanism = %start_ok.mechanism, "client asked for an authentication mechanism that is not offered");
-        tokio::time::sleep(settings.auth_failure_delay).await;
-        return Err(Failed::Login);
-    };
-    let credentials = match (mechanism, &settings.anonymous) {
-        (Mechanism::Plain, _) => Credentials::from_plain(&start_ok.response),
-        (Mechanism::AmqPlain, _) => Credentials::from_amqplain(&start_ok.response),
-        (Mechanism::Anonymous, Some(login)) => {
-            Some(Credentials { user: &login.user, password: login.password.as_bytes() })
-        }
-        (Mechanism::Anonymous, None) => None,
-    };
-    let Some(credentials) = credentials else {
-        warn!(%peer, mechanism = mechanism.name(), "client sent an authentication response that cannot be read");
-        tokio::time::sleep(settings.auth_failure_delay).await;
-        return Err(Failed::Login);
-    };
-    let loopback = peer.ip().to_canonical().is_loopback();
-    match broker.authenticate(credentials.user, credentials.password, loopback) {
-        Ok(user) => Ok((mechanism, user)),
-        Err(error) if client.authentication_failure_close => {
-            let text = format!(
-                "Login was refused using authentication mechanism {}. For details see the broker logfile.",
-                mechanism.name()
-            );
-            warn!(%peer, user = credentials.user, mechanism = mechanism.name(), %error, "login refused");
-            Err(ProtocolError::new(ReplyCode::AccessRefused, text).on_connection().into())
-        }
-        Err(error) => {
-            warn!(%peer, user = credentials.user, mechanism = mechanism.name(), %error, "login refused");
-            tokio::time::sleep(settings.auth_failure_delay).await;
-            Err(Failed::Login)
-        }
-    }
-}
-
 /// The checks of `connection.open`, in order: the node's limit, the virtual host, its limit and the user's.
 async fn admit(broker: &Arc<Broker>, settings: &Settings, user: &str, vhost: &str) -> Result<Admission, ProtocolError> {
     if let Some(limit) = settings.max_connections
@@ -309,7 +200,7 @@ async fn admit(broker: &Arc<Broker>, settings: &Settings, user: &str, vhost: &st
     broker.admit_connection(user, vhost).await.map_err(|error| from_broker(error).on_connection())
 }
 
-fn start(settings: &Settings) -> ConnectionStart {
+fn start(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {
     let mut capabilities = FieldTable::new();
     for name in [
         "publisher_confirms",
@@ -340,7 +231,7 @@ fn start(settings: &Settings) -> ConnectionStart {
         version_major: 0,
         version_minor: 9,
         server_properties: properties,
-        mechanisms: Bytes::from(Mechanism::offered(settings).map(Mechanism::name).collect::<Vec<_>>().join(" ")),
+        mechanisms: Bytes::from(mechanisms.iter().copied().map(Mechanism::name).collect::<Vec<_>>().join(" ")),
         locales: Bytes::from_static(b"en_US"),
     }
 }
@@ -349,16 +240,6 @@ impl Failed {
     /// Writes the one log line that this end deserves.
     pub fn log(&self, peer: SocketAddr) {
         match self {
-            Failed::Probe => debug!(%peer, "connection closed without a byte"),
-            Failed::NotAmqp091(Mistake::Tls) => {
-                warn!(%peer, "a TLS client connected to the plain AMQP port")
-            }
-            Failed::NotAmqp091(Mistake::Http) => {
-                warn!(%peer, "an HTTP client connected to the AMQP port")
-            }
-            Failed::NotAmqp091(mistake) => {
-                warn!(%peer, ?mistake, "client does not speak AMQP 0-9-1")
-            }
             // Said with its reason where it happened.
             Failed::Login => {}
             Failed::ClosedByClient => debug!(%peer, "{self}"),
@@ -371,38 +252,18 @@ impl Failed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::AnonymousLogin;
 
     #[test]
     fn the_nine_capabilities_are_announced_and_the_operator_may_override_entries() {
         let mut settings = Settings::default();
         settings.server_properties.push("product", "Custom");
         settings.server_properties.push("site", "here");
-        let start = start(&settings);
+        let start = start(&settings, &[]);
         let table = start.server_properties;
         assert_eq!(table.get("capabilities").and_then(|c| c.as_table()).map(FieldTable::len), Some(9));
         assert_eq!(table.get("product").and_then(|p| p.as_str()), Some("Custom"));
         assert_eq!(table.get("site").and_then(|p| p.as_str()), Some("here"));
         assert_eq!((start.version_major, start.version_minor), (0, 9));
-    }
-
-    #[test]
-    fn anonymous_is_offered_only_when_it_is_configured() {
-        let mut settings = Settings::default();
-        assert_eq!(start(&settings).mechanisms, "PLAIN AMQPLAIN");
-        assert_eq!(Mechanism::chosen("ANONYMOUS", &settings), None);
-        settings.anonymous = Some(AnonymousLogin { user: "guest".into(), password: "guest".into() });
-        assert_eq!(start(&settings).mechanisms, "PLAIN AMQPLAIN ANONYMOUS");
-        assert_eq!(Mechanism::chosen("ANONYMOUS", &settings), Some(Mechanism::Anonymous));
-        assert_eq!(Mechanism::chosen("EXTERNAL", &settings), None);
-    }
-
-    #[test]
-    fn a_mechanism_that_is_not_listed_is_neither_offered_nor_taken() {
-        let settings = Settings { mechanisms: vec![Mechanism::AmqPlain], ..Settings::default() };
-        assert_eq!(start(&settings).mechanisms, "AMQPLAIN");
-        assert_eq!(Mechanism::chosen("AMQPLAIN", &settings), Some(Mechanism::AmqPlain));
-        assert_eq!(Mechanism::chosen("PLAIN", &settings), None);
     }
 
     #[test]

@@ -8,10 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncWriteExt, Interest};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::AsyncWriteExt;
 use warren_broker::Traffic;
+use warren_net::Socket;
 use warren_proto::amqp091::{
     ConnectionCloseOk, Egress, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError, write_heartbeat,
 };
@@ -38,10 +37,9 @@ const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Memory that an idle connection's output buffer may keep.
 const IDLE_EGRESS: usize = 2 << 10;
 
-/// See the module's head.
+/// A socket that reads and writes frames.
 pub struct Link {
-    reader: OwnedReadHalf,
-    writer: OwnedWriteHalf,
+    socket: Socket,
     inbound: Inbound,
     /// Where frames are written; [`Link::try_flush`] sends them.
     pub egress: Egress,
@@ -84,11 +82,9 @@ pub enum Wake {
 
 impl Link {
     /// A link with the limits that hold before tuning.
-    pub fn new(stream: TcpStream, frame_max: u32) -> Self {
-        let (reader, writer) = stream.into_split();
+    pub fn new(socket: Socket, frame_max: u32) -> Self {
         Link {
-            reader,
-            writer,
+            socket,
             inbound: Inbound::default(),
             egress: Egress::new(),
             unsent_deliveries: 0,
@@ -99,6 +95,11 @@ impl Link {
             heartbeat: Heartbeat::new(0, Instant::now()),
             traffic: Arc::default(),
         }
+    }
+
+    /// The socket, for its addresses and TLS details.
+    pub fn socket(&self) -> &Socket {
+        &self.socket
     }
 
     /// Applies what was negotiated.
@@ -160,22 +161,21 @@ impl Link {
         loop {
             let (can_read, has_output) = (self.can_read(), !self.egress.is_empty());
             tokio::select! {
-                ready = self.reader.readable(), if can_read => {
+                ready = self.socket.readable(), if can_read => {
                     ready?;
                     if self.try_read()? {
                         return Ok(Wake::Received);
                     }
                 }
-                ready = self.writer.writable(), if has_output => {
+                ready = self.socket.writable(), if has_output => {
                     ready?;
                     self.try_flush()?;
                     return Ok(Wake::Wrote);
                 }
-                // Ready only once the peer has closed its end: what it sent before is not awaited any more.
-                ready = self.reader.ready(Interest::PRIORITY), if self.paused && !self.ended => {
-                    if ready?.is_read_closed() {
-                        return Err(LinkError::Eof);
-                    }
+                // What the peer sent before it closed is not awaited any more.
+                closed = self.socket.closed(), if self.paused && !self.ended => {
+                    closed?;
+                    return Err(LinkError::Eof);
                 }
                 // Neither can be waited for: whoever calls has something else to wait for.
                 () = std::future::pending(), if !can_read && !has_output && (!self.paused || self.ended) => {}
@@ -185,7 +185,7 @@ impl Link {
 
     /// Reads once. False if nothing was there after all.
     fn try_read(&mut self) -> Result<bool, LinkError> {
-        match self.reader.try_read_buf(self.inbound.with_room()) {
+        match self.socket.try_read_buf(self.inbound.with_room()) {
             Ok(0) => Err(LinkError::Eof),
             Ok(n) => {
                 self.inbound.adapt(n);
@@ -206,7 +206,7 @@ impl Link {
         while !self.egress.is_empty() {
             let mut slices = [IoSlice::new(&[]); IO_SLICES];
             let filled = self.egress.chunks_vectored(&mut slices);
-            match self.writer.try_write_vectored(&slices[..filled]) {
+            match self.socket.try_write_vectored(&slices[..filled]) {
                 Ok(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 Ok(n) => {
                     self.egress.advance(n);
@@ -247,7 +247,7 @@ impl Link {
             tokio::select! {
                 biased;
                 done = &mut slow => return Ok(done),
-                ready = self.writer.writable(), if has_output => {
+                ready = self.socket.writable(), if has_output => {
                     ready?;
                     self.try_flush()?;
                 }
@@ -258,14 +258,6 @@ impl Link {
                 }
             }
         }
-    }
-
-    /// Reads until at least `n` bytes are there and takes them; for the protocol header.
-    pub async fn read_exact(&mut self, n: usize) -> Result<Bytes, LinkError> {
-        while self.inbound.bytes().len() < n {
-            self.wait().await?;
-        }
-        Ok(self.inbound.take(n))
     }
 
     /// Bytes that were received and not taken.
@@ -302,7 +294,7 @@ impl Link {
     pub async fn flush(&mut self) -> Result<(), LinkError> {
         self.try_flush()?;
         while !self.egress.is_empty() {
-            self.writer.writable().await?;
+            self.socket.writable().await?;
             self.try_flush()?;
         }
         Ok(())
@@ -320,7 +312,7 @@ impl Link {
         if self.client_closes && self.discard_until_closed(CLIENT_CLOSE_TIMEOUT).await {
             return;
         }
-        if self.writer.shutdown().await.is_ok() {
+        if let Ok(Ok(())) = tokio::time::timeout(PARTING, self.socket.shutdown()).await {
             // Unread input would make the kernel send a reset, which can overtake the last frames.
             self.discard_until_closed(PARTING).await;
         }
@@ -339,7 +331,7 @@ impl Link {
 
     /// Makes the kernel drop the connection at once when the link is dropped, with what it has not sent.
     pub fn abort(&self) {
-        let _ = self.writer.as_ref().set_zero_linger();
+        self.socket.abort();
     }
 }
 

@@ -5,15 +5,16 @@ pub mod handshake;
 mod heartbeat;
 mod inbound;
 mod link;
+pub mod login;
 mod running;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
 use tracing::info;
 use warren_broker::Broker;
-use warren_proto::amqp091::{ConnectionClose, ProtocolError};
+use warren_net::{Handler, Socket};
+use warren_proto::amqp091::{ConnectionClose, HEADER_0_9_1, ProtocolError};
 
 use crate::settings::Settings;
 use handshake::{Opened, handshake};
@@ -29,11 +30,20 @@ pub struct Ends {
     pub local: SocketAddr,
 }
 
+/// Serves clients whose protocol header has been read.
+pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
+    let settings = Arc::new(settings);
+    Handler::new(move |socket| serve(socket, Arc::clone(&broker), Arc::clone(&settings)))
+}
+
 /// Serves a client until it or the node ends the connection.
-pub async fn serve(stream: TcpStream, ends: Ends, broker: Arc<Broker>, settings: Arc<Settings>) {
-    let mut link = Link::new(stream, settings.initial_frame_max);
-    let opening = handshake(&mut link, &broker, &settings, ends.peer);
-    let opened = match tokio::time::timeout(settings.handshake_timeout, opening).await {
+async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) {
+    let ends = Ends { peer: socket.peer_addr(), local: socket.local_addr() };
+    let deadline = socket.opened_at() + settings.handshake_timeout;
+    let mut link = Link::new(socket, settings.initial_frame_max);
+    link.traffic.read(HEADER_0_9_1.len());
+    let opening = handshake(&mut link, &broker, &settings);
+    let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
             failed.log(ends.peer);

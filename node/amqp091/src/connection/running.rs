@@ -137,6 +137,7 @@ impl Running {
             protocol: "AMQP 0-9-1",
             peer: ends.peer,
             local: ends.local,
+            tls: link.socket().tls_info().map(Box::new),
             client_name: client.name,
             client_properties: client.encoded,
             channel_max: tuning.channel_max,
