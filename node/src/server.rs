@@ -216,6 +216,10 @@ impl Server {
         for warning in &configuration.warnings {
             tracing::warn!(origin = %warning.origin, "{}", warning.text);
         }
+        if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
+            // On standard error, where no log level hides it.
+            complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
+        }
         faults.warn();
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
         Ok(Server { configuration, data, secret, log_file, faults })
@@ -281,7 +285,8 @@ impl Server {
             "starting"
         );
         let purpose = "inter-node and CLI tool communication";
-        state.add_listener(Listening::new(node_config.peer_listen, "clustering", purpose));
+        let tls = settings.tls.peers.as_ref().map(|tls| tls.acceptor().clone());
+        state.add_listener(Listening { tls, ..Listening::new(node_config.peer_listen, "clustering", purpose) });
         if state.app == App::Stopped {
             return self.serve_operators(&state, node_config, &mut signals, &mut hangup).await;
         }
@@ -428,6 +433,7 @@ impl Server {
             listen: config.peer_listen,
             unix_socket: Some(config.data.join("admin.sock")),
             secret: config.secret.clone(),
+            tls: config.peer_tls.clone(),
             suspicion: Suspicion::default(),
             introduction: Some(Arc::clone(&state.blank_flags) as Arc<dyn Introduction>),
         })
@@ -470,6 +476,7 @@ impl Server {
             peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
             peer_address: address(node.host(), settings.peer.port),
             secret: Bytes::copy_from_slice(self.secret.as_bytes()),
+            peer_tls: settings.tls.peers.clone(),
             peers: peers.collect(),
             cluster_name: settings.cluster.name.clone(),
             cluster_tags: settings.cluster.tags.clone(),

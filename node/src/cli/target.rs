@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use warren_management::wire::{AREA, Reply, Request, Row};
 use warren_management::{Code, Error};
+use warren_net::{TlsConnector, TlsOptions};
 use warren_raft::transport::{CallError, CallTarget, client_call};
 
 use super::arguments::Globals;
@@ -27,6 +28,7 @@ pub struct Target {
     address: Option<String>,
     /// The secret that was given; without one, each call looks for it, since a node that starts may just have made it.
     secret: Option<String>,
+    tls: Option<TlsConnector>,
 }
 
 /// An answer.
@@ -71,7 +73,7 @@ impl Target {
             (None, None) => environment.value("ERLANG_COOKIE"),
         };
         let address = globals.address.clone();
-        Ok(Target { node, data_dir, address, secret })
+        Ok(Target { node, data_dir, address, secret, tls: tls(environment)? })
     }
 
     /// The socket or address to call. A socket is taken only from the node's own folder.
@@ -105,9 +107,10 @@ impl Target {
             return Err(Failure::Unreachable(why));
         }
         let payload = serde_json::to_vec(request).unwrap_or_default();
-        let mut replies = client_call(way, secret.as_bytes(), &format!("{AREA}{command}"), payload, timeout)
-            .await
-            .map_err(Failure::from)?;
+        let mut replies =
+            client_call(way, secret.as_bytes(), self.tls.clone(), &format!("{AREA}{command}"), payload, timeout)
+                .await
+                .map_err(Failure::from)?;
         let mut answer = Answer::default();
         while let Some(reply) = replies.next().await {
             match reply {
@@ -128,6 +131,17 @@ impl Target {
         }
         Ok(answer)
     }
+}
+
+/// The certificates for the peer port, if any `WARREN_CTL_TLS_*` variable is set.
+fn tls(environment: &Environment<'_>) -> Result<Option<TlsConnector>, String> {
+    let mut options: Option<TlsOptions> = None;
+    for key in ["cacertfile", "certfile", "keyfile", "password"] {
+        if let Some((value, origin)) = environment.get(&format!("CTL_TLS_{}", key.to_uppercase())) {
+            options.get_or_insert_default().set(key, &value).map_err(|error| format!("{origin}: {error}"))?;
+        }
+    }
+    options.as_ref().map(TlsConnector::new).transpose().map_err(|error| format!("$WARREN_CTL_TLS_*: {error}"))
 }
 
 impl From<CallError> for Failure {

@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub peer_address: String,
     /// The cluster's shared secret.
     pub secret: Bytes,
+    /// Mutual TLS between nodes.
+    pub peer_tls: Option<warren_net::PeerTls>,
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.
     pub peers: Vec<Peer>,
     /// Name of the cluster, if configured.

@@ -162,6 +162,7 @@ impl Boot {
             listen: config.peer_listen,
             unix_socket: Some(config.data.join("admin.sock")),
             secret: config.secret.clone(),
+            tls: config.peer_tls.clone(),
             suspicion: Suspicion::default(),
             introduction: Some(Arc::clone(&flags) as Arc<dyn Introduction>),
         })?;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
+use warren_net::TlsConnector;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{self, CallReply, CallRequest};
 
@@ -187,11 +188,12 @@ impl CallReplies {
     }
 }
 
-/// Calls `method` without being a node: for the command line. `secret` is not used for the admin socket, and
+/// Calls `method` without being a node: for the command line. `secret` and `tls` are not used for the admin socket, and
 /// [`CallTarget::Node`] is unreachable: only a [`Transport`](super::Transport) knows addresses.
 pub async fn client_call(
     target: CallTarget,
     secret: &[u8],
+    tls: Option<TlsConnector>,
     method: &str,
     payload: impl Into<Bytes>,
     timeout: Duration,
@@ -202,7 +204,7 @@ pub async fn client_call(
             return Err(CallError::Unreachable(format!("no address known for node {node}")));
         }
         CallTarget::Address(address) => {
-            within(deadline, timeout, dial::tcp(address, secret, &Identity::client(), QUIET_KEEPALIVE)).await?
+            within(deadline, timeout, dial::tcp(address, secret, &Identity::client(tls), QUIET_KEEPALIVE)).await?
         }
         CallTarget::Unix(path) => within(deadline, timeout, dial::unix(path)).await?,
     };

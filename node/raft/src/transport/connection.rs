@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
+use warren_net::Certificate;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{Hello, Nonce};
 
@@ -50,6 +51,8 @@ pub(crate) enum Standing {
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub remote: Option<SocketAddr>,
+    /// The other end's verified certificate; `None` without TLS.
+    pub certificate: Option<Arc<Certificate>>,
     pub standing: Arc<Mutex<Standing>>,
 }
 
@@ -65,7 +68,7 @@ impl Connection {
 }
 
 pub(crate) enum Socket {
-    Tcp(TcpStream),
+    Tcp(warren_net::Socket),
     Unix(UnixStream),
 }
 
@@ -84,7 +87,11 @@ impl Accepted {
             Socket::Tcp(_) => (Standing::Stranger(None), Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIME)))),
             Socket::Unix(_) => (Standing::Local, None),
         };
-        let connection = Connection { remote, standing: Arc::new(Mutex::new(standing)) };
+        let certificate = match &socket {
+            Socket::Tcp(socket) => socket.peer_certificate().map(Arc::new),
+            Socket::Unix(_) => None,
+        };
+        let connection = Connection { remote, certificate, standing: Arc::new(Mutex::new(standing)) };
         Accepted { socket, connection, deadline, _permit: permit }
     }
 }

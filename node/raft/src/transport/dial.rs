@@ -6,16 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+use warren_net::{Socket, TlsConnector};
 use warren_proto::peer::{ChallengeReply, ChallengeRequest, Hello, Nonce, challenge_reply, challenge_request};
 
 use super::secret::{self, NONCE_LEN, Side};
+use super::tls::DialTls;
 use super::wire::peer_client::PeerClient;
 use super::{Introduction, KEEPALIVE_TIMEOUT, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, QUIET_KEEPALIVE, WINDOW};
 
 /// A lost SYN is sent again after a second by TCP; a dialer that tries again by itself is there first.
-const CONNECT_TIME: Duration = Duration::from_millis(600);
+pub(super) const CONNECT_TIME: Duration = Duration::from_millis(600);
 /// For the challenge: two round trips.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 
@@ -26,12 +29,13 @@ pub(crate) struct Identity {
     pub incarnation: u64,
     pub start: u64,
     pub introduction: Option<Arc<dyn Introduction>>,
+    pub tls: Option<DialTls>,
 }
 
 impl Identity {
     /// A command-line client.
-    pub(crate) fn client() -> Self {
-        Identity { name: String::new(), incarnation: 0, start: 0, introduction: None }
+    pub(crate) fn client(tls: Option<TlsConnector>) -> Self {
+        Identity { name: String::new(), incarnation: 0, start: 0, introduction: None, tls: tls.map(DialTls::Client) }
     }
 
     /// The product version, and what is said beside it.
@@ -68,6 +72,7 @@ pub(crate) struct Dialed {
     pub client: PeerClient<Channel>,
     /// What the listener said of itself; `None` over the admin socket.
     pub listener: Option<Nonce>,
+    pub tls: bool,
 }
 
 fn endpoint(uri: String, keepalive: Duration) -> Result<Endpoint, DialError> {
@@ -84,11 +89,24 @@ fn endpoint(uri: String, keepalive: Duration) -> Result<Endpoint, DialError> {
 
 async fn connect(uri: String, keepalive: Duration) -> Result<PeerClient<Channel>, DialError> {
     let channel = endpoint(uri, keepalive)?.connect().await.map_err(|e| not_connected(&e))?;
-    Ok(PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+    Ok(client(channel))
+}
+
+/// Runs HTTP/2 over an open socket. The channel cannot reconnect: a new connection must pass the challenge again.
+async fn connect_over(socket: Socket, uri: String, keepalive: Duration) -> Result<PeerClient<Channel>, DialError> {
+    let mut socket = Some(TokioIo::new(socket));
+    let once = tower::service_fn(move |_| {
+        std::future::ready(socket.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    endpoint(uri, keepalive)?.connect_with_connector(once).await.map(client).map_err(|e| not_connected(&e))
+}
+
+fn client(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE)
 }
 
 /// Tells the innermost cause: "Connection refused" rather than "transport error".
-fn not_connected(error: &(dyn std::error::Error + 'static)) -> DialError {
+pub(super) fn not_connected(error: &(dyn std::error::Error + 'static)) -> DialError {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -102,18 +120,27 @@ fn not_connected(error: &(dyn std::error::Error + 'static)) -> DialError {
 /// The admin socket: whoever may open it is trusted.
 pub(crate) async fn unix(path: &Path) -> Result<Dialed, DialError> {
     let path = path.to_str().ok_or_else(|| DialError::Unreachable("the socket's path is not UTF-8".into()))?;
-    Ok(Dialed { client: connect(format!("unix://{path}"), QUIET_KEEPALIVE).await?, listener: None })
+    Ok(Dialed { client: connect(format!("unix://{path}"), QUIET_KEEPALIVE).await?, listener: None, tls: false })
 }
 
 /// `host:port`, with the challenge passed both ways.
 pub(crate) async fn tcp(address: &str, secret: &[u8], me: &Identity, keepalive: Duration) -> Result<Dialed, DialError> {
-    let mut client = connect(format!("http://{address}"), keepalive).await?;
+    let uri = format!("http://{address}");
+    let secured = match &me.tls {
+        Some(tls) => Box::pin(tls.connect(address)).await?,
+        None => None,
+    };
+    let tls = secured.is_some();
+    let mut client = match secured {
+        Some(socket) => connect_over(socket, uri, keepalive).await?,
+        None => connect(uri, keepalive).await?,
+    };
     let shaken = tokio::time::timeout(HANDSHAKE_TIME, challenge(&mut client, secret, me)).await;
     if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&shaken, &me.introduction) {
         introduction.refused(reason);
     }
     let listener = shaken.map_err(|_| DialError::Unreachable("no reply to the challenge".into()))??;
-    Ok(Dialed { client, listener: Some(listener) })
+    Ok(Dialed { client, listener: Some(listener), tls })
 }
 
 async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identity) -> Result<Nonce, DialError> {

@@ -210,7 +210,7 @@ impl Keeper {
         let mut acks = response.map_err(unreachable)?.into_inner();
         outbox.opened();
         if let Some(tell) = tell {
-            info!(peer = %self.link.name, address = %self.link.address, "connected to peer");
+            info!(peer = %self.link.name, address = %self.link.address, tls = dialed.tls, "connected to peer");
             tell.send_replace(true);
         }
         if self.lane != Lane::Control {

@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
+use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{
     Beat, CallReply, CallRequest, ChallengeReply, ChallengeRequest, Frame, Hello, LaneAck, Nonce, challenge_reply,
@@ -140,6 +141,7 @@ impl PeerService {
         if hello.protocol < MIN_PROTOCOL {
             return Err(Status::failed_precondition(format!("peer protocol {} is too old", hello.protocol)));
         }
+        self.check_certificate(connection, &hello.name)?;
         let me = &self.inner.identity;
         let (version, introduction) = me.introduce();
         let nonce = Nonce {
@@ -157,6 +159,24 @@ impl PeerService {
         }
         *standing = Standing::Stranger(Some(Box::new((hello, nonce.clone()))));
         Ok(nonce)
+    }
+
+    /// A node's certificate must name its host. The command line has no name, so any verified certificate serves it.
+    fn check_certificate(&self, connection: &Connection, name: &str) -> Result<(), Status> {
+        let host = name.split_once('@').map_or(name, |(_, host)| host);
+        let reason = match &connection.certificate {
+            None if self.inner.tls.as_ref().is_some_and(PeerTls::is_required) => {
+                "this node requires TLS (peer.tls.required)"
+            }
+            Some(certificate) if !name.is_empty() && !certificate.is_valid_for(host) => {
+                "the certificate does not name the connecting node's host"
+            }
+            _ => return Ok(()),
+        };
+        if self.inner.may_log_refusal() {
+            warn!(peer = name, remote = %connection.remote(), reason, "authentication failed");
+        }
+        Err(Status::unauthenticated(reason))
     }
 
     fn proof(&self, connection: &Connection, proof: &[u8]) -> Result<Bytes, Status> {

@@ -4,8 +4,8 @@
 //! the dialer to the listener, so a pair of nodes has two connections per lane. A lane keeps order; a frame is delivered at
 //! most once, and where frames may have been lost both ends learn of it by a [`PeerEvent::Gap`].
 //!
-//! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener answers nothing else. The
-//! listener's [`Connection`](connection::Connection) is where a client certificate would be noted once peers speak TLS.
+//! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener answers nothing else.
+//! With [`TransportConfig::tls`] the challenge runs inside mutual TLS.
 
 mod call;
 mod connection;
@@ -19,6 +19,7 @@ mod serve;
 #[cfg(feature = "test-service")]
 mod tested;
 mod threads;
+mod tls;
 pub(crate) mod wire;
 
 #[cfg(test)]
@@ -39,6 +40,7 @@ use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
+use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::Frame;
 
@@ -100,6 +102,8 @@ pub struct TransportConfig {
     pub unix_socket: Option<PathBuf>,
     /// The cluster's secret; not empty.
     pub secret: Bytes,
+    /// Mutual TLS on the peer port.
+    pub tls: Option<PeerTls>,
     /// When a silent peer counts as down.
     pub suspicion: Suspicion,
     /// What nodes say of themselves at the handshake, and which go together; without, all do.
@@ -159,6 +163,7 @@ pub(crate) struct Inner {
     me: NodeId,
     identity: Identity,
     secret: Bytes,
+    tls: Option<PeerTls>,
     suspicion: Suspicion,
     links: RwLock<HashMap<NodeId, Arc<Link>>>,
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
@@ -211,8 +216,10 @@ impl Transport {
                 incarnation: config.incarnation,
                 start: u64::from_le_bytes(start),
                 introduction: config.introduction,
+                tls: config.tls.clone().map(tls::DialTls::Node),
             },
             secret: config.secret,
+            tls: config.tls,
             suspicion: config.suspicion,
             links: RwLock::default(),
             removed: RwLock::default(),
@@ -373,7 +380,7 @@ impl Transport {
                 return call::start(dialed, method, payload, deadline, timeout).await;
             }
             CallTarget::Unix(_) => {
-                return client_call(target, &inner.secret, method, payload, timeout).await;
+                return client_call(target, &inner.secret, None, method, payload, timeout).await;
             }
         };
         let link = inner.links.read().get(&node).cloned();

@@ -13,9 +13,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tracing::{error, warn};
+use warren_net::HandshakeError;
 
 use super::connection::{Accepted, Socket};
 use super::listener::Gate;
+use super::tls::HANDSHAKE_TIMEOUT;
 use super::{Inner, KEEPALIVE_TIMEOUT, MAX_CONNECTIONS, QUIET_KEEPALIVE, TransportError, WINDOW};
 
 /// Largest HTTP/2 frame taken: fewer, bigger pieces for appends.
@@ -57,10 +59,11 @@ impl Listeners {
             let (to, from) = mpsc::channel::<Fresh>(16);
             threads.push(to);
             // A socket belongs to the runtime in whose task it is opened.
-            let incoming = ReceiverStream::new(from).map(|fresh| {
-                let socket = TcpStream::from_std(fresh.socket)?;
-                Ok(Accepted::new(Socket::Tcp(socket), Some(fresh.remote), fresh.permit))
-            });
+            let establishing = inner.clone();
+            let incoming = ReceiverStream::new(from)
+                .map(move |fresh| establish(establishing.clone(), fresh))
+                .buffer_unordered(MAX_CONNECTIONS)
+                .filter_map(|accepted| std::future::ready(accepted.map(Ok)));
             inner.tasks.spawn_on(serve(inner.clone(), incoming), runtime);
         }
         let (accepting, limit) = (inner.clone(), permits.clone());
@@ -83,6 +86,24 @@ impl Listeners {
             });
         }
     }
+}
+
+/// Runs the TLS handshake, if both ends have TLS. Where it is required, a plaintext dialer is told so by the challenge.
+async fn establish(inner: Arc<Inner>, Fresh { socket, remote, permit }: Fresh) -> Option<Accepted> {
+    let mut socket = TcpStream::from_std(socket).and_then(warren_net::Socket::new).ok()?;
+    if let Some(tls) = &inner.tls {
+        socket = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept_if_offered(socket)).await.ok()? {
+            Ok(socket) => socket,
+            Err(HandshakeError::Closed) => return None,
+            Err(error) => {
+                if inner.may_log_refusal() {
+                    warn!(%remote, %error, "TLS handshake failed on the peer port");
+                }
+                return None;
+            }
+        };
+    }
+    Some(Accepted::new(Socket::Tcp(socket), Some(remote), permit))
 }
 
 async fn serve(inner: Arc<Inner>, incoming: impl Stream<Item = io::Result<Accepted>>) {

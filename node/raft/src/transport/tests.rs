@@ -26,6 +26,7 @@ fn config(name: &str, listen: SocketAddr) -> TransportConfig {
         listen,
         unix_socket: None,
         secret: Bytes::from_static(b"the secret"),
+        tls: None,
         suspicion: Suspicion::default(),
         introduction: None,
     }
@@ -170,6 +171,7 @@ async fn a_wrong_secret_gets_nothing_but_the_challenge() {
     let refused = client_call(
         CallTarget::Address(addr_a.to_string()),
         b"another secret",
+        None,
         "echo",
         Bytes::new(),
         Duration::from_secs(5),
@@ -342,10 +344,10 @@ async fn a_call_streams_its_replies_and_knows_its_caller() {
 
     let who = b.call(CallTarget::Node(a.me()), "who", Bytes::new(), time).await.unwrap().one().await.unwrap();
     assert!(String::from_utf8_lossy(&who).contains(B));
-    let who = client_call(CallTarget::Unix(socket.clone()), b"", "who", Bytes::new(), time).await.unwrap();
+    let who = client_call(CallTarget::Unix(socket.clone()), b"", None, "who", Bytes::new(), time).await.unwrap();
     assert_eq!(who.one().await.unwrap(), "Local");
     let address = CallTarget::Address(addr_a.to_string());
-    let who = client_call(address, b"the secret", "who", Bytes::new(), time).await.unwrap();
+    let who = client_call(address, b"the secret", None, "who", Bytes::new(), time).await.unwrap();
     assert_eq!(who.one().await.unwrap(), "Client");
 
     let unknown = b.call(CallTarget::Node(a.me()), "nope", Bytes::new(), time).await.unwrap().collect().await;
@@ -465,7 +467,7 @@ async fn nodes_that_do_not_go_together_refuse_each_other_with_the_reason() {
     assert!(!one.is_up(other.me()) && !other.is_up(one.me()) && !one.is_up(silent.me()));
     // A command line is no node.
     let target = CallTarget::Address(one_at.clone());
-    let asked = client_call(target, b"the secret", "x", Bytes::new(), Duration::from_secs(5)).await;
+    let asked = client_call(target, b"the secret", None, "x", Bytes::new(), Duration::from_secs(5)).await;
     assert!(!matches!(&asked, Err(CallError::Failed { code, .. }) if code == "incompatible_words"));
     for (transport, ..) in nodes {
         transport.shutdown().await;

@@ -46,6 +46,7 @@ impl Fixture {
             listen,
             unix_socket: None,
             secret: Bytes::from_static(b"secret"),
+            tls: None,
             suspicion: Suspicion::default(),
             introduction: None,
         });

@@ -1,0 +1,62 @@
+//! The dialer's side of TLS on the peer port.
+
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use warren_net::{HandshakeError, PeerTls, Socket, TlsConnector};
+
+use super::dial::{CONNECT_TIME, DialError, not_connected};
+
+/// Time for a TLS handshake on the peer port.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The certificates that a dialer presents and trusts.
+#[derive(Debug, Clone)]
+pub(crate) enum DialTls {
+    /// Unless TLS is required, a node falls back to plaintext for peers without TLS, so that a cluster can switch
+    /// one node at a time.
+    Node(PeerTls),
+    /// The command line never falls back.
+    Client(TlsConnector),
+}
+
+impl DialTls {
+    /// Connects to `host:port`. `None` means that the listener has no TLS and plaintext is allowed.
+    pub(super) async fn connect(&self, address: &str) -> Result<Option<Socket>, DialError> {
+        let stream = connect_tcp(address).await?;
+        let socket = stream.set_nodelay(true).and_then(|()| Socket::new(stream)).map_err(|e| not_connected(&e))?;
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let (handshake, required) = match self {
+            DialTls::Node(tls) => (timeout(HANDSHAKE_TIMEOUT, tls.connect(socket, host)).await, tls.is_required()),
+            DialTls::Client(tls) => (timeout(HANDSHAKE_TIMEOUT, tls.connect(socket, host)).await, true),
+        };
+        match handshake.map_err(|_| DialError::Unreachable("the TLS handshake timed out".into()))? {
+            Ok(mut socket) => match timeout(HANDSHAKE_TIMEOUT, socket.await_greeting()).await {
+                Ok(Ok(())) => Ok(Some(socket)),
+                Ok(Err(HandshakeError::Rejected(error))) => Err(DialError::AuthenticationFailed(error.to_string())),
+                Ok(Err(_)) | Err(_) => Err(DialError::Unreachable("no reply after the TLS handshake".into())),
+            },
+            Err(HandshakeError::NotTls | HandshakeError::Closed) if !required => Ok(None),
+            Err(error @ (HandshakeError::NotTls | HandshakeError::Rejected(_))) => {
+                Err(DialError::AuthenticationFailed(error.to_string()))
+            }
+            Err(error @ (HandshakeError::Closed | HandshakeError::Io(_))) => {
+                Err(DialError::Unreachable(error.to_string()))
+            }
+        }
+    }
+}
+
+/// Gives each of the host's addresses its own timeout, so that a dead one does not hide the others.
+async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
+    let mut failure = DialError::Unreachable("the host has no address".into());
+    for resolved in tokio::net::lookup_host(address).await.map_err(|e| not_connected(&e))? {
+        failure = match timeout(CONNECT_TIME, TcpStream::connect(resolved)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => not_connected(&error),
+            Err(_) => DialError::Unreachable("connecting timed out".into()),
+        };
+    }
+    Err(failure)
+}
