@@ -8,8 +8,8 @@ use crate::log_store::StoreError;
 
 /// All WAL files together; beyond it RocksDB flushes by itself. Segments close long before.
 const MAX_WAL: u64 = 512 << 20;
-/// Table files kept open.
-const OPEN_FILES: i32 = 512;
+/// Table files kept open, if the descriptor limit allows.
+const OPEN_FILES: usize = 512;
 /// A number of level 0 files that is never reached: `log` is not compacted by itself, so it must not stall either.
 const NEVER: i32 = 1 << 30;
 /// Memtables grow in steps of this, so that an idle database is small.
@@ -36,7 +36,12 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
     options.set_atomic_flush(true);
     options.set_paranoid_checks(true);
 
-    options.set_max_open_files(OPEN_FILES);
+    let open_files = OPEN_FILES.min(warren_net::reserved_descriptors() / 8);
+    options.set_max_open_files(open_files as i32);
+    if open_files < OPEN_FILES {
+        // Each of the cache's shards rounds its share up.
+        options.set_table_cache_num_shard_bits(1);
+    }
     options.set_max_background_jobs(config.background_jobs);
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(2);

@@ -52,7 +52,6 @@ impl Listeners {
 
     /// Accepts until the transport stops: peers on the transport's own threads, the admin socket on the caller's runtime.
     pub(crate) fn serve(self, inner: &Arc<Inner>) {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let Listeners { tcp, unix } = self;
         let mut threads = Vec::new();
         for runtime in inner.threads.all() {
@@ -66,7 +65,9 @@ impl Listeners {
                 .filter_map(|accepted| std::future::ready(accepted.map(Ok)));
             inner.tasks.spawn_on(serve(inner.clone(), incoming), runtime);
         }
-        let (accepting, limit) = (inner.clone(), permits.clone());
+        // Whoever floods the peer port must leave descriptors for storage and the admin socket.
+        let limit = Arc::new(Semaphore::new(MAX_CONNECTIONS.min(warren_net::reserved_descriptors() / 3)));
+        let accepting = inner.clone();
         let accept = async move {
             tokio::select! {
                 () = accepting.stop.cancelled() => {}
@@ -75,6 +76,7 @@ impl Listeners {
         };
         inner.tasks.spawn_on(accept, inner.threads.first());
         if let Some(unix) = unix {
+            let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
             let (accepted, incoming) = mpsc::channel(16);
             inner.tasks.spawn(serve(inner.clone(), ReceiverStream::new(incoming)));
             let stop = inner.stop.clone();
