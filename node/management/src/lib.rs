@@ -17,6 +17,7 @@ pub mod forget;
 pub mod groups;
 pub mod health;
 pub mod lifecycle;
+pub mod listener_health;
 pub mod maintenance;
 pub mod members;
 pub mod metrics;

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use warren_broker::Broker;
-use warren_management::Process;
 use warren_management::health::{self, Affected, QuorumCheck};
 use warren_management::node::listeners;
 use warren_management::queues::Selector;
 use warren_management::wire::{DOCUMENT, Request};
+use warren_management::{Process, listener_health};
 
 use super::response::{Outcome, Response, done, text, value};
 use super::state::NodeState;
@@ -19,6 +19,19 @@ pub fn running(state: &NodeState) -> Outcome {
     let node = &state.configuration.node;
     let why = format!("Warren on node {node} is not fully booted and running: {}", state.phase());
     Err(unavailable(why))
+}
+
+pub fn certificate_expiration(state: &NodeState, request: &Request) -> Outcome {
+    let (count, unit) = (request.text("within")?, request.text("unit")?);
+    let expiring = listener_health::expiring_certificates(state, listener_health::period(count, unit)?);
+    if expiring.is_empty() {
+        return Ok(Response::Value(json!({DOCUMENT: {"result": "ok"}})));
+    }
+    let mut why = format!("Certificates have expired or expire within {count} {unit}:");
+    for listener_health::ExpiringCertificate { protocol, port, file, subject, expires_on, .. } in &expiring {
+        why += &format!("\n{expires_on}: {subject} in {file}, port: {port}, protocol: {protocol}");
+    }
+    Ok(Response::Failed(json!({"expired": expiring}), unavailable(why)))
 }
 
 pub fn port_listener(state: &NodeState, request: &Request) -> Outcome {

@@ -36,6 +36,7 @@ pub async fn run(state: &NodeState, command: &str, request: &Request, progress: 
         "server_version" => text(identity::CLIENT_VERSION),
         "environment" => environment::environment(state),
         "check_running" => checks::running(state),
+        "check_certificate_expiration" => checks::certificate_expiration(state, request),
         "check_port_listener" => checks::port_listener(state, request),
         "check_protocol_listener" => checks::protocol_listener(state, request),
         "set_log_level" => host::set_log_level(request),

@@ -58,6 +58,7 @@ pub async fn status(state: &NodeState) -> Outcome {
     let mut status = to_row(node::status(state).await)?;
     status.extend(row([
         ("memory", json!({"strategy": "rss", "total": {"rss": state.resident_memory()}})),
+        ("connection_obstacles", json!(warren_management::listener_health::connection_obstacles(state))),
         ("erlang_version", NOT_APPLICABLE.into()),
         ("crypto_lib_version", NOT_APPLICABLE.into()),
         ("processes", json!({"used": null, "limit": null})),

@@ -88,6 +88,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("idempotent", None, false),
     ("no-wait", None, false),
     ("unit", None, true),
+    ("within", None, true),
     ("global", None, false),
     ("hashing-algorithm", None, true),
     ("priority", None, true),

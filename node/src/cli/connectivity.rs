@@ -16,6 +16,11 @@ pub async fn check(call: &Call) -> Exit {
         return call.refused(refusal);
     }
     let node = &call.target.node;
+    let obstacles = answer.value["connection_obstacles"].as_array().into_iter().flatten();
+    let obstacles: Vec<&str> = obstacles.filter_map(Value::as_str).collect();
+    if !obstacles.is_empty() {
+        return fail(call, &format!("Clients cannot connect to node {node}: {}", obstacles.join("; ")), &[]);
+    }
     let (mut reached, mut missed) = (Vec::new(), Vec::new());
     for listener in answer.value["listeners"].as_array().into_iter().flatten() {
         let Some(port) = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
@@ -44,6 +49,10 @@ pub async fn check(call: &Call) -> Exit {
     };
     let lines: Vec<String> = missed.iter().map(line).collect();
     let text = format!("Connection to ports of the following listeners on node {node} failed:\n{}", lines.join("\n"));
+    fail(call, &text, &missed)
+}
+
+fn fail(call: &Call, text: &str, missed: &[Value]) -> Exit {
     if call.formatter().is_for_programs() {
         say!("{}", json!({"result": "error", "message": text, "listeners": missed}));
     }

@@ -156,6 +156,7 @@ impl Call {
             return Err(Refused::Usage(format!("the format `{format}` is not supported: definitions are JSON")));
         }
         if let Some(Value::String(unit)) = args.get("unit")
+            && !args.contains_key("within")
             && document::unit(unit).is_none()
         {
             return Err(Refused::Usage(format!("unit `{unit}` is not supported")));

@@ -57,6 +57,17 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Fails if this node has an alarm"),
     command(
+        "check_certificate_expiration",
+        &[],
+        "Checking certificate expiration on node {node} ...",
+        Kind::Result("No certificates are expiring within {within} {unit}."),
+    )
+    .options(&["within", "unit"])
+    .defaults(&[("within", "4"), ("unit", "weeks")])
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Fails if a certificate in use expires soon"),
+    command(
         "check_port_listener",
         &["port"],
         "Asking node {node} if there's an active listener on port {port} ...",
