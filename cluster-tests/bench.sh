@@ -4,6 +4,7 @@
 # BENCH_SECONDS (10) and BENCH_ROUNDS (3) set length and repetitions; BENCH_CASES picks among "small large many priorities", and among
 # the cases about disks: "drained backlog spread1 spread10 spread1000". BENCH_NODES ("1 3") picks the clusters.
 # "classic-small classic-large" use a durable classic queue, and run on single nodes only.
+# "tls" is "large" over TLS, and runs on Warren only.
 # BENCH_PEERS="rabbit1 rabbit3" also starts and measures one RabbitMQ node and three, with rabbitmq.sh or the script in PEERS_SH.
 # BENCH_URL=amqp://... also measures a broker that is already running; give a cluster's URLs with commas between them.
 # Syncs are counted where Linux's perf is installed and may trace system calls.
@@ -12,7 +13,7 @@ warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-small large many classic-small classic-large}
+cases=${BENCH_CASES:-small large tls many classic-small classic-large}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 peers=${PEERS_SH:-$here/rabbitmq.sh}
@@ -32,7 +33,7 @@ trap 'exit 130' INT TERM
 options_of() {
   case $1 in
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
-    large) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
+    large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
     # As small, with ten priorities in turn.
     priorities) echo "--size 12 --producers 1 --consumers 1 --queues 1 --priorities 10" ;;
@@ -62,10 +63,12 @@ while_counting() {
 counts_syncs=false
 perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1 && counts_syncs=true
 
-# measure TARGET URIS PIDS: every case, the run with the median consumed rate as one line
+# measure TARGET URIS PIDS [TLS_URIS]: every case, the run with the median consumed rate as one line
 measure() {
-  local target=$1 uris=$2 pids=$3 case round
+  local target=$1 pids=$3 uris case round
   for case in $cases; do
+    if [ "$case" = tls ]; then uris=${4:-}; else uris=$2; fi
+    [ -n "$uris" ] || continue
     [[ $case = classic-* && $uris = *,* ]] && continue
     for round in $(seq "$rounds"); do
       # shellcheck disable=SC2046 # options are words
@@ -103,15 +106,20 @@ END
   done
 }
 
-# warren_nodes COUNT: nodes on ports of their own, data in the work folder; sets $uris and $pids
+# warren_nodes COUNT: nodes on ports of their own, data in the work folder; sets $uris, $tls_uris and $pids
 warren_nodes() {
   local count=$1 folder=$work/warren$1 i j
   mkdir -p "$folder/data"
   (umask 077 && echo "bench-$RANDOM$RANDOM" >"$folder/data/.erlang.cookie")
-  uris="" pids=""
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$folder/key.pem" -out "$folder/cert.pem" \
+    -subj /CN=bench -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE 2>/dev/null
+  uris="" tls_uris="" pids=""
   for i in $(seq "$count"); do
     {
       echo "listeners.tcp.1 = 127.0.0.1:$((15680 + i))"
+      echo "listeners.ssl.1 = 127.0.0.1:$((15700 + i))"
+      echo "ssl_options.certfile = $folder/cert.pem"
+      echo "ssl_options.keyfile = $folder/key.pem"
       echo "peer.ip = 127.0.0.1"
       echo "peer.port = $((15690 + i))"
       echo "cluster_formation.peer_discovery_backend = classic_config"
@@ -122,6 +130,7 @@ warren_nodes() {
     running+=($!)
     pids+=${pids:+,}$!
     uris+=${uris:+,}amqp://guest:guest@127.0.0.1:$((15680 + i))/%2f
+    tls_uris+="${tls_uris:+,}amqps://guest:guest@127.0.0.1:$((15700 + i))/%2f?cacertfile=$folder/cert.pem"
   done
   for i in $(seq "$count"); do
     for _ in $(seq 600); do
@@ -138,7 +147,7 @@ echo "persistent messages, window 1000, prefetch 1000; $seconds s a run, median 
 printf '%-10s %-13s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
 for count in ${BENCH_NODES:-1 3}; do
   warren_nodes "$count"
-  measure "warren$count" "$uris" "$pids"
+  measure "warren$count" "$uris" "$pids" "$tls_uris"
   clean
   rm -rf "$work/warren$count"
 done

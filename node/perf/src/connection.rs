@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use warren_net::Socket;
 use warren_proto::amqp091::{
     BasicConsume, BasicQos, BasicQosOk, ChannelOpen, ChannelOpenOk, ConfirmSelect, ConfirmSelectOk, ConnectionClose,
     ConnectionOpen, ConnectionOpenOk, ConnectionStartOk, ConnectionTuneOk, FieldTable, FieldValue, FrameKind, Method,
@@ -27,7 +28,7 @@ const FRAME_MAX: u32 = 131_072;
 #[derive(Debug)]
 pub struct Connection {
     /// The socket.
-    pub stream: TcpStream,
+    pub stream: Socket,
     /// What was read from it.
     pub inbox: Inbox,
     /// The negotiated largest frame.
@@ -40,6 +41,11 @@ impl Connection {
     pub async fn open(uri: &Uri) -> io::Result<Self> {
         let stream = timeout(ANSWER, TcpStream::connect((uri.host.as_str(), uri.port))).await??;
         stream.set_nodelay(true)?;
+        let mut stream = Socket::new(stream)?;
+        if let Some(tls) = &uri.tls {
+            stream =
+                timeout(ANSWER, tls.connector.connect(stream, &tls.server_name)).await?.map_err(io::Error::other)?;
+        }
         let mut connection = Connection { stream, inbox: Inbox::new(), frame_max: FRAME_MAX, out: BytesMut::new() };
         connection.out.extend_from_slice(b"AMQP\x00\x00\x09\x01");
         connection.login(uri).await?;
@@ -204,7 +210,7 @@ impl Connection {
                 }
             }
             self.stream.readable().await?;
-            self.inbox.fill(&self.stream)?;
+            self.inbox.fill(&mut self.stream)?;
         }
     }
 }

@@ -67,7 +67,7 @@ async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Late
             return Ok(());
         }
         let mut progress = false;
-        if connection.inbox.fill(&connection.stream)? > 0 {
+        if connection.inbox.fill(&mut connection.stream)? > 0 {
             progress = true;
             deliveries.walk(&mut connection.inbox, run, latencies)?;
         }

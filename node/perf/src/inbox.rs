@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::net::TcpStream;
+use warren_net::Socket;
 use warren_proto::amqp091::{FRAME_END, FRAME_OVERHEAD};
 
 /// What is read at once.
@@ -35,7 +35,7 @@ impl Inbox {
     }
 
     /// Reads what the socket has now. Returns the number of bytes, 0 if there are none.
-    pub fn fill(&mut self, stream: &TcpStream) -> io::Result<usize> {
+    pub fn fill(&mut self, stream: &mut Socket) -> io::Result<usize> {
         if self.start == self.end {
             self.start = 0;
             self.end = 0;

@@ -14,7 +14,7 @@ const MAX_WORKERS: usize = 100_000;
 /// Drives an AMQP 0-9-1 broker with producers and consumers and reports rates and latencies.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Broker nodes; workers are spread over them. Repeatable, or separated by commas
+    /// Broker nodes; workers are spread over them. Repeatable, or separated by commas. TLS: amqps://...?cacertfile=PATH
     #[arg(long, short = 'H', value_delimiter = ',', default_value = "amqp://guest:guest@127.0.0.1:5672/%2f")]
     pub uri: Vec<String>,
     /// Producers, each with a connection of its own

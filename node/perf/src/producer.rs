@@ -231,7 +231,7 @@ async fn publish(
                 Err(error) => return Err(error),
             }
         }
-        if connection.inbox.fill(&connection.stream)? > 0 {
+        if connection.inbox.fill(&mut connection.stream)? > 0 {
             progress = true;
             confirmations(&mut connection.inbox, window, run, latencies)?;
         }
