@@ -198,11 +198,29 @@ impl Node {
 
     /// Starts the process; does not wait until it is ready.
     pub fn start(&mut self) {
+        self.spawn(self.server_command());
+    }
+
+    /// Starts the process with a hard limit on its file descriptors.
+    pub fn start_with_descriptors(&mut self, limit: u32) {
+        let server = self.server_command();
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("ulimit -n {limit} && exec \"$0\" \"$@\""));
+        command.arg(server.get_program()).args(server.get_args()).current_dir(&self.folder).stdin(Stdio::null());
+        for (name, value) in server.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        self.spawn(command);
+    }
+
+    fn spawn(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let log = self.open_log().expect("the node's log file can be opened");
         let errors = log.try_clone().expect("a file handle can be cloned");
-        let child = self
-            .server_command()
+        let child = command
             .stdout(log)
             .stderr(errors)
             .spawn()

@@ -32,6 +32,7 @@ mod metadata_deaths;
 mod metadata_tree;
 mod migrate;
 mod minority;
+mod network;
 mod node_deaths;
 mod old_message;
 mod online_migration;

@@ -12,6 +12,7 @@ class CheckFailed extends Error {}
 class Scenario {
   constructor(name, options) {
     this.name = name;
+    this.options = options;
     this.ports = options.ports.split(',').map(Number);
     this.passed = [];
     this.suffix = randomBytes(4).toString('hex');
@@ -72,9 +73,9 @@ async function collect(list, count, milliseconds) {
 }
 
 /** Parses the arguments, runs `body(scenario)`, prints the verdict, exits. */
-async function run(name, body) {
+async function run(name, body, extraOptions = {}) {
   const { values } = parseArgs({
-    options: { ports: { type: 'string' }, limit: { type: 'string', default: '120' } },
+    options: { ports: { type: 'string' }, limit: { type: 'string', default: '120' }, ...extraOptions },
   });
   if (values.ports === undefined) {
     console.error('--ports is needed: AMQP ports on loopback, one per node, comma-separated');

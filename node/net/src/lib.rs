@@ -11,6 +11,8 @@ mod dispatch;
 mod listener;
 mod proxy;
 mod socket;
+#[cfg(test)]
+mod socket_tests;
 mod tls;
 
 pub use descriptors::{ConnectionLimit, reserved_descriptors};

@@ -1,0 +1,145 @@
+//! Real clients on TLS listeners.
+
+use warren_cluster_tests::{Cluster, Program, Setup, Stop, wait_for};
+
+use super::pki::{LOCALHOST, Pki};
+use super::tap::Tap;
+use super::{TIMEOUT, assert_exit, await_log, printed, use_tls};
+
+const MUTUAL: &str = "ssl_options.verify = verify_peer\nauth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = EXTERNAL\n";
+
+fn start(pki: &Pki, lines: &str) -> Cluster {
+    let mut cluster = Setup::new().lay_out(1);
+    use_tls(&cluster[0], &(pki.options("ssl_options", "server") + lines));
+    cluster.start_all();
+    cluster
+}
+
+#[test]
+fn clients_need_a_valid_certificate_and_send_nothing_in_the_clear() {
+    let (pki, tap) = (Pki::new(), Tap::default());
+    let cluster = start(&pki, &format!("{MUTUAL}default_pass = secret-password\n"));
+    let (node, port) = (&cluster[0], tap.relay(cluster[0].amqp_port(), b""));
+    for program in [Program::python("tls.py"), Program::node("tls.js")] {
+        program.arg("--ports", port).arg("--pki", pki.path("")).pass();
+    }
+    let captured = tap.take();
+    assert!(captured.len() > 2_000_000 && !captured.contains("secret-password") && !captured.contains("secret-body"));
+
+    for version in ["-tls1_2", "-tls1_3"] {
+        let connect = |name| pki.s_client(port, &format!("{version} -cert {name}.pem -key {name}.key"));
+        assert_exit(&connect("client"), 0, "AMQP");
+        assert_exit(&connect("expired"), 1, "certificate expired");
+        assert_exit(&connect("untrusted"), 1, "unknown ca");
+        assert_exit(&pki.s_client(port, version), 1, "alert");
+    }
+
+    let query = pki.files("client").map(|(key, path)| format!("{key}={path}")).join("&");
+    let perf = |uri: String| {
+        node.command()
+            .args(["perf", "amqp091", "--json", "--duration", "1", "--warmup", "0", "--uri", &uri])
+            .output()
+            .unwrap()
+    };
+    let address = format!("guest:secret-password@localhost:{}", node.amqp_port());
+    assert_exit(&perf(format!("amqps://{address}?{query}")), 0, "consumed_per_second");
+    assert!(printed(&perf(format!("amqps://{address}?{query}&server_name_indication=other"))).contains("not valid"));
+    assert!(!perf(format!("amqp://{address}")).status.success());
+    await_log(node, "a client without TLS connected to a TLS port");
+}
+
+#[test]
+fn external_logs_in_as_the_name_in_the_certificate() {
+    let pki = Pki::new();
+    let mut cluster = start(&pki, MUTUAL);
+    let subject = r"CN=client,O=Shop\,Inc";
+    for (lines, user) in [
+        ("", subject),
+        ("ssl_cert_login_from = common_name\n", "client"),
+        ("ssl_cert_login_from = subject_alternative_name\nssl_cert_login_san_index = 1\n", "second"),
+        ("ssl_cert_login_san_type = email\nssl_cert_login_san_index = 0\n", "app@example.com"),
+    ] {
+        cluster[0].stop(Stop::Kill);
+        cluster[0].configure(|text| text + lines);
+        cluster.restart(0);
+        let node = &cluster[0];
+        node.ctl_ok(&["add_user", user, "unused"]);
+        node.ctl_ok(&["set_permissions", user, ".*", ".*", ".*"]);
+        let client =
+            Program::python("tls_external.py").arg("--ports", node.amqp_port()).arg("--pki", pki.path("")).start();
+        let list = ["list_connections", "user", "ssl", "ssl_protocol", "auth_mechanism", "peer_cert_subject"];
+        let row = wait_for("the connection", TIMEOUT, || node.ctl_rows(&list)?.pop());
+        let expected = serde_json::json!({
+            "user": user, "ssl": true, "ssl_protocol": "tlsv1.3", "auth_mechanism": "EXTERNAL",
+            "peer_cert_subject": subject,
+        });
+        assert_eq!(row, expected);
+        node.ctl_ok(&["close_all_connections", "done"]);
+        client.pass();
+    }
+}
+
+#[test]
+fn versions_ciphers_depth_and_revocation_take_effect() {
+    let pki = Pki::new();
+    pki.issue("sub", "ca", 90, "basicConstraints=CA:TRUE");
+    pki.issue("deep", "sub", 90, LOCALHOST);
+    let options = [
+        "verify = verify_peer",
+        "fail_if_no_peer_cert = false",
+        "versions.1 = tlsv1.2",
+        "honor_cipher_order = true",
+        "ciphers.10 = ECDHE-ECDSA-AES256-GCM-SHA384",
+        "ciphers.2 = ECDHE-ECDSA-AES128-GCM-SHA256",
+        "ciphers.3 = TLS_AES_128_GCM_SHA256",
+        "depth = 1",
+    ];
+    let mut cluster = start(&pki, &options.map(|line| format!("ssl_options.{line}\n")).concat());
+    let (port, deep) = (cluster[0].amqp_port(), "-cert deep.pem -key deep.key -cert_chain sub.pem");
+    assert_exit(&pki.s_client(port, ""), 0, "ECDHE-ECDSA-AES128-GCM-SHA256");
+    assert_exit(&pki.s_client(port, "-tls1_3"), 1, "alert");
+    assert_exit(&pki.s_client(port, "-cipher ECDHE-ECDSA-CHACHA20-POLY1305"), 1, "alert");
+    assert_exit(&pki.s_client(port, deep), 0, "AMQP");
+
+    let mut restart_with = |line: &str| {
+        cluster[0].stop(Stop::Kill);
+        cluster[0].configure(|text| format!("{text}ssl_options.{line}\n"));
+        cluster.restart(0);
+    };
+    restart_with("depth = 0");
+    assert_exit(&pki.s_client(port, deep), 1, "unknown ca");
+    pki.revoke("client");
+    restart_with(&format!("crlfile = {}", pki.path("crl.pem")));
+    assert_exit(&pki.s_client(port, "-cert client.pem -key client.key"), 1, "certificate revoked");
+    assert_exit(&pki.s_client(port, "-cert server.pem -key server.key"), 0, "AMQP");
+}
+
+#[test]
+fn certificates_are_reloaded_and_health_checks_follow() {
+    let pki = Pki::new();
+    pki.issue("sub", "ca", 90, "basicConstraints=CA:TRUE");
+    pki.issue("renewed", "sub", 90, LOCALHOST);
+    pki.join("bundle.pem", &["ca.pem", "sub.pem"]);
+    pki.join("server.pem", &["expired.pem"]);
+    pki.join("server.key", &["expired.key"]);
+    let cluster = start(&pki, &format!("ssl_options.cacertfile = {}\n", pki.path("bundle.pem")));
+    let (node, port) = (&cluster[0], cluster[0].amqp_port());
+    await_log(node, "listening for AMQP");
+    assert_exit(&pki.s_client(port, ""), 1, "certificate has expired");
+    assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "has expired");
+    assert_exit(&node.ctl(&["check_certificate_expiration"]), 69, "CN=expired");
+
+    pki.join("server.pem", &["renewed.pem"]);
+    pki.join("server.key", &["renewed.key"]);
+    await_log(node, "TLS certificates reloaded");
+    // The client knows only the root, so the node must send the intermediate from its bundle.
+    assert_exit(&pki.s_client(port, ""), 0, "renewed");
+    node.ctl_ok(&["check_port_connectivity"]);
+    node.ctl_ok(&["check_protocol_listener", "amqps"]);
+    assert_exit(&node.ctl(&["check_certificate_expiration"]), 0, "within 4 weeks");
+    assert_exit(&node.ctl(&["check_certificate_expiration", "--within", "1", "--unit", "years"]), 69, "CN=sub");
+
+    pki.join("server.key", &["client.key"]);
+    await_log(node, "failed to reload TLS certificates");
+    assert_exit(&pki.s_client(port, ""), 0, "renewed");
+}

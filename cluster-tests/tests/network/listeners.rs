@@ -1,0 +1,61 @@
+//! The PROXY protocol and the descriptor limit.
+
+use std::io::Read;
+use std::net::TcpStream;
+
+use lapin::{Connection, ConnectionProperties};
+use warren_cluster_tests::{Claim, Setup, amqp, runtime, wait_for};
+
+use super::pki::Pki;
+use super::tap::Tap;
+use super::{TIMEOUT, assert_exit, await_log};
+
+#[test]
+fn behind_a_proxy_the_client_has_the_address_in_the_header() {
+    let (pki, tap, ports) = (Pki::new(), Tap::default(), Claim::new());
+    let tls = format!("listeners.ssl.1 = 127.0.0.1:{}\n{}", ports.amqp(0), pki.options("ssl_options", "server"));
+    let cluster = Setup::new().line("proxy_protocol = true").line(&tls).start(1);
+    let (node, runtime) = (&cluster[0], runtime());
+    node.ctl_ok(&["add_user", "app", "app"]);
+    node.ctl_ok(&["set_permissions", "app", ".*", ".*", ".*"]);
+    let header = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 5672\r\n";
+    let proxy = tap.relay(node.amqp_port(), header);
+    let connect = |user: &str, port: u16| {
+        let uri = format!("amqp://{user}:{user}@127.0.0.1:{port}/%2f");
+        runtime.block_on(async { Connection::connect(&uri, ConnectionProperties::default()).await })
+    };
+    let _connection = connect("app", proxy).unwrap();
+    let row = wait_for("the connection", TIMEOUT, || node.ctl_rows(&["list_connections", "name"])?.pop());
+    assert_eq!(row["name"], "192.0.2.7:4711 -> 192.0.2.1:5672");
+    assert!(connect("guest", proxy).is_err());
+    await_log(node, "can only connect via localhost");
+    assert_exit(&pki.s_client(tap.relay(ports.amqp(0), header), ""), 0, "AMQP");
+    assert!(!pki.s_client(ports.amqp(0), "").status.success());
+    await_log(node, "invalid PROXY header");
+}
+
+#[test]
+fn clients_cannot_take_the_descriptors_of_storage_and_the_command_line() {
+    let mut cluster = Setup::new().line("handshake_timeout = infinity").lay_out(1);
+    cluster[0].start_with_descriptors(256);
+    cluster.wait_ready();
+    let (node, runtime) = (&cluster[0], runtime());
+    let (_connection, channel) = runtime.block_on(amqp::confirm_channel(node)).unwrap();
+    let mut flood: Vec<_> = (0..300).map(|_| TcpStream::connect(("127.0.0.1", node.amqp_port())).unwrap()).collect();
+    flood[299].set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(flood[299].read(&mut [0]).unwrap(), 0);
+    await_log(node, "socket limit reached");
+
+    runtime.block_on(async {
+        amqp::declare_quorum(&channel, "q").await.unwrap();
+        for _ in 0..40 {
+            assert_eq!(amqp::publish(&channel, "q", &vec![7; 2 << 20], TIMEOUT).await.unwrap(), Some(true));
+        }
+    });
+    assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "file descriptors for clients are in use");
+    drop(flood);
+    wait_for("room for clients", TIMEOUT, || node.ctl(&["check_port_connectivity"]).status.success().then_some(()));
+    runtime.block_on(amqp::confirm_channel(node)).unwrap();
+    node.ctl_ok(&["suspend_listeners"]);
+    assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "no client listener is open");
+}

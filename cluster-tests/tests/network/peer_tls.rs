@@ -1,0 +1,76 @@
+//! Mutual TLS between nodes and for the command line.
+
+use warren_cluster_tests::{Node, Setup, Stop, amqp, runtime};
+
+use super::pki::Pki;
+use super::tap::Tap;
+use super::{TIMEOUT, assert_exit, await_log};
+
+const REQUIRED: &str = "peer.tls.required = true\n";
+
+/// Publishes 110 KB to a replicated queue, and returns how many messages that holds.
+fn publish(node: &Node) -> u32 {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        amqp::declare_quorum(&channel, "q").await.unwrap();
+        assert_eq!(amqp::publish(&channel, "q", &b"secret-body".repeat(10_000), TIMEOUT).await.unwrap(), Some(true));
+        amqp::ready(&channel, "q").await.unwrap()
+    })
+}
+
+#[test]
+fn a_running_cluster_switches_to_tls_node_by_node() {
+    let (pki, tap) = (Pki::new(), Tap::default());
+    let mut cluster = Setup::new().line("peer.ip = 127.0.0.2").lay_out(3);
+    cluster.iter().for_each(|node| tap.intercept(node.peer_address().port()));
+    cluster.start_all();
+    let mut published = publish(&cluster[0]);
+    assert!(tap.take().contains("secret-body"), "the tap sees replication");
+
+    for lines in [&pki.options("peer.tls", "server"), REQUIRED] {
+        for index in 0..3 {
+            cluster[index].stop(Stop::Terminate);
+            cluster[index].configure(|text| text + lines);
+            cluster.restart(index);
+            published += 1;
+            assert_eq!(publish(&cluster[index]), published);
+        }
+    }
+    assert_eq!(cluster[0].log().matches("peers without TLS are still accepted").count(), 1);
+    tap.take();
+    publish(&cluster[0]);
+    cluster[0].ctl_ok(&["add_user", "secret-user", "secret-password"]);
+    let captured = tap.take();
+    assert!(captured.len() > 110_000 && !captured.contains("secret-"));
+}
+
+#[test]
+fn the_peer_port_refuses_plaintext_and_wrong_certificates() {
+    let (pki, other_pki) = (Pki::new(), Pki::new());
+    let cluster = Setup::new().line(&pki.options("peer.tls", "server")).line(REQUIRED).start(1);
+    let list_users = |node: &Node, files: &[(&str, String)]| {
+        let mut command = node.command();
+        command.envs(files.iter().map(|(key, path)| (format!("WARREN_CTL_TLS_{}", key.to_uppercase()), path)));
+        command.args(["ctl", "-n", node.name(), "--address", &node.peer_address().to_string(), "list_users"]);
+        command.output().unwrap()
+    };
+    let node = &cluster[0];
+    assert_exit(&list_users(node, &pki.files("client")), 0, "guest");
+    assert_exit(&list_users(node, &pki.files("client")[..1]), 69, "CertificateRequired");
+    assert_exit(&list_users(node, &pki.files("expired")), 69, "CertificateExpired");
+    assert_exit(&list_users(node, &pki.files("untrusted")), 69, "UnknownCA");
+    await_log(node, "TLS handshake failed on the peer port");
+    assert_exit(&list_users(node, &[]), 69, "requires TLS");
+
+    let mut outsider = Setup::new().lay_out(1);
+    outsider.start_all();
+    assert_exit(&list_users(&outsider[0], &pki.files("client")), 69, "TLS");
+
+    // Knowing the secret is not enough, and a rejected certificate does not lead to plaintext.
+    outsider[0].stop(Stop::Kill);
+    outsider[0].set_variable("WARREN_ERLANG_COOKIE", node.secret());
+    outsider[0].configure(|text| text + &other_pki.options("peer.tls", "server"));
+    outsider.start_all();
+    let target = format!("other@localhost:{}", node.peer_address().port());
+    assert_exit(&outsider[0].ctl(&["join_cluster", &target]), 69, "invalid peer certificate");
+}
