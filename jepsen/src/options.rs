@@ -189,6 +189,10 @@ pub struct Options {
     #[arg(long)]
     #[serde(default)]
     pub node_setting: Vec<String>,
+    /// Require mutual TLS between the nodes
+    #[arg(long)]
+    #[serde(default)]
+    pub peer_tls: bool,
     /// A failpoint of one node, NODE:NAME=ACTION, set when faults begin
     #[arg(long)]
     pub failpoint: Vec<String>,

@@ -1,6 +1,7 @@
 //! The nodes of a run: real `warren` processes, each at its own place of the network and on its own disk.
 
 mod node;
+pub mod tls;
 
 use std::fmt::Write as _;
 use std::io;

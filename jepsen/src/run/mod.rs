@@ -17,6 +17,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::tls::require_peer_tls;
 use crate::cluster::{Cluster, Settings, is_program};
 use crate::context::Context;
 use crate::history::Recorder;
@@ -137,13 +138,16 @@ async fn on_host(
     }
     let mut arguments = options.node_option.clone();
     arguments.retain(|argument| !argument.is_empty());
-    let settings = Settings {
+    let mut settings = Settings {
         binary: options.bin.canonicalize()?,
         secret: format!("jepsen-{}", options.seed.unwrap_or_default()),
         lines: workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()).collect(),
         arguments,
         folder: folder.join("nodes"),
     };
+    if options.peer_tls {
+        settings.lines.extend(require_peer_tls(folder, &*host.network, host.disks.len())?);
+    }
     let host_facts = json!({"net": host.net, "disk": host.disk, "doctor": doctor::told().await});
     TestInfo::new(&options, host_facts, programs(&options)?).write(folder)?;
     let cluster = Cluster::lay_out(settings, options.nodes, host.network.clone(), host.disks.clone())?;
