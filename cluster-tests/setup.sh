@@ -56,12 +56,14 @@ missing_for() {
       python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || echo python3-venv ;;
     clients)
       missing_for venv
+      have openssl || echo openssl
       have node || echo nodejs
       have npm || echo npm ;;
     lint | linters)
       missing_for clients
       have shellcheck || echo shellcheck ;;
     jepsen)
+      have openssl || echo openssl
       # Optional without root: the tests that need them are skipped.
       [ "$(id -u)" = 0 ] || return 0
       have ip || echo iproute2
