@@ -67,7 +67,9 @@ pub(super) fn read(path: &Path) -> Result<String, TlsError> {
 
 /// At least one.
 fn pem_objects<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, TlsError> {
-    match T::pem_slice_iter(read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>() {
+    // The reader rejects the headers of an encrypted key, which may be in the same file.
+    let pem: String = read(path)?.split_inclusive('\n').filter(|line| !line.contains(':')).collect();
+    match T::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(objects) if objects.is_empty() => Err(TlsError::file(path, format!("it holds no {what} in PEM format"))),
         Ok(objects) => Ok(objects),
         Err(_) => Err(TlsError::file(path, "its PEM encoding is malformed or truncated")),
