@@ -95,9 +95,9 @@ def too_large(run, channel, queue):
 
 def rejected_publish(run, channel, queue):
     full = f"{queue}-full"
-    limit = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    limit = {"x-queue-type": queue.split("-")[0], "x-max-length": 1, "x-overflow": "reject-publish"}
     with channel.connection.channel() as other:
-        other.queue_declare(full, durable=True, arguments=scenario.QUORUM | limit)
+        other.queue_declare(full, durable=True, arguments=limit)
         publish(other, full, b"1", b"2", b"3")
     publish(channel, queue, b"input")
     channel.tx_commit()
@@ -111,14 +111,22 @@ def deleted_queue(run, channel, queue):
     publish(channel, queue, b"1")
     channel.tx_commit()
     channel.basic_ack(channel.basic_get(queue)[0].delivery_tag)
-    publish(channel, queue, b"2")
+    returned = collect_returns(channel)
+    channel.basic_publish("", queue, b"2", mandatory=True)
     channel.queue_delete(queue)
-    run.equal(f"{queue}: commits", channel.tx_commit().method.NAME, "Tx.CommitOk")
+    channel.tx_commit()
+    channel.connection.process_data_events(time_limit=0)
+    run.equal(f"{queue}: the message is returned", returned, [b"2"])
+
+
+def collect_returns(channel):
+    returned = []
+    channel.add_on_return_callback(lambda _channel, _method, _properties, text: returned.append(text))
+    return returned
 
 
 def returns(run, channel):
-    returned = []
-    channel.add_on_return_callback(lambda _channel, _method, _properties, text: returned.append(text))
+    returned = collect_returns(channel)
     channel.tx_select()
     for text, end in ((b"rolled back", channel.tx_rollback), (b"committed", channel.tx_commit)):
         channel.basic_publish("", run.name_of("nowhere"), text, mandatory=True)

@@ -131,8 +131,10 @@ impl Session {
         while !tx.publishes.is_empty() && !self.is_blocked() {
             let rest = tx.bytes.saturating_sub(COMMIT_CHUNK_BYTES);
             while tx.bytes > rest
-                && let Some(BufferedPublish { route, message, mandatory, .. }) = tx.next_publish()
+                && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
             {
+                // A message whose queues were deleted since it was routed is unroutable.
+                route.queues.retain(|queue| self.broker.metadata().has_queue(queue.group));
                 // They succeed or fail together, so one token serves for all.
                 self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
             }
