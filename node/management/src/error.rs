@@ -207,6 +207,7 @@ impl From<JoinError> for Error {
         let code = match error {
             JoinError::Itself(_) => Code::Internal,
             JoinError::Unreachable { .. }
+            | JoinError::AuthenticationFailed(_)
             | JoinError::NoCluster(_)
             | JoinError::Clustered
             | JoinError::Incompatible(_) => Code::Unavailable,

@@ -238,6 +238,8 @@ async fn ask_all(others: &[&Peer], transport: &Transport) -> Vec<Hello> {
 pub(crate) enum NoHello {
     /// It is there, and does not go together with this node.
     Incompatible(String),
+    /// One side rejected the other's secret or certificate.
+    AuthenticationFailed(String),
     /// Nobody answers there, another node does, or what answers cannot be read.
     Unknown,
 }
@@ -255,6 +257,7 @@ pub(crate) async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoH
             tracing::debug!(peer = peer.name, message, "incompatible peer");
             return Err(NoHello::Incompatible(message));
         }
+        Err(CallError::AuthenticationFailed(reason)) => return Err(NoHello::AuthenticationFailed(reason)),
         Err(error) => {
             tracing::debug!(peer = peer.name, %error, "peer unreachable");
             return Err(NoHello::Unknown);

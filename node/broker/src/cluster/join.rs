@@ -34,6 +34,9 @@ pub enum JoinError {
         /// Where it was looked for.
         address: String,
     },
+    /// One side rejected the other's secret or certificate.
+    #[error("authentication failed: {0}")]
+    AuthenticationFailed(String),
     /// It is still starting and belongs to none.
     #[error("node {0} belongs to no cluster yet")]
     NoCluster(String),
@@ -79,6 +82,7 @@ pub async fn join(
     let (name, address) = (member.name.clone(), member.address.clone());
     let hello = formation::ask(member, transport).await.map_err(|why| match why {
         NoHello::Incompatible(why) => JoinError::Incompatible(why),
+        NoHello::AuthenticationFailed(reason) => JoinError::AuthenticationFailed(reason),
         NoHello::Unknown => JoinError::Unreachable { name, address },
     })?;
     let cluster = hello.cluster.clone().ok_or_else(|| JoinError::NoCluster(member.name.clone()))?;

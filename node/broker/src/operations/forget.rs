@@ -105,7 +105,7 @@ impl Broker {
         let answered = match address {
             Some(address) => {
                 let told = formation::ask(&Peer { name: name.to_owned(), address }, &self.transport).await;
-                !matches!(told, Err(NoHello::Unknown))
+                !matches!(told, Err(NoHello::Unknown | NoHello::AuthenticationFailed(_)))
             }
             None => false,
         };
