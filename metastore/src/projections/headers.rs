@@ -35,7 +35,7 @@ impl HeaderLookup for Message {
     }
 
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
-        property_value(&self.properties(), property)
+        property_value(&self.properties(), property).or_else(|| self.amqp10_property(property))
     }
 }
 

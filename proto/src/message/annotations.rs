@@ -18,6 +18,8 @@ pub const TTL: &str = "ttl";
 pub const TIMESTAMP: &str = "timestamp";
 /// When the broker received the message, in ms since 1970.
 pub const RECEIVED_AT: &str = "received-at";
+/// For each record of `x-death`, when the first and the last of its deaths happened: a flat array of ms since 1970.
+pub const DEATH_TIMES: &str = "death-times";
 
 /// Whether consumers see the annotation of this name.
 pub(super) fn is_public(name: &str) -> bool {
@@ -39,12 +41,19 @@ impl Message {
 
     /// A header as routing and consumers see it: an `x-` annotation, or else a header of the content.
     pub fn header(&self, name: &str) -> Option<ValueRef<'_>> {
-        self.annotations().get(name).filter(|_| is_public(name)).or_else(|| self.headers()?.get(name))
+        self.annotations()
+            .get(name)
+            .filter(|_| is_public(name))
+            .or_else(|| self.headers()?.get(name))
+            .or_else(|| self.amqp10_header(name))
     }
 
     /// The publisher's timestamp, in ms since 1970.
     pub fn timestamp_ms(&self) -> Option<u64> {
-        self.number(TIMESTAMP).or_else(|| Some(self.properties().timestamp()?.saturating_mul(1000)))
+        self.number(TIMESTAMP).or_else(|| match self.sections().map(|sections| sections.properties().creation_time) {
+            Some(crate::amqp10::Value::Timestamp(ms)) => ms.try_into().ok(),
+            _ => Some(self.properties().timestamp()?.saturating_mul(1000)),
+        })
     }
 
     /// When the broker received the message, in ms since 1970, if that was recorded.

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{MessageError, Protocol};
+use super::MessageError;
 use crate::amqp091::PropertiesRef;
 
 // Formats 1 to 3 have no flags: the format byte stands for one.
@@ -10,6 +10,9 @@ const FORMAT_PLAIN: u8 = 1;
 const FORMAT_DEAD: u8 = 2;
 const FORMAT_BCC: u8 = 3;
 const FORMAT_ANNOTATED: u8 = 4;
+
+pub(super) const PROTOCOL_AMQP091: u8 = 1;
+pub(super) const PROTOCOL_AMQP10: u8 = 2;
 
 pub(super) const DURABLE: u8 = 1;
 /// The death records are the broker's own, not a client's.
@@ -36,6 +39,7 @@ pub enum Format {
 #[derive(Clone, Copy)]
 pub(super) struct Fields<'a> {
     pub format: Format,
+    pub protocol: u8,
     pub flags: u8,
     pub exchange: &'a [u8],
     pub routing_key: &'a [u8],
@@ -56,7 +60,7 @@ impl Fields<'_> {
     /// Builds the head in `arena`. An exchange or key that overflows its length field is cut.
     #[inline]
     pub fn encode(self, arena: &mut BytesMut) -> (Bytes, Layout) {
-        let Fields { format, flags, exchange, routing_key, content, annotations } = self;
+        let Fields { format, protocol, flags, exchange, routing_key, content, annotations } = self;
         let exchange = &exchange[..exchange.len().min(u8::MAX.into())];
         let routing_key = &routing_key[..routing_key.len().min(u16::MAX.into())];
         let layout = Layout {
@@ -67,11 +71,14 @@ impl Fields<'_> {
         };
         debug_assert!(arena.is_empty() && (annotations.is_empty() || format == Format::Annotated));
         arena.reserve(OVERHEAD + exchange.len() + routing_key.len() + content.len() + annotations.len());
-        let protocol = Protocol::Amqp091.tag();
         match format {
             Format::Legacy => arena.extend_from_slice(&[legacy_format(flags), protocol, layout.exchange_len]),
             Format::Annotated => {
-                let durable = if PropertiesRef::block_is_persistent(content) { DURABLE } else { 0 };
+                let durable = match protocol {
+                    PROTOCOL_AMQP091 if PropertiesRef::block_is_persistent(content) => DURABLE,
+                    PROTOCOL_AMQP091 => 0,
+                    _ => flags & DURABLE,
+                };
                 let annotated = if annotations.is_empty() { 0 } else { HAS_ANNOTATIONS };
                 let flags = (flags & (DEAD_LETTERED | HIDES_BCC)) | durable | annotated;
                 arena.extend_from_slice(&[FORMAT_ANNOTATED, protocol, flags, layout.exchange_len]);
@@ -100,7 +107,9 @@ impl Layout {
             FORMAT_ANNOTATED if flags & !KNOWN_FLAGS == 0 => Format::Annotated,
             _ => return Err(MessageError::Format(format)),
         };
-        Protocol::from_tag(protocol).ok_or(MessageError::Protocol(protocol))?;
+        if !matches!((protocol, format), (PROTOCOL_AMQP091, _) | (PROTOCOL_AMQP10, Format::Annotated)) {
+            return Err(MessageError::Protocol(protocol));
+        }
         let mut layout = Layout { format, exchange_len: 0, key_len: 0, content_len: 0 };
         [layout.exchange_len] = chunk(data, layout.exchange_at() - 1)?;
         layout.key_len = u16::from_be_bytes(chunk(data, layout.key_at() - 2)?);
@@ -150,6 +159,7 @@ impl Layout {
     pub fn fields(self, head: &[u8]) -> Fields<'_> {
         Fields {
             format: self.format,
+            protocol: head[1],
             flags: flags(head),
             exchange: self.exchange(head),
             routing_key: self.routing_key(head),

@@ -6,6 +6,7 @@
 //! Everything before the body is the *head*. In memory head and body are two buffers, so that a body is a slice of
 //! what was read from the socket until it is written to a store.
 
+mod amqp10;
 pub mod annotations;
 mod convert;
 mod expiration;
@@ -15,8 +16,9 @@ mod keys;
 use bytes::{Bytes, BytesMut};
 
 use crate::amqp091::{FieldValue, PropertiesRef, Property, TableRef};
-use head::{DEAD_LETTERED, Fields, HIDES_BCC, Layout};
+use head::{DEAD_LETTERED, Fields, HIDES_BCC, Layout, PROTOCOL_AMQP10, PROTOCOL_AMQP091};
 
+pub use amqp10::CC_ANNOTATION;
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
 pub use head::{Format, head_is_durable};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
@@ -27,28 +29,15 @@ pub use keys::{KeysHeader, KeysNotArray, keys_in};
 pub enum Content<'a> {
     /// Property flags and properties, as in a content header.
     Amqp091(&'a [u8]),
+    /// The encoded sections before the body.
+    Amqp10(&'a [u8]),
 }
 
-/// The protocol a message was published with.
+/// The protocol of a message in [`Format::Legacy`]. [`Content`] covers all formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// AMQP 0-9-1.
     Amqp091,
-}
-
-impl Protocol {
-    const fn tag(self) -> u8 {
-        match self {
-            Protocol::Amqp091 => 1,
-        }
-    }
-
-    const fn from_tag(tag: u8) -> Option<Self> {
-        match tag {
-            1 => Some(Protocol::Amqp091),
-            _ => None,
-        }
-    }
 }
 
 /// Stored bytes that are not a message of a form this binary knows.
@@ -93,6 +82,7 @@ impl Message {
     pub fn dead_lettered(exchange: &str, routing_key: &[u8], properties: &[u8], body: Bytes) -> Self {
         let fields = Fields {
             format: Format::Legacy,
+            protocol: PROTOCOL_AMQP091,
             flags: DEAD_LETTERED,
             exchange: exchange.as_bytes(),
             routing_key,
@@ -115,8 +105,15 @@ impl Message {
         body: Bytes,
     ) -> Self {
         let flags = if has_bcc { HIDES_BCC } else { 0 };
-        let fields =
-            Fields { format, flags, exchange: exchange.as_bytes(), routing_key, content: properties, annotations: &[] };
+        let fields = Fields {
+            format,
+            protocol: PROTOCOL_AMQP091,
+            flags,
+            exchange: exchange.as_bytes(),
+            routing_key,
+            content: properties,
+            annotations: &[],
+        };
         let (head, layout) = fields.encode(arena);
         Message { head, layout, body }
     }
@@ -127,7 +124,10 @@ impl Message {
         let message = Message { head: data.split_to(head_len), layout, body: data };
         let annotations = message.annotations();
         let readable = std::str::from_utf8(layout.exchange(&message.head)).is_ok()
-            && PropertiesRef::locate(message.property_block()).is_ok()
+            && match message.content() {
+                Content::Amqp091(block) => PropertiesRef::locate(block).is_ok(),
+                Content::Amqp10(_) => message.sections().is_some(),
+            }
             && (annotations.is_empty() || annotations.check().is_ok());
         if readable { Ok(message) } else { Err(MessageError::Head) }
     }
@@ -139,7 +139,8 @@ impl Message {
 
     /// The protocol's own section.
     pub fn content(&self) -> Content<'_> {
-        Content::Amqp091(self.property_block())
+        let content = self.layout.content(&self.head);
+        if self.head[1] == PROTOCOL_AMQP10 { Content::Amqp10(content) } else { Content::Amqp091(content) }
     }
 
     fn has(&self, flag: u8) -> bool {
@@ -216,9 +217,9 @@ impl Message {
         std::str::from_utf8(self.routing_key()).unwrap_or_default()
     }
 
-    /// The property block, flags and properties as on the wire.
+    /// The property block, flags and properties as on the wire. Empty unless the content is AMQP 0-9-1.
     pub fn property_block(&self) -> &[u8] {
-        self.layout.content(&self.head)
+        if let Content::Amqp091(block) = self.content() { block } else { PropertiesRef::EMPTY.block() }
     }
 
     /// The properties, located anew at each call: keep what it answers.
@@ -238,12 +239,16 @@ impl Message {
 
     /// Priority, if given.
     pub fn priority(&self) -> Option<u8> {
-        self.number(annotations::PRIORITY).or_else(|| self.properties().priority())
+        self.number(annotations::PRIORITY)
+            .or_else(|| self.properties().priority())
+            .or_else(|| self.sections()?.header.priority)
     }
 
     /// Time to live in ms; `None` if there is none or if it cannot be read.
     pub fn expiration_ms(&self) -> Option<u64> {
-        self.number(annotations::TTL).or_else(|| parse_expiration(self.properties().expiration()?).ok())
+        self.number(annotations::TTL)
+            .or_else(|| parse_expiration(self.properties().expiration()?).ok())
+            .or_else(|| self.sections()?.header.ttl.map(u64::from))
     }
 
     /// The keys in the header `CC` or `BCC`; none if it is absent.
@@ -258,7 +263,7 @@ impl Message {
 
     /// The same message with another property block.
     pub fn with_property_block(&self, block: &[u8]) -> Self {
-        self.with_fields(Fields { content: block, ..self.fields() })
+        self.with_fields(Fields { protocol: PROTOCOL_AMQP091, content: block, ..self.fields() })
     }
 
     /// The same message without its `BCC` header: what is stored.

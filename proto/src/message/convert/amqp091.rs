@@ -5,15 +5,16 @@ use bytes::BytesMut;
 use crate::amqp091::PropertiesRef;
 use crate::message::annotations::is_public;
 use crate::message::head::HIDES_BCC;
-use crate::message::{Content, DeliveryCounts, KeysHeader, Message};
+use crate::message::{DeliveryCounts, KeysHeader, Message};
 use crate::table::FieldValue;
 
 impl Message {
     /// Writes the property block for a delivery: as published but without `BCC`, with the `x-` annotations as headers, and
-    /// with `x-acquired-count` and `x-delivery-count` (as `l`) if the message was delivered before.
+    /// with `x-acquired-count` and `x-delivery-count` (as `l`) if the message was delivered before. A message
+    /// of another protocol needs [`into_amqp091`](Self::into_amqp091) first.
     #[inline]
     pub fn write_delivered_properties(&self, counts: DeliveryCounts, out: &mut BytesMut) {
-        let Content::Amqp091(block) = self.content();
+        let block = self.property_block();
         if counts.acquired == 0 && !self.has(HIDES_BCC) && self.annotations().is_empty() {
             out.extend_from_slice(block);
         } else {

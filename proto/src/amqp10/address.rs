@@ -1,0 +1,66 @@
+//! RabbitMQ's address format, version 2.
+
+use std::borrow::Cow;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+/// Everything but the unreserved characters of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Bytes of a name or routing key, at most: AMQP 0-9-1 clients get them as short strings.
+pub const MAX_NAME: usize = 255;
+
+/// A queue, or an exchange with a routing key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Address<'a> {
+    /// `/queues/NAME`
+    Queue(Cow<'a, str>),
+    /// `/exchanges/NAME` or `/exchanges/NAME/KEY`
+    Exchange(Cow<'a, str>, Cow<'a, str>),
+}
+
+impl<'a> Address<'a> {
+    /// Whether the address has a prefix of version 2. Such an address is never read as version 1.
+    pub fn is_v2(address: &str) -> bool {
+        address.starts_with("/queues/") || address.starts_with("/exchanges/")
+    }
+
+    /// Reads an address. The default exchange can be reached only through `/queues/`.
+    pub fn parse(address: &'a str) -> Option<Self> {
+        let short = |segment| decode_segment(segment).filter(|text| text.len() <= MAX_NAME);
+        if let Some(queue) = address.strip_prefix("/queues/") {
+            return short(queue).filter(|name| !name.is_empty()).map(Address::Queue);
+        }
+        let rest = address.strip_prefix("/exchanges/")?;
+        let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let exchange = short(exchange).filter(|name| !name.is_empty() && name != "amq.default")?;
+        Some(Address::Exchange(exchange, short(key)?))
+    }
+
+    /// The exchange and routing key to publish with.
+    pub fn route(&self) -> (&str, &str) {
+        match self {
+            Address::Queue(name) => ("", name),
+            Address::Exchange(name, key) => (name, key),
+        }
+    }
+}
+
+/// The address of a queue.
+pub fn of_queue(name: &str) -> String {
+    format!("/queues/{}", encode_segment(name.as_bytes()))
+}
+
+/// Percent-encodes all but unreserved characters.
+pub fn encode_segment(segment: &[u8]) -> impl std::fmt::Display {
+    percent_encode(segment, RESERVED)
+}
+
+/// Decodes a path segment. `None` for a character that RFC 3986 forbids there, a bad escape, or invalid UTF-8.
+pub fn decode_segment(segment: &str) -> Option<Cow<'_, str>> {
+    let bytes = segment.as_bytes();
+    let valid = bytes.iter().enumerate().all(|(at, byte)| match byte {
+        b'%' => bytes.get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit)),
+        _ => byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(byte),
+    });
+    percent_decode_str(segment).decode_utf8().ok().filter(|_| valid)
+}

@@ -1,0 +1,153 @@
+//! Deliveries to AMQP 1.0 consumers.
+
+use std::collections::HashSet;
+
+use bytes::BytesMut;
+use uuid::Uuid;
+
+use super::{ENCODED_BODY, TYPE_ANNOTATION};
+use crate::amqp10::{
+    Binary, Encode, Encoded, Header, MapWriter, Properties, Sections, Symbol, Value, address, descriptor, write_array,
+    write_descriptor, write_map,
+};
+use crate::amqp091::{PropertiesRef, Property};
+use crate::message::annotations::{DEATH_TIMES, is_public};
+use crate::message::{CC_ANNOTATION, DeliveryCounts, KeysHeader, Message};
+use crate::table::{FieldTable, FieldValue};
+
+const EXCHANGE: &str = "x-exchange";
+const ROUTING_KEY: &str = "x-routing-key";
+
+impl Message {
+    /// Writes what precedes [`body`](Self::body) in an AMQP 1.0 delivery. The bare message of an AMQP 1.0 publisher is
+    /// copied byte for byte.
+    pub fn write_amqp10_prefix(&self, redelivered: bool, counts: DeliveryCounts, out: &mut BytesMut) {
+        let sections = self.sections();
+        let failed = counts.failed.map_or(0, |n| n.try_into().unwrap_or(u32::MAX));
+        let header = sections.map(|sections| sections.header).unwrap_or_else(|| Header {
+            durable: Some(self.is_persistent()),
+            priority: self.priority(),
+            ttl: self.expiration_ms().map(|ms| ms.try_into().unwrap_or(u32::MAX)),
+            ..Header::default()
+        });
+        let first_acquirer = Some(!redelivered && failed == 0 && !self.is_dead_lettered());
+        Header { first_acquirer, delivery_count: Some(failed), ..header }.encode(out);
+
+        let headers = self.headers().and_then(|table| table.to_table().ok()).unwrap_or_default();
+        write_descriptor(out, descriptor::MESSAGE_ANNOTATIONS);
+        write_map(out, |map| self.write_annotations(sections.as_ref(), &headers, counts, map));
+        if let Some(sections) = sections {
+            return out.extend_from_slice(sections.bare);
+        }
+        let properties = self.properties();
+        write_properties(&properties, out);
+        write_application_properties(&headers, out);
+        if properties.text(Property::Type) != Some(ENCODED_BODY) || Sections::check_body(self.body()).is_err() {
+            Sections::begin_data(out, self.body_size());
+        }
+    }
+
+    /// The broker's annotations come first and hide the publisher's: a map must not repeat a key.
+    fn write_annotations(
+        &self,
+        sections: Option<&Sections<'_>>,
+        headers: &FieldTable,
+        counts: DeliveryCounts,
+        map: &mut MapWriter<'_>,
+    ) {
+        map.entry(Symbol(EXCHANGE), self.exchange());
+        map.entry(Symbol(ROUTING_KEY), self.routing_key_str());
+        let mut own = self.annotations().to_table().unwrap_or_default();
+        if counts.acquired > 0 {
+            own.set("x-acquired-count", counts.acquired as i64);
+            counts.failed.into_iter().for_each(|failed| own.set("x-delivery-count", failed as i64));
+        }
+        if let Some(kind) = self.properties().text(Property::Type) {
+            own.set(TYPE_ANNOTATION, kind);
+        }
+        let cc = headers.get(KeysHeader::Cc.name()).map(|keys| (CC_ANNOTATION, keys));
+        let mut written = HashSet::new();
+        let is_address = |name: &str| name == EXCHANGE || name == ROUTING_KEY;
+        for (name, value) in own.iter().chain(cc).chain(headers.iter()) {
+            let deaths = value.as_array().filter(|_| name == "x-death" && self.is_dead_lettered());
+            let name = if deaths.is_some() { "x-opt-deaths" } else { name };
+            if is_public(name) && !is_address(name) && written.insert(name) {
+                match deaths {
+                    Some(deaths) => write_deaths(deaths, &own, map.key(Symbol(name))),
+                    None => map.entry(Symbol(name), value),
+                }
+            }
+        }
+        for (name, value) in sections.into_iter().flat_map(|sections| sections.annotations.named()) {
+            if !is_address(name) && !written.contains(name) {
+                map.entry(Symbol(name), value);
+            }
+        }
+    }
+}
+
+fn write_deaths(deaths: &[FieldValue], annotations: &FieldTable, out: &mut BytesMut) {
+    let times = annotations.get(DEATH_TIMES).and_then(FieldValue::as_array).unwrap_or_default();
+    let mut times = times.iter().filter_map(FieldValue::as_int).map(Value::Timestamp);
+    let record = |death| Encoded::map(|map| write_death(death, times.next().zip(times.next()), map));
+    let records: Vec<_> = deaths.iter().filter_map(FieldValue::as_table).map(record).collect();
+    write_array(out, records.iter().map(Encoded::value));
+}
+
+fn write_death(death: &FieldTable, times: Option<(Value<'_>, Value<'_>)>, map: &mut MapWriter<'_>) {
+    for (name, value) in death.iter() {
+        match (name, value) {
+            ("count", _) => map.entry(Symbol(name), value.as_int().map(i64::unsigned_abs)),
+            ("reason", _) => map.entry(Symbol(name), value.as_str().map(Symbol)),
+            ("time", FieldValue::Timestamp(seconds)) => {
+                let (first, last) = times.unwrap_or([Value::from_seconds(*seconds); 2].into());
+                map.entry(Symbol("first-time"), first);
+                map.entry(Symbol("last-time"), last);
+            }
+            ("routing-keys", FieldValue::Array(keys)) => {
+                write_array(map.key(Symbol(name)), keys.iter().map(|key| string(key.as_str())));
+            }
+            ("original-expiration", _) => {
+                map.entry(Symbol("ttl"), value.as_str().and_then(|ms| ms.parse::<u32>().ok()))
+            }
+            _ => map.entry(Symbol(name), value),
+        }
+    }
+}
+
+fn string(text: Option<&str>) -> Value<'_> {
+    text.map_or(Value::Null, |text| Value::String(text.as_bytes()))
+}
+
+fn write_properties(from: &PropertiesRef<'_>, out: &mut BytesMut) {
+    let symbol = |property| from.text(property).map_or(Value::Null, |text| Value::Symbol(text.as_bytes()));
+    let id = |property| {
+        let text = from.text(property);
+        let uuid = text.filter(|text| text.starts_with("urn:uuid:")).and_then(|text| Uuid::try_parse(text).ok());
+        uuid.map_or(string(text), |uuid| Value::Uuid(uuid.into_bytes()))
+    };
+    let reply_to = from.reply_to().map(address::of_queue);
+    let properties = Properties {
+        message_id: id(Property::MessageId),
+        user_id: from.user_id().map(|user| Binary(user.as_bytes())),
+        reply_to: string(reply_to.as_deref()),
+        correlation_id: id(Property::CorrelationId),
+        content_type: symbol(Property::ContentType),
+        content_encoding: symbol(Property::ContentEncoding),
+        creation_time: from.timestamp().map_or(Value::Null, Value::from_seconds),
+        group_id: string(from.text(Property::AppId)),
+        ..Properties::default()
+    };
+    properties.encode(out);
+}
+
+fn write_application_properties(headers: &FieldTable, out: &mut BytesMut) {
+    let mut written = HashSet::new();
+    let is_simple = |value: &FieldValue| !matches!(value, FieldValue::Array(_) | FieldValue::Table(_));
+    let mut entries =
+        headers.iter().filter(|(name, value)| !is_public(name) && is_simple(value) && written.insert(*name)).peekable();
+    if entries.peek().is_some() {
+        write_descriptor(out, descriptor::APPLICATION_PROPERTIES);
+        write_map(out, |map| entries.for_each(|(name, value)| map.entry(name, value)));
+    }
+}

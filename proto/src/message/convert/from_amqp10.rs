@@ -1,0 +1,94 @@
+//! Turns an AMQP 1.0 message into an AMQP 0-9-1 message.
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::{ENCODED_BODY, TYPE_ANNOTATION};
+use crate::amqp10::address::Address;
+use crate::amqp10::{Sections, Unrepresentable, Value};
+use crate::amqp091::{Properties, ShortStr};
+use crate::message::{CC_ANNOTATION, Content, KeysHeader, Message};
+use crate::table::{FieldTable, FieldValue};
+
+impl Message {
+    /// The message with the properties and body that AMQP 0-9-1 consumers get. Free for one that has them already.
+    #[inline]
+    pub fn into_amqp091(self) -> Message {
+        match self.content() {
+            Content::Amqp091(_) => self,
+            Content::Amqp10(_) => self.converted(),
+        }
+    }
+
+    fn converted(&self) -> Message {
+        let mut properties = properties(&self.sections().unwrap_or_default());
+        let mut data = Sections::data(&self.body);
+        let body = match (data.next(), data.next()) {
+            (Some(only), None) => self.body.slice_ref(only),
+            (Some(_), Some(_)) => Bytes::from(Sections::data(&self.body).collect::<Vec<_>>().concat()),
+            (None, _) => {
+                properties.kind = short(ENCODED_BODY);
+                self.body.clone()
+            }
+        };
+        Message { body, ..self.with_property_block(&properties.to_bytes()) }
+    }
+}
+
+fn short(text: &str) -> Option<ShortStr> {
+    ShortStr::try_from(text).ok()
+}
+
+fn urn(id: [u8; 16]) -> String {
+    Uuid::from_bytes(id).urn().to_string()
+}
+
+fn properties(sections: &Sections<'_>) -> Properties {
+    let from = sections.properties();
+    let mut headers = headers(sections);
+    let text = |value: Value<'_>| short(value.as_str()?);
+    let mut id = |value, header| match value {
+        Value::Ulong(number) => short(&number.to_string()),
+        Value::Uuid(id) => short(&urn(id)),
+        Value::String(bytes) | Value::Binary(bytes) if text(value).is_none() => {
+            headers.set(header, FieldValue::LongStr(Bytes::copy_from_slice(bytes)));
+            None
+        }
+        _ => text(value),
+    };
+    Properties {
+        message_id: id(from.message_id, "x-message-id"),
+        correlation_id: id(from.correlation_id, "x-correlation-id"),
+        content_type: text(from.content_type),
+        content_encoding: text(from.content_encoding),
+        headers: (!headers.is_empty()).then_some(headers),
+        delivery_mode: (sections.header.durable == Some(true)).then_some(2),
+        priority: sections.header.priority,
+        reply_to: match from.reply_to.as_str().and_then(Address::parse) {
+            Some(Address::Queue(name)) => short(&name),
+            _ => text(from.reply_to),
+        },
+        expiration: sections.header.ttl.and_then(|ms| short(&ms.to_string())),
+        timestamp: if let Value::Timestamp(ms) = from.creation_time { u64::try_from(ms / 1000).ok() } else { None },
+        kind: sections.annotations.get(TYPE_ANNOTATION).and_then(text),
+        user_id: from.user_id.filter(|user| !user.0.is_empty()).and_then(|user| text(Value::String(user.0))),
+        app_id: text(from.group_id),
+        cluster_id: None,
+    }
+}
+
+fn headers(sections: &Sections<'_>) -> FieldTable {
+    let annotations = sections.annotations.named().filter_map(|(name, value)| match name {
+        CC_ANNOTATION => Some((KeysHeader::Cc.name(), value)),
+        "x-exchange" | "x-routing-key" => None,
+        _ => (!name.starts_with("x-basic-")).then_some((name, value)),
+    });
+    // As headers, these would be routing keys when the message is dead-lettered, without ever having been authorised.
+    let routes = |name: &str, value| matches!((name, value), ("CC" | "BCC", Value::List(_) | Value::Array(_)));
+    let application = sections.application_properties.named().filter(|(name, value)| !routes(name, *value));
+    let field = |value| match value {
+        Value::Uuid(id) => Some(FieldValue::text(urn(id))),
+        other => other.to_field(Unrepresentable::Skip),
+    };
+    annotations.chain(application).filter_map(|(name, value)| Some((short(name)?, field(value)?))).collect()
+}
