@@ -10,6 +10,7 @@ pub mod quorum;
 mod checked_out;
 mod consumer;
 mod consumers;
+mod credit;
 mod defect;
 mod effects;
 mod enqueuer;
@@ -27,6 +28,7 @@ mod wire;
 pub use defect::{Defect, break_rule};
 
 pub use consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
+pub use credit::CreditState;
 pub use effects::{Carries, Deliver, Effects};
 pub use enqueuer::Origin;
 pub use message::StoredMessage;

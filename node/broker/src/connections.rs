@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_net::TlsInfo;
 use warren_proto::ids::SessionRef;
+use warren_proto::table::{TableRef, ValueRef};
 
 use crate::alarms::Resources;
 use crate::metadata::now_ms;
@@ -59,6 +60,8 @@ pub struct ConnectionInfo {
     pub tls: Option<Box<TlsInfo>>,
     /// `connection_name` of the client's properties, if given.
     pub client_name: Option<String>,
+    /// The container id of an AMQP 1.0 client.
+    pub container_id: Option<String>,
     /// The client's properties, as an encoded field table.
     pub client_properties: Bytes,
     /// Negotiated channels; 0 = no limit.
@@ -178,6 +181,12 @@ impl Connection {
             (QUEUES, true) => "flow",
             (_, true) => "running",
         }
+    }
+
+    /// Whether it is an AMQP 1.0 client that asked to stay connected when the node is drained.
+    pub fn ignores_maintenance(&self) -> bool {
+        let property = TableRef::new(&self.info.client_properties).get("ignore-maintenance");
+        self.info.container_id.is_some() && property == Some(ValueRef::Bool(true))
     }
 
     /// `peer -> local`, as RabbitMQ names a connection.

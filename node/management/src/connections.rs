@@ -46,6 +46,8 @@ pub struct ConnectionInfo {
     pub channels: usize,
     pub protocol: String,
     pub auth_mechanism: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_id: Option<String>,
     pub user: String,
     pub vhost: String,
     /// Heartbeat timeout in seconds.
@@ -158,6 +160,7 @@ fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
         channels: connection.channel_count(),
         protocol: info.protocol.to_owned(),
         auth_mechanism: info.auth_mechanism.clone(),
+        container_id: info.container_id.clone(),
         user: info.user.clone(),
         vhost: info.vhost.clone(),
         timeout: info.heartbeat,

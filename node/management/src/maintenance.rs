@@ -32,12 +32,16 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     broker.begin_maintenance().await?;
     tracing::info!(%actor, "entering maintenance mode");
     process.suspend_listeners().await?;
-    broker.sessions().close_all(&CloseReason::Operator(REASON.to_owned()));
+    let (staying, leaving): (Vec<_>, Vec<_>) =
+        broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
+    for connection in leaving {
+        broker.sessions().close_connection(connection.id, CloseReason::Operator(REASON.to_owned()));
+    }
     let deadline = Instant::now() + CLOSE_TIMEOUT;
-    while broker.sessions().connection_count() > 0 && Instant::now() < deadline {
+    while broker.sessions().connection_count() > staying.len() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let connections = broker.sessions().connection_count();
+    let connections = broker.sessions().connection_count().saturating_sub(staying.len());
     let leaders = broker.hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections })

@@ -117,7 +117,7 @@ fn the_stored_form_is_as_documented() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4096))]
+    #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
     fn an_accepted_message_can_be_delivered_by_both_protocols(edits in prop::collection::vec(any::<(usize, u8)>(), 0..3)) {

@@ -34,6 +34,8 @@ pub(super) enum Window {
     Held(u32),
     /// What it was given and its session has not written out yet.
     Unsent(u32),
+    /// What it has granted.
+    Credit { credit: u32, delivery_count: u32 },
 }
 
 impl Window {
@@ -78,6 +80,7 @@ impl Consumer {
             (Kind::Dequeue, _, _) | (_, Base::Cancelled, _) => 0,
             (_, _, Window::Held(limit)) => limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX)),
             (_, _, Window::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),
+            (_, _, Window::Credit { credit, .. }) => credit,
         }
     }
 
@@ -103,6 +106,8 @@ impl Consumer {
     pub fn assign(&mut self, entry: Entry, now_ms: u64) -> Assigned {
         if let Window::Unsent(unsent) = &mut self.window {
             *unsent = unsent.saturating_add(1);
+        } else if let Window::Credit { credit, delivery_count } = &mut self.window {
+            (*credit, *delivery_count) = (credit.saturating_sub(1), delivery_count.wrapping_add(1));
         }
         Assigned { msg_id: self.held.push(Held { entry, since_ms: now_ms }), entry }
     }

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use super::config::Overflow;
-use super::consumer::Consumer;
-use super::event::{Assigned, Events};
+use super::consumer::{Consumer, Window};
+use super::event::{Assigned, Event, Events};
 use super::state::Machine;
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::consumers::Seated;
@@ -20,7 +20,7 @@ impl Machine {
             self.time_out_consumers(now_ms, fx);
         }
         if self.config.single_active {
-            self.choose_active();
+            self.choose_active(fx);
         }
         self.checkout(now_ms, fx);
         if self.messages.ready() == 0 || self.work_owed() {
@@ -62,7 +62,7 @@ impl Machine {
     }
 
     /// The active consumer stays so while it can be served. Its successor is the oldest of the highest priority.
-    fn choose_active(&mut self) {
+    fn choose_active(&mut self, fx: &mut Events) {
         let eligible = |consumer: &Consumer| consumer.attached() && !consumer.cut_off;
         if self.active.and_then(|key| self.consumers.get(key)).is_some_and(eligible) {
             return;
@@ -72,6 +72,9 @@ impl Machine {
         for key in std::mem::replace(&mut self.active, next).into_iter().chain(next) {
             if let Some(consumer) = self.consumers.get_mut(key) {
                 consumer.waiting = Some(key) != next;
+                if matches!(consumer.window, Window::Credit { .. }) {
+                    fx.push(Event::ActivityChanged(consumer.seat.id.clone()));
+                }
                 self.consumers.reschedule(key);
             }
         }

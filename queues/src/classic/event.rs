@@ -40,6 +40,8 @@ pub enum Event {
     },
     /// The queue had consumers and has none now.
     LastConsumerGone,
+    /// A consumer that grants credit became, or ceased to be, the single active one.
+    ActivityChanged(ConsumerId),
 }
 
 /// A message as handed to a consumer.

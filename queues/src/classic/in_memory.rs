@@ -49,8 +49,8 @@ impl Queue {
                 Event::Demonitor(session) => fx.push(Effect::Demonitor(*session)),
                 Event::Dropped { count, .. } => fx.push(Effect::Rejected { count: *count }),
                 Event::LastConsumerGone => fx.push(Effect::LastConsumerGone),
-                // No consumer has a timeout.
-                Event::TimedOut { .. } => {}
+                // No consumer has a timeout or grants credit.
+                Event::TimedOut { .. } | Event::ActivityChanged(_) => {}
             }
         }
         self.events.clear();

@@ -16,6 +16,7 @@
 mod command;
 mod config;
 mod consumer;
+mod credit;
 mod departures;
 mod dispatch;
 mod effects;

@@ -29,6 +29,7 @@ impl Machine {
                 // What is on its way stays so.
                 consumer.window = match (window, consumer.window) {
                     (Window::Unsent(_), Window::Unsent(unsent)) => Window::Unsent(unsent),
+                    (_, credit @ Window::Credit { .. }) => credit,
                     (window, _) => window,
                 };
                 consumer.kind = Kind::Subscription;

@@ -6,6 +6,7 @@ use super::state::{Meta, Queue};
 use super::version::MV2;
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::consumers::Seated;
+use crate::credit::CreditState;
 use crate::defect::{Defect, broken};
 use crate::effects::DeliverSlot;
 
@@ -49,6 +50,18 @@ impl Queue {
     /// Whether that work is for a consumer.
     pub fn deliveries_owed(&self) -> bool {
         self.messages.ready() > 0 && !self.consumers.service().is_empty()
+    }
+
+    /// Where a consumer stands; `None` unless it is attached and grants credit.
+    pub fn credit_state(&self, key: ConsumerKey) -> Option<CreditState> {
+        let consumer = self.consumers.get(key).filter(|c| c.attached() && c.mode.window().is_none())?;
+        Some(CreditState {
+            next_msg_id: consumer.held.next_id(),
+            delivery_count: consumer.delivery_count,
+            credit: consumer.granted,
+            available: if consumer.waiting { 0 } else { self.messages.ready() },
+            active: !consumer.waiting,
+        })
     }
 
     /// Grants credit. Answers the consumer, if it takes any.

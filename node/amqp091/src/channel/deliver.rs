@@ -54,6 +54,8 @@ impl Channel {
         for output in outputs.drain(..) {
             match output {
                 Output::Deliver(delivered) => self.deliver(&delivered, context, egress),
+                // No consumer of this protocol grants credit.
+                Output::Credit { .. } => {}
                 Output::Cancelled { tag } => {
                     if context.cancel_notify
                         && let Ok(consumer_tag) = ShortStr::from_bytes(tag)
@@ -147,7 +149,7 @@ fn timed_out(channel: u16, queue: &QueueTarget, count: u64) -> ProtocolError {
 /// The stored message. One that cannot be read stays unacknowledged, so it is not lost, and the log says so.
 fn readable(delivered: &Delivered) -> Option<Message> {
     match Message::parse(delivered.container.clone()) {
-        Ok(message) => Some(message),
+        Ok(message) => Some(message.into_amqp091()),
         Err(error) => {
             error!(%error, delivery_tag = delivered.delivery_tag, "a stored message cannot be read and is not delivered");
             None

@@ -139,6 +139,7 @@ impl Running {
             local: ends.local,
             tls: link.socket().tls_info().map(Box::new),
             client_name: client.name,
+            container_id: None,
             client_properties: client.encoded,
             channel_max: tuning.channel_max,
             frame_max: tuning.frame_max,

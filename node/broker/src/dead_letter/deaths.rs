@@ -20,10 +20,12 @@ struct Death {
     exchange: FieldValue,
     routing_keys: FieldValue,
     original_expiration: Option<FieldValue>,
+    /// Of the first and the last, in ms since 1970. The legacy formats do not keep them.
+    times_ms: [i64; 2],
 }
 
 impl Death {
-    fn read(table: &FieldTable) -> Option<Self> {
+    fn read(table: &FieldTable, times_ms: [i64; 2]) -> Option<Self> {
         let text = |name| match table.get(name)? {
             FieldValue::LongStr(text) => Some(text.clone()),
             _ => None,
@@ -36,6 +38,7 @@ impl Death {
             exchange: table.get("exchange")?.clone(),
             routing_keys: table.get("routing-keys")?.clone(),
             original_expiration: table.get("original-expiration").cloned(),
+            times_ms,
         })
     }
 
@@ -80,6 +83,7 @@ pub(super) fn rewrite(
     to: &DeadLetter,
     now_ms: u64,
 ) -> Option<Rewritten> {
+    let (original, message) = (message, &message.clone().into_amqp091());
     let mut properties = message.properties().to_properties().ok()?;
     let mut headers = properties.headers.take().unwrap_or_default();
     if !message.is_dead_lettered() {
@@ -109,6 +113,10 @@ pub(super) fn rewrite(
         tell(records, FIRST, queue, reason, exchange);
     }
     tell(records, LAST, queue, reason, exchange);
+    if annotated {
+        let times = deaths.iter().flat_map(|death| death.times_ms).map(FieldValue::I64);
+        records.set(annotations::DEATH_TIMES, FieldValue::Array(times.collect()));
+    }
     records.set(DEATHS, FieldValue::Array(deaths.into_iter().map(Death::write).collect()));
     if to.routing_key.is_some() {
         headers.remove(KeysHeader::Cc.name());
@@ -119,15 +127,22 @@ pub(super) fn rewrite(
         // Those in `BCC` count as well, once: they are told to nobody, not even in the record.
         None => own_keys.into_iter().chain(hidden_keys).collect(),
     };
-    let block = Properties::to_bytes(&properties);
-    let message = Message::dead_lettered(&to.exchange, &keys[0], &block, message.body().clone());
+    let message =
+        original.dead_lettered_amqp10(&to.exchange, &keys[0], to.routing_key.is_none()).unwrap_or_else(|| {
+            Message::dead_lettered(&to.exchange, &keys[0], &Properties::to_bytes(&properties), message.body().clone())
+        });
     let message = if annotated { message.with_annotations(&annotations) } else { message };
     Some(Rewritten { message, keys, died_in })
 }
 
 fn known_deaths(headers: &FieldTable) -> Vec<Death> {
     let deaths = headers.get(DEATHS).and_then(FieldValue::as_array).unwrap_or_default();
-    deaths.iter().filter_map(|death| Death::read(death.as_table()?)).collect()
+    let times = headers.get(annotations::DEATH_TIMES).and_then(FieldValue::as_array).unwrap_or_default();
+    let mut times = times.iter().filter_map(FieldValue::as_int);
+    deaths
+        .iter()
+        .filter_map(|death| Death::read(death.as_table()?, [(); 2].map(|()| times.next().unwrap_or(0))))
+        .collect()
 }
 
 fn record(
@@ -144,10 +159,12 @@ fn record(
         Some(at) => {
             let mut death = deaths.remove(at);
             death.count = death.count.saturating_add(1);
+            death.times_ms[1] = now_ms as i64;
             death
         }
         None => Death {
             count: 1,
+            times_ms: [now_ms as i64; 2],
             reason: Bytes::from_static(reason.name().as_bytes()),
             queue: Bytes::copy_from_slice(queue.as_bytes()),
             time: FieldValue::Timestamp(now_ms / 1000),

@@ -98,13 +98,17 @@ impl Forwarder {
             return Ok(false);
         }
         let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, Instant::now());
-        let mut next: Vec<_> = swept.into_iter().map(|kept| (kept, Body::InLog(kept.reference))).collect();
+        let mut next: Vec<_> =
+            swept.into_iter().map(|kept| (kept.clone(), Body::InLog(kept.reference, kept.annotations))).collect();
         if next.is_empty() {
             next.extend(self.fresh.drain(..room.min(self.fresh.len())));
         }
         let took = !next.is_empty();
         let delivery = |(kept, body): (Kept, Body)| {
-            (kept, Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body })
+            (
+                kept.clone(),
+                Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body },
+            )
         };
         let (kept, deliveries): (Vec<_>, Vec<_>) = next.into_iter().map(delivery).unzip();
         let (mut kept, mut deliveries) = (kept.into_iter(), deliveries.into_iter());
@@ -130,7 +134,7 @@ impl Forwarder {
 
     /// Publishes a message to those of its targets that have not confirmed it.
     fn publish(&mut self, mut message: InFlight) {
-        let kept = message.kept;
+        let kept = message.kept.clone();
         match self.source.route(&message.rewritten, kept.reason) {
             // Then no other message of the queue has a route either, and parking gains nothing.
             Route::NoExchange => self.warn_of_no_route(&message),
@@ -197,7 +201,7 @@ impl Forwarder {
             message.refused = true;
         }
         if message.pending == 0 && !message.refused && !message.confirmed.is_empty() {
-            let kept = message.kept;
+            let kept = message.kept.clone();
             self.window.remove(&msg_id);
             self.finish(kept);
         }

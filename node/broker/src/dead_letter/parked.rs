@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_proto::ids::Reference;
-use warren_queues::quorum::DeadReason;
+use warren_queues::quorum::{Annotations, DeadReason};
 
 /// Pause after a sweep, for each message that stays parked: a sweep reads every body, and the topology may change all the time.
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(200);
 
 /// A dead letter that its queue keeps.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Kept {
     pub msg_id: u64,
     pub reason: DeadReason,
     pub reference: Reference,
     pub delivery_count: u32,
+    pub annotations: Option<Annotations>,
 }
 
 /// Bounded by the queue's length limit, which these messages count for.
@@ -67,11 +68,17 @@ mod tests {
     fn a_topology_change_retries_each_message_once_and_in_order() {
         let (mut parked, start) = (Parked::default(), Instant::now());
         for msg_id in 0..3 {
-            parked.park(Kept { msg_id, reason: DeadReason::Expired, reference: Reference(1), delivery_count: 0 });
+            parked.park(Kept {
+                msg_id,
+                reason: DeadReason::Expired,
+                reference: Reference(1),
+                delivery_count: 0,
+                annotations: None,
+            });
         }
         let mut sweep = |generation, seconds| -> Vec<u64> {
             let due = parked.sweep(generation, 2, start + Duration::from_secs(seconds));
-            due.into_iter().inspect(|kept| parked.park(*kept)).map(|kept| kept.msg_id).collect()
+            due.into_iter().inspect(|kept| parked.park(kept.clone())).map(|kept| kept.msg_id).collect()
         };
         assert!(sweep(0, 0).is_empty());
         assert_eq!([sweep(1, 0), sweep(2, 0), sweep(2, 0)], [vec![0, 1], vec![2], vec![]]);

@@ -125,6 +125,6 @@ pub(super) fn queued(message: &Message, failed: u32) -> QueuedMessage {
 pub(super) fn stored(delivery: &Delivery) -> Option<Bytes> {
     match &delivery.body {
         Body::Here(container) => Some(container.clone()),
-        Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => None,
+        Body::InLog(..) | Body::InStore(..) | Body::Gone | Body::Unreadable => None,
     }
 }

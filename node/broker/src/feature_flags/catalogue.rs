@@ -72,10 +72,12 @@ pub mod features {
     pub const GLOBAL_QOS: &str = "global_qos";
     /// The old name of a new queue's place.
     pub const QUEUE_MASTER_LOCATOR: &str = "queue_master_locator";
+    /// The first address format of AMQP 1.0.
+    pub const AMQP_ADDRESS_V1: &str = "amqp_address_v1";
 }
 
 const DEPRECATED: &[(&str, Phase, &str)] = &[
-    ("amqp_address_v1", Phase::PermittedByDefault, "AMQP 1.0 addresses of version 1"),
+    (features::AMQP_ADDRESS_V1, Phase::PermittedByDefault, "AMQP 1.0 addresses of version 1"),
     ("amqp_filter_set_bug", Phase::PermittedByDefault, "AMQP 1.0 filter sets of streams without descriptors"),
     ("classic_queue_mirroring", Phase::Removed, "Mirrors of classic queues"),
     (

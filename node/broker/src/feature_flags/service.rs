@@ -112,6 +112,7 @@ struct Known {
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
+    address_v1: Option<FlagId>,
 }
 
 /// A deprecated feature that code of this node depends on.
@@ -123,6 +124,8 @@ pub enum Feature {
     GlobalQos,
     /// `queue_master_locator`.
     QueueMasterLocator,
+    /// `amqp_address_v1`.
+    AmqpAddressV1,
 }
 
 impl Feature {
@@ -131,6 +134,7 @@ impl Feature {
             Feature::TransientNonexclQueues => catalogue::features::TRANSIENT_NONEXCL_QUEUES,
             Feature::GlobalQos => catalogue::features::GLOBAL_QOS,
             Feature::QueueMasterLocator => catalogue::features::QUEUE_MASTER_LOCATOR,
+            Feature::AmqpAddressV1 => catalogue::features::AMQP_ADDRESS_V1,
         }
     }
 }
@@ -188,6 +192,7 @@ impl FeatureFlags {
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
+                address_v1: registry.id(Feature::AmqpAddressV1.name()),
             },
             member,
             cluster,
@@ -391,6 +396,7 @@ impl FeatureFlags {
             Feature::TransientNonexclQueues => self.known.transient,
             Feature::GlobalQos => self.known.global_qos,
             Feature::QueueMasterLocator => self.known.master_locator,
+            Feature::AmqpAddressV1 => self.known.address_v1,
         };
         id.is_some_and(|id| self.member.states().is_on(id))
     }

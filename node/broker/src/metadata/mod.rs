@@ -400,7 +400,7 @@ impl Metadata {
     /// Looks for something in what this node has applied. Where it is not there, somebody may just have made it on another
     /// node: then it is looked for again once this node has caught up, unless that takes longer than a second or there is no
     /// majority. Not for message paths.
-    pub(crate) async fn find<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
+    pub async fn find<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
         let found = look();
         if found.is_none() && self.has_majority() && self.fence(LOOK_AGAIN).await.is_ok() {
             return look();

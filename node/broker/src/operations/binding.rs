@@ -65,7 +65,7 @@ impl Broker {
     }
 
     /// Whether the user may make and remove the binding.
-    fn check_binding(&self, cx: &Context, spec: &BindingSpec) -> Result<(), BrokerError> {
+    pub fn check_binding(&self, cx: &Context, spec: &BindingSpec) -> Result<(), BrokerError> {
         let default = || BrokerError::AccessRefused("operation not permitted on the default exchange".into());
         let destination = match spec.kind {
             DestinationKind::Queue => {

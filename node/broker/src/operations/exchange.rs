@@ -128,7 +128,7 @@ impl Broker {
 }
 
 /// Checks that the exchange type exists and takes these arguments.
-pub(crate) fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
+pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
         (ExchangeKind::Other(name), None) => Err(format!("unknown exchange type '{name}'")),
         (_, Some(Balancing::ConsistentHash)) => {

@@ -28,7 +28,7 @@ use crate::metadata::WriteError;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
-pub use exchange::ExchangeSpec;
+pub use exchange::{ExchangeSpec, check_type as check_exchange_type};
 pub use queue::{QueueDeclared, QueueSpec};
 
 /// On whose behalf an operation runs.

@@ -55,6 +55,17 @@ pub struct QueueSpec {
     pub arguments: FieldTable,
 }
 
+impl QueueSpec {
+    /// Fails if the type in its arguments cannot be transient, exclusive or auto-delete as asked.
+    pub fn check_flags(&self, vhost: &str) -> Result<(), BrokerError> {
+        let named = Named { vhost, name: &self.name };
+        match arguments::queue_kind(&self.arguments, named) {
+            Ok(Some(QueueKind::Quorum)) => check_quorum_flags(self, named),
+            Ok(Some(QueueKind::Classic) | None) | Err(_) => Ok(()),
+        }
+    }
+}
+
 /// A queue that was declared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueDeclared {
@@ -64,6 +75,8 @@ pub struct QueueDeclared {
     pub messages: u64,
     /// Consumers.
     pub consumers: u64,
+    /// Whether this declare created it.
+    pub created: bool,
 }
 
 impl Broker {
@@ -158,7 +171,7 @@ impl Broker {
         }
         // Answered once the queue can be used: its group has a leader.
         self.router.renew(&target, QUEUE_TIMEOUT).await?;
-        Ok(Some(QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0 }))
+        Ok(Some(QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0, created: true }))
     }
 
     /// Refuses what uses a deprecated feature that is denied.
@@ -186,7 +199,8 @@ impl Broker {
         if fits { kind } else { QueueKind::Classic }
     }
 
-    fn check_queue_limit(&self, vhost: &str, name: &str) -> Result<(), BrokerError> {
+    /// Fails if the virtual host or the cluster may have no further queue.
+    pub fn check_queue_limit(&self, vhost: &str, name: &str) -> Result<(), BrokerError> {
         let view = self.metadata.projections().load();
         if let Some(vhost) = view.vhost(vhost)
             && let Some(record) = vhost.record()

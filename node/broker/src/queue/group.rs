@@ -80,6 +80,8 @@ enum Awaits {
     Reply,
     /// The reply to a command that must not be sent twice.
     ReplyWithoutRetry,
+    /// The state of this consumer's credit.
+    Credit(warren_queues::ConsumerKey),
     /// The queue's stats, once it is renewed.
     Stats,
 }

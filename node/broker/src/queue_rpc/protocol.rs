@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
-use warren_queues::MsgIds;
+use warren_proto::message::Message;
+use warren_queues::quorum::Annotations;
 pub use warren_queues::quorum::{ConsumerStatus, Traits};
+use warren_queues::{CreditState, MsgIds};
 use warren_raft::machine::EntryReader;
 
 /// Everything that one session sends one queue at once: what one read of the client's socket gave it.
@@ -75,6 +77,8 @@ pub enum QueueRequest {
         no_ack: bool,
         /// Sole consumer (classic queues).
         exclusive: bool,
+        /// Deliveries are bounded by [`Credit`](Self::Credit), not by `prefetch`.
+        credited: bool,
         /// Unanswered deliveries at most; 0 = no limit of the client's.
         prefetch: u32,
         /// Higher is served first.
@@ -123,6 +127,31 @@ pub enum QueueRequest {
         /// How many.
         count: u32,
     },
+    /// Set a consumer's credit. Replies `Credited` or `NotFound`.
+    Credit {
+        /// The consumer's key.
+        key: Reference,
+        /// Messages that it may be given, counted from `delivery_count`.
+        credit: u32,
+        /// The queue's delivery count as far as the session has seen deliveries.
+        delivery_count: u32,
+        /// Credit that cannot be used now is given up.
+        drain: bool,
+    },
+    /// Requeue or dead-letter deliveries, with annotations.
+    Modify {
+        /// The consumer's key.
+        key: Reference,
+        /// In the client's order.
+        ids: MsgIds,
+        /// The outcome.
+        modification: Box<Modification>,
+    },
+    /// End a subscription and requeue what it holds.
+    Remove {
+        /// The consumer's tag.
+        tag: Bytes,
+    },
     /// End a subscription; what it holds stays answerable.
     Cancel {
         /// The consumer's tag.
@@ -142,6 +171,19 @@ pub enum QueueRequest {
         /// Which.
         session: SessionRef,
     },
+}
+
+/// The outcome `modified` of AMQP 1.0. Classic queues apply only its two flags.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Modification {
+    /// Whether it counts as a failed delivery.
+    pub failed: bool,
+    /// Dead-letter rather than requeue.
+    pub undeliverable_here: bool,
+    /// When the message is ready again, in ms since 1970.
+    pub deliver_at_ms: Option<u64>,
+    /// Names with encoded AMQP 1.0 values.
+    pub annotations: Vec<(Bytes, Bytes)>,
 }
 
 /// What a client answers to deliveries.
@@ -180,6 +222,8 @@ pub enum QueueReply {
         /// Messages ready behind it.
         ready: u64,
     },
+    /// The consumer's state after the deliveries of a grant.
+    Credited(CreditState),
     /// Nothing to take.
     Empty,
     /// Purged.
@@ -353,6 +397,11 @@ pub enum QueueEvent {
     },
     /// Asks whether the session is still there; the session itself need not answer.
     Ping,
+    /// A consumer that grants credit became, or ceased to be, the single active one.
+    ActivityChanged {
+        /// The consumer's tag.
+        tag: Bytes,
+    },
     /// The queue is gone.
     Eol,
     /// The queue's figures.
@@ -382,8 +431,8 @@ pub struct Delivery {
 pub enum Body {
     /// The bytes.
     Here(Bytes),
-    /// To be read from this node's log.
-    InLog(Reference),
+    /// To be read from this node's log, and given the annotations of `modified` outcomes.
+    InLog(Reference, Option<Annotations>),
     /// To be read from a queue of this node, at this position.
     InStore(Arc<dyn BodySource>, u64),
     /// It is no longer stored: the message was settled meanwhile.
@@ -484,7 +533,7 @@ fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>
         }
     };
     for body in bodies {
-        let Some(reference) = body.in_log() else { continue };
+        let Body::InLog(reference, annotations) = &**body else { continue };
         let batch = indexes
             .binary_search(&reference.index())
             .ok()
@@ -493,16 +542,26 @@ fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>
         let container = batch
             .and_then(|batch| batch.get(usize::from(reference.position())))
             .and_then(|command| warren_queues::quorum::stored_message(&command));
-        **body = container.map_or(Body::Gone, |message| Body::Here(message.into_container()));
+        **body =
+            container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
     }
 }
 
 impl Body {
+    /// A container from a quorum queue's log, with the annotations that the queue keeps beside it.
+    #[inline]
+    pub fn annotated(container: Bytes, annotations: Option<&Annotations>) -> Body {
+        let Some(annotations) = annotations else { return Body::Here(container) };
+        let Ok(message) = Message::parse(container.clone()) else { return Body::Here(container) };
+        let message = message.modified(annotations.iter().map(|(name, value)| (&name[..], &value[..])));
+        Body::Here([&message.head()[..], message.body()].concat().into())
+    }
+
     /// Bytes that it keeps in memory.
     pub fn len(&self) -> usize {
         match self {
             Body::Here(container) => container.len(),
-            Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => 0,
+            Body::InLog(..) | Body::InStore(..) | Body::Gone | Body::Unreadable => 0,
         }
     }
 
@@ -513,13 +572,13 @@ impl Body {
 
     /// Whether it has yet to be read from storage.
     pub fn needs_read(&self) -> bool {
-        matches!(self, Body::InLog(_) | Body::InStore(..))
+        matches!(self, Body::InLog(..) | Body::InStore(..))
     }
 
     /// Where it is in the log, if it is only there.
     pub fn in_log(&self) -> Option<Reference> {
         match self {
-            Body::InLog(reference) => Some(*reference),
+            Body::InLog(reference, _) => Some(*reference),
             Body::Here(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => None,
         }
     }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
-use crate::queue_rpc::protocol::{QueueEvent, ToSession};
+use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
 
 /// Something that a connection has to hand to one of its sessions, or to all.
 #[derive(Debug)]
@@ -36,6 +36,7 @@ impl SessionEvent {
         match self {
             SessionEvent::Queue(to) => {
                 matches!(to.event, QueueEvent::Deliver { .. } | QueueEvent::Released { .. } | QueueEvent::Eol)
+                    || matches!(to.event, QueueEvent::Replied { reply: QueueReply::Credited(_), .. })
             }
             SessionEvent::Missed { .. } => true,
             SessionEvent::NodeUp(_) | SessionEvent::Close(_) => false,

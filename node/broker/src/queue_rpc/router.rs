@@ -166,7 +166,7 @@ impl QueueRouter {
     }
 
     /// The leader that answers for a queue.
-    pub(crate) async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
+    pub async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         let answer = self
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew: false })
             .await;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::peer;
-use warren_queues::{MsgIds, Run};
+use warren_queues::{CreditState, MsgIds, Run};
 
 use super::protocol::{
-    Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, QueueEvent, QueueItem, QueueReply, QueueRequest,
-    QueueStats, QueuedMessage, Settlement, ToQueue, ToSession, Traits,
+    Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, Modification, QueueEvent, QueueItem, QueueReply,
+    QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession, Traits,
 };
 
 /// A message of a peer that this binary does not understand. It is dropped and logged; the sender's resend rules apply.
@@ -134,6 +134,7 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
             first_seq: first_seq.unwrap_or(0),
             busy,
         }),
+        QueueEvent::ActivityChanged { tag } => Kind::ActivityChanged(tag),
         QueueEvent::Ping => Kind::Ping(peer::Ping {}),
         QueueEvent::Eol => Kind::Eol(peer::Eol {}),
         QueueEvent::Stats { correlation, stats } => Kind::Stats(peer::Stats {
@@ -179,7 +180,7 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
 fn container(body: Body) -> Bytes {
     match body {
         Body::Here(bytes) => bytes,
-        Body::InLog(_) | Body::InStore(..) | Body::Gone | Body::Unreadable => Bytes::new(),
+        Body::InLog(..) | Body::InStore(..) | Body::Gone | Body::Unreadable => Bytes::new(),
     }
 }
 
@@ -223,6 +224,7 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
             first_seq: (n.first_seq != 0).then_some(n.first_seq),
             busy: n.busy,
         },
+        Kind::ActivityChanged(tag) => QueueEvent::ActivityChanged { tag },
         Kind::Ping(_) => QueueEvent::Ping,
         Kind::Eol(_) => QueueEvent::Eol,
         Kind::Stats(s) => QueueEvent::Stats {
@@ -318,13 +320,14 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
             tag,
             no_ack,
             exclusive,
+            credited,
             prefetch,
             priority,
             arguments,
             user,
             timeout_ms,
             default_timeout_ms,
-        } => Wire::Attach(peer::Attach {
+        } => (if credited { Wire::AttachCredited } else { Wire::Attach })(peer::Attach {
             tag,
             no_ack,
             exclusive,
@@ -351,6 +354,18 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         }
         QueueRequest::Sent { key, count } => Wire::Sent(peer::Sent { key: key.0, count }),
         QueueRequest::Cancel { tag } => Wire::Cancel(peer::Cancel { tag }),
+        QueueRequest::Remove { tag } => Wire::Remove(peer::Cancel { tag }),
+        QueueRequest::Credit { key, credit, delivery_count, drain } => {
+            Wire::Credit(peer::Credit { key: key.0, credit, delivery_count, drain })
+        }
+        QueueRequest::Modify { key, ids, modification } => Wire::Modify(peer::Modify {
+            key: key.0,
+            runs: encode_runs(&ids),
+            failed: modification.failed,
+            undeliverable_here: modification.undeliverable_here,
+            deliver_at_ms: modification.deliver_at_ms,
+            annotations: modification.annotations.into_iter().flat_map(<[Bytes; 2]>::from).collect(),
+        }),
         QueueRequest::Purge => Wire::Purge(peer::Purge {}),
         QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
         QueueRequest::Probe => Wire::Probe(peer::Probe {}),
@@ -362,8 +377,10 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
 
 fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireError> {
     use peer::command::Request as Wire;
+    let credited = matches!(request, Wire::AttachCredited(_));
     Ok(match request {
-        Wire::Attach(a) => QueueRequest::Attach {
+        Wire::Attach(a) | Wire::AttachCredited(a) => QueueRequest::Attach {
+            credited,
             tag: a.tag,
             no_ack: a.no_ack,
             exclusive: a.exclusive,
@@ -390,6 +407,15 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         }
         Wire::Sent(s) => QueueRequest::Sent { key: Reference(s.key), count: s.count },
         Wire::Cancel(c) => QueueRequest::Cancel { tag: c.tag },
+        Wire::Remove(c) => QueueRequest::Remove { tag: c.tag },
+        Wire::Credit(peer::Credit { key, credit, delivery_count, drain }) => {
+            QueueRequest::Credit { key: Reference(key), credit, delivery_count, drain }
+        }
+        Wire::Modify(peer::Modify { key, runs, failed, undeliverable_here, deliver_at_ms, annotations }) => {
+            let annotations = annotations.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            let modification = Box::new(Modification { failed, undeliverable_here, deliver_at_ms, annotations });
+            QueueRequest::Modify { key: Reference(key), ids: decode_runs(&runs), modification }
+        }
         Wire::Purge(_) => QueueRequest::Purge,
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
         Wire::Probe(_) => QueueRequest::Probe,
@@ -404,6 +430,9 @@ fn encode_reply(reply: QueueReply) -> peer::replied::Reply {
         QueueReply::Attached { key } => Wire::Attached(peer::Attached { key: key.0 }),
         QueueReply::Got { key, message, ready } => {
             Wire::Got(peer::Got { key: key.0, message: Some(encode_delivery(message)), ready })
+        }
+        QueueReply::Credited(CreditState { next_msg_id, delivery_count, credit, available, active }) => {
+            Wire::Credited(peer::Credited { next_msg_id, delivery_count, credit, available, active })
         }
         QueueReply::Empty => Wire::Empty(peer::Empty {}),
         QueueReply::Purged { count } => Wire::Purged(peer::Purged { count }),
@@ -425,6 +454,9 @@ fn decode_reply(reply: peer::replied::Reply) -> Result<QueueReply, WireError> {
             message: decode_delivery(g.message.ok_or(WireError("message"))?),
             ready: g.ready,
         },
+        Wire::Credited(peer::Credited { next_msg_id, delivery_count, credit, available, active }) => {
+            QueueReply::Credited(CreditState { next_msg_id, delivery_count, credit, available, active })
+        }
         Wire::Empty(_) => QueueReply::Empty,
         Wire::Purged(p) => QueueReply::Purged { count: p.count },
         Wire::NotFound(_) => QueueReply::NotFound,

@@ -18,6 +18,7 @@ impl Session {
     /// should do so for a bounded time.
     pub fn close(mut self) -> tokio::sync::oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
+        self.credit_due.clear();
         self.flush();
         self.transaction = None;
         self.by_tag.clear();

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use warren_proto::ids::GroupId;
 
 use super::outstanding::Outstanding;
 
@@ -18,6 +19,28 @@ pub struct Unroutable {
     pub container: Bytes,
 }
 
+/// Why a queue did not take a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// It is at its length limit.
+    Full,
+    /// Its node is down, or it has no leader.
+    Unavailable,
+    /// It was deleted, and no other queue took the message.
+    Deleted,
+}
+
+/// A publish that a queue did not take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Failure {
+    /// The publish.
+    pub token: Token,
+    /// The queue.
+    pub group: GroupId,
+    /// The reason.
+    pub cause: Cause,
+}
+
 /// Outcomes since the last call of [`Confirms::take`]. Each token has exactly one.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Resolved {
@@ -25,6 +48,8 @@ pub struct Resolved {
     pub acks: Vec<Token>,
     /// Publishes that some queue has rejected, ascending.
     pub nacks: Vec<Token>,
+    /// The reasons for `nacks`, and the `acks` whose queues were all deleted.
+    pub failures: Vec<Failure>,
     /// Messages to be returned, in publish order.
     pub unroutable: Vec<Unroutable>,
     /// The oldest publish that has no outcome yet.
@@ -36,6 +61,8 @@ struct Waiting {
     token: Token,
     /// Queues that have not replied.
     queues: NonZeroU32,
+    /// Some queue has the message.
+    stored: bool,
 }
 
 /// Tracks publishes until all their queues have replied.
@@ -53,7 +80,7 @@ impl Confirms {
             self.resolved.acks.push(token);
             return None;
         };
-        Some(self.waiting.push(Waiting { token, queues }))
+        Some(self.waiting.push(Waiting { token, queues, stored: false }))
     }
 
     /// Records one queue's reply. The first rejection decides, whatever the other queues say.
@@ -68,6 +95,18 @@ impl Confirms {
         self.waiting.take(number);
     }
 
+    /// [`resolve`](Self::resolve) for the replies of one queue, which records `cause` for what it does not take.
+    pub fn resolver(&mut self, group: GroupId, cause: Cause) -> impl FnMut(u64, bool) {
+        move |number, accepted| {
+            let Some(waiting) = self.waiting.get_mut(number) else { return };
+            waiting.stored |= accepted && cause != Cause::Deleted;
+            if !accepted || (!waiting.stored && waiting.queues.get() == 1) {
+                self.resolved.failures.push(Failure { token: waiting.token, group, cause });
+            }
+            self.resolve(number, accepted);
+        }
+    }
+
     /// Records a message that is to be returned.
     pub fn unroutable(&mut self, message: Unroutable) {
         self.resolved.unroutable.push(message);
@@ -76,6 +115,7 @@ impl Confirms {
     /// Drops the tokens of all outcomes so far, keeping returned messages. Returns whether any was a rejection.
     pub fn discard_tokens(&mut self) -> bool {
         self.resolved.acks = Vec::new();
+        self.resolved.failures = Vec::new();
         self.resolved.unroutable.iter_mut().for_each(|message| message.token = None);
         !std::mem::take(&mut self.resolved.nacks).is_empty()
     }
@@ -87,7 +127,7 @@ impl Confirms {
 
     /// The outcomes since the last call, if there are any.
     pub fn take(&mut self) -> Option<Resolved> {
-        let Resolved { acks, nacks, unroutable, oldest_unresolved } = &mut self.resolved;
+        let Resolved { acks, nacks, unroutable, oldest_unresolved, .. } = &mut self.resolved;
         if acks.is_empty() && nacks.is_empty() && unroutable.is_empty() {
             return None;
         }

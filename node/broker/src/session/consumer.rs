@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
+use super::credit::Credit;
 use super::queue_client::ConsumerHandle;
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, ToQueue};
 
@@ -61,6 +62,8 @@ pub(super) struct SessionConsumer {
     pub attach: Option<Box<QueueRequest>>,
     /// The command that subscribes it again, which its queue has not answered.
     pub attaching: Option<u64>,
+    /// Set if it grants credit instead of having a prefetch limit.
+    pub credit: Option<Box<Credit>>,
 }
 
 /// What a consumer waits for that missed deliveries.

@@ -10,6 +10,7 @@ use warren_proto::ids::{GroupId, NodeId, Reference};
 
 use super::Session;
 use super::consumer::{Resync, redeliver};
+use super::credit::CreditEvent;
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
@@ -19,6 +20,13 @@ use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
 pub enum Output {
     /// A message for a consumer.
     Deliver(Delivered),
+    /// News for a consumer that grants credit.
+    Credit {
+        /// The consumer's tag.
+        tag: Bytes,
+        /// What happened.
+        event: CreditEvent,
+    },
     /// A consumer ended because its queue is gone.
     Cancelled {
         /// The consumer's tag.
@@ -46,7 +54,7 @@ pub struct Delivered {
     pub redelivered: bool,
     /// Times it was handed out before, as quorum queues count; 0 for others.
     pub acquired_count: u32,
-    /// Times it failed before, as quorum queues count; 0 for others.
+    /// Times it failed before. Classic queues tell only consumers that grant credit.
     pub delivery_count: u32,
     /// The stored container.
     pub container: Bytes,
@@ -95,6 +103,9 @@ impl Session {
                 self.attach_again(number);
             } else if again && consumer.resync.take().is_some_and(|resync| resync.passed_over) {
                 consumer.ask(self.me, leader, &mut self.outbox);
+            } else if again && let Some(credit) = &mut consumer.credit {
+                credit.nothing_missed(leader, &mut consumer.next_msg_id);
+                self.advance_credit(number, out);
             }
             return;
         }
@@ -143,12 +154,18 @@ impl Session {
                 }
                 self.unacked.deliver(Some(Unacked { group, consumer: number, msg_id: message.msg_id }))
             };
+            if let Some(event) = consumer.credit.as_mut().and_then(|credit| credit.delivered()) {
+                out.push(Output::Credit { tag: consumer.tag.clone(), event });
+            }
             out.push(Output::Deliver(Delivered {
                 tag: consumer.tag.clone(),
                 delivery_tag,
                 redelivered: message.acquired_count > 0,
                 acquired_count: counted(client.target.kind, message.acquired_count),
-                delivery_count: counted(client.target.kind, message.delivery_count),
+                delivery_count: match consumer.credit {
+                    Some(_) => message.delivery_count,
+                    None => counted(client.target.kind, message.delivery_count),
+                },
                 container,
             }));
         }
@@ -164,6 +181,7 @@ impl Session {
         if settled && !self.dirty.contains(&group) {
             self.dirty.push(group);
         }
+        self.advance_credit(number, out);
     }
 
     /// Deliveries to a consumer that the session forgot: what the client has not seen goes back.

@@ -5,6 +5,7 @@ use std::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::Session;
+use super::confirms::Cause;
 use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
 use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
@@ -28,7 +29,7 @@ impl Session {
                     client.replied(correlation, leader, now);
                     let confirms = &mut self.confirms;
                     if let QueueReply::Registered { reject } = reply
-                        && client.registered(correlation, reject, &mut |tag, taken| confirms.resolve(tag, taken))
+                        && client.registered(correlation, reject, &mut confirms.resolver(group, Cause::Full))
                         && !self.dirty.contains(&group)
                     {
                         self.dirty.push(group);
@@ -36,6 +37,7 @@ impl Session {
                 }
                 if !matches!(reply, QueueReply::Done) {
                     self.attached_again(correlation, leader, &reply, out);
+                    self.credit_replied(correlation, leader, &reply, out);
                 }
                 if let QueueReply::Got { key, message, .. } = reply {
                     self.got_in_vain(group, key, &message);
@@ -65,6 +67,7 @@ impl Session {
                     self.resend(group, hint, now);
                 }
             }
+            QueueEvent::ActivityChanged { tag } => self.activity_changed(group, &tag),
             QueueEvent::Eol => self.queue_gone(group, out),
             QueueEvent::Stats { .. } | QueueEvent::Ping => {}
         }
@@ -74,7 +77,7 @@ impl Session {
     pub(super) fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
         let Some(client) = self.clients.get_mut(&group) else { return };
         let confirms = &mut self.confirms;
-        client.end(&mut |tag, taken| confirms.resolve(tag, taken));
+        client.end(&mut confirms.resolver(group, Cause::Deleted));
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
             consumer.cancelled = true;
             self.by_tag.remove(&consumer.tag);
@@ -83,6 +86,11 @@ impl Session {
             }
         }
         self.forget_gone(group);
+    }
+
+    pub(super) fn forget_all_gone(&mut self) {
+        let gone: Vec<_> = self.clients.iter().filter_map(|(group, client)| client.gone.then_some(*group)).collect();
+        gone.into_iter().for_each(|group| self.forget_gone(group));
     }
 
     /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of

@@ -64,6 +64,7 @@ impl Session {
                 shares_window: false,
                 attach: None,
                 attaching: None,
+                credit: None,
             });
             Unacked { group: target.group, consumer: consumer as u32, msg_id: message.msg_id }
         });

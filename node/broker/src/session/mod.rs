@@ -8,6 +8,8 @@ mod barrier;
 mod close;
 pub mod confirms;
 mod consumer;
+mod credit;
+mod credited;
 mod deliver;
 mod events;
 mod get;
@@ -45,7 +47,9 @@ use window::SharedWindow;
 
 pub use barrier::Barrier;
 pub use consumer::{ConsumerSpec, client_tag};
+pub use credit::{CreditEvent, CreditGrant};
 pub use deliver::{Delivered, Output};
+pub use outstanding::Outstanding;
 pub use publish::PublishOptions;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
@@ -63,6 +67,8 @@ pub struct Session {
     consumers: Slab<SessionConsumer>,
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
+    /// Consumers whose queues may be due for credit.
+    credit_due: Vec<u32>,
     next_correlation: u64,
     outbox: Vec<(NodeId, ToQueue)>,
 }
@@ -83,6 +89,7 @@ impl Session {
             consumers: Slab::new(),
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
+            credit_due: Vec::new(),
             next_correlation: 1,
             outbox: Vec::new(),
         }
@@ -127,7 +134,8 @@ impl Session {
     /// Adds an idempotent command to the next flush and returns its correlation. `None` if the queue is gone.
     fn command(&mut self, group: GroupId, request: QueueRequest) -> Option<u64> {
         let client = self.clients.get_mut(&group).filter(|client| !client.gone)?;
-        if let QueueRequest::Attach { tag, .. } | QueueRequest::Cancel { tag } = &request {
+        if let QueueRequest::Attach { tag, .. } | QueueRequest::Cancel { tag } | QueueRequest::Remove { tag } = &request
+        {
             client.withdraw_attach(tag);
         }
         self.next_correlation += 1;
@@ -145,6 +153,7 @@ impl Session {
 
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
+        self.request_credit();
         if self.dirty.is_empty() && self.outbox.is_empty() {
             return;
         }

@@ -1,6 +1,7 @@
 //! What waits for its answer, by number.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 
 /// Answered numbers that a ring may hold however little waits.
 const MIN_HOLES: usize = 64;
@@ -108,6 +109,21 @@ impl<T> Outstanding<T> {
             }
         }
         self.trim();
+    }
+
+    /// Visits what waits within a range of numbers, ascending, and takes it unless `keep` returns true.
+    pub fn retain(&mut self, numbers: RangeInclusive<u64>, mut keep: impl FnMut(u64, &mut T) -> bool) {
+        if numbers.is_empty() {
+            return;
+        }
+        if !self.old.is_empty() {
+            self.old.extract_if(numbers.clone(), |number, waits| !keep(*number, waits)).for_each(drop);
+        }
+        for number in self.base.max(*numbers.start())..self.next_number().min(numbers.end().saturating_add(1)) {
+            if self.get_mut(number).is_some_and(|waits| !keep(number, waits)) {
+                self.take(number);
+            }
+        }
     }
 
     /// Puts back something that was taken.

@@ -7,7 +7,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::Session;
-use super::confirms::{Resolved, Token, Unroutable};
+use super::confirms::{Cause, Resolved, Token, Unroutable};
 use super::queue_client::QueueClient;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
@@ -92,7 +92,12 @@ impl Session {
             client.publish(message, confirm);
         } else if let Some(number) = confirm {
             // A deleted queue counts as having accepted the message.
-            self.confirms.resolve(number, client.gone);
+            let cause = match (client.gone, client.is_away()) {
+                (true, _) => Cause::Deleted,
+                (false, true) => Cause::Unavailable,
+                (false, false) => Cause::Full,
+            };
+            self.confirms.resolver(target.group, cause)(number, client.gone);
         }
     }
 
@@ -128,7 +133,7 @@ impl Session {
             return;
         }
         let confirms = &mut self.confirms;
-        let again = client.enqueued(first, last, outcome, leader, now, &mut |tag, taken| confirms.resolve(tag, taken));
+        let again = client.enqueued(first, last, outcome, leader, now, &mut confirms.resolver(group, Cause::Full));
         if again && outcome == EnqueueOutcome::UnknownEnqueuer {
             self.renew(group);
         }

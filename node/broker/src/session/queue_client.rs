@@ -325,6 +325,14 @@ impl QueueClient {
         self.requests.len() >= REQUESTS_SOFT_LIMIT || self.pending_bytes >= BYTES_SOFT_LIMIT
     }
 
+    /// Turns the settlements so far into commands.
+    pub fn seal_settlements(&mut self, next_correlation: &mut dyn FnMut() -> u64) {
+        for run in std::mem::take(&mut self.settlements) {
+            let request = QueueRequest::Settle { key: run.consumer.key, settlement: run.settlement, ids: run.ids };
+            self.command(next_correlation(), request);
+        }
+    }
+
     /// What was added since the last call, as one request; `None` if nothing was or no leader is known to send it to.
     pub fn flush(
         &mut self,
@@ -333,10 +341,7 @@ impl QueueClient {
         next_correlation: &mut dyn FnMut() -> u64,
         out: &mut Vec<(NodeId, ToQueue)>,
     ) {
-        for run in std::mem::take(&mut self.settlements) {
-            let request = QueueRequest::Settle { key: run.consumer.key, settlement: run.settlement, ids: run.ids };
-            self.command(next_correlation(), request);
-        }
+        self.seal_settlements(next_correlation);
         if self.unsent > 0 && self.registration == Registration::Needed {
             let correlation = next_correlation();
             self.registration = Registration::Asked(correlation);

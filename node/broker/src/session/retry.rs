@@ -6,6 +6,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Session;
+use super::confirms::Cause;
 use super::consumer::{Resync, SessionConsumer};
 use super::deliver::Output;
 use super::queue_client::QueueClient;
@@ -91,6 +92,7 @@ impl Session {
         }
         self.look_for_homes();
         self.ask_the_silent(now);
+        self.ask_for_credited(now);
         let doubtful = self.clients.iter().filter(|(_, client)| client.doubts_refusal(now)).map(|(group, _)| *group);
         for group in doubtful.collect::<Vec<_>>() {
             self.recheck(group, now);
@@ -98,7 +100,7 @@ impl Session {
         let mut again = Vec::new();
         for (group, client) in &mut self.clients {
             let confirms = &mut self.confirms;
-            if client.tick(now, &mut |tag, taken| confirms.resolve(tag, taken)) {
+            if client.tick(now, &mut confirms.resolver(*group, Cause::Unavailable)) {
                 again.push(*group);
             }
         }
@@ -116,7 +118,7 @@ impl Session {
         for (group, client) in &mut self.clients {
             let away = self.broker.home_is_lost(&client.target);
             let confirms = &mut self.confirms;
-            if client.set_away(away) && client.lose_pending(&mut |tag, taken| confirms.resolve(tag, taken)) {
+            if client.set_away(away) && client.lose_pending(&mut confirms.resolver(*group, Cause::Unavailable)) {
                 broken.push(*group);
             }
         }

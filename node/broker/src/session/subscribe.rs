@@ -10,6 +10,7 @@ use warren_queues::MsgIds;
 
 use super::barrier::Barrier;
 use super::consumer::{ConsumerSpec, SessionConsumer, client_tag};
+use super::credit::{Credit, CreditEvent};
 use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
 use super::{Session, unexpected};
@@ -45,44 +46,8 @@ impl Session {
                 target.name, target.vhost
             )));
         }
-        let prefetch = self.window.cap(spec.prefetch);
-        let reports_sent = match target.kind {
-            QueueKind::Classic => prefetch == 0 && !spec.no_ack,
-            QueueKind::Quorum => false,
-        };
-        self.flush();
-        self.next_correlation += 1;
-        let tag = Bytes::from([&spec.tag, &b"\0"[..], self.next_correlation.to_string().as_bytes()].concat());
-        let request = QueueRequest::Attach {
-            tag: tag.clone(),
-            no_ack: spec.no_ack,
-            exclusive: spec.exclusive,
-            prefetch: u32::from(prefetch),
-            priority: spec.priority,
-            arguments: spec.arguments,
-            user: spec.user,
-            // What counts as acknowledged once it is sent is never answered late.
-            timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
-            default_timeout_ms: self.broker.settings.consumer_timeout_ms,
-        };
-        let number = self.consumers.insert(SessionConsumer {
-            group: target.group,
-            tag: spec.tag.clone(),
-            handle: ConsumerHandle { tag, key: Reference::default() },
-            no_ack: spec.no_ack,
-            reports_sent,
-            unanswered: 0,
-            next_msg_id: 0,
-            resync: None,
-            cancelling: false,
-            cancelled: false,
-            prefetch: spec.prefetch,
-            shares_window,
-            attach: Some(Box::new(request.clone())),
-            attaching: None,
-        }) as u32;
-        self.by_tag.insert(spec.tag.clone(), number);
-        let _ = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
+        let tag = spec.tag.clone();
+        let (number, request) = self.add_consumer(target, spec, None);
         let failure = match self.broker.call_queue_at(self.me, target, request).await {
             Ok((leader, QueueReply::Attached { key, .. })) => {
                 // The one to be asked if the first delivery is missed.
@@ -102,9 +67,60 @@ impl Session {
             Ok((_, other)) => unexpected(&other),
             Err(error) => error,
         };
-        self.by_tag.remove(&spec.tag);
+        self.by_tag.remove(&tag);
         self.consumers.remove(number as usize);
         Err(failure)
+    }
+
+    /// Registers a consumer. Returns its number and the request that attaches it.
+    pub(super) fn add_consumer(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+        credit: Option<Box<Credit>>,
+    ) -> (u32, QueueRequest) {
+        let credited = credit.is_some();
+        let prefetch = self.window.cap(spec.prefetch);
+        let reports_sent = match target.kind {
+            QueueKind::Classic => prefetch == 0 && !spec.no_ack && !credited,
+            QueueKind::Quorum => false,
+        };
+        self.flush();
+        self.next_correlation += 1;
+        let tag = Bytes::from([&spec.tag, &b"\0"[..], self.next_correlation.to_string().as_bytes()].concat());
+        let request = QueueRequest::Attach {
+            tag: tag.clone(),
+            no_ack: spec.no_ack,
+            exclusive: spec.exclusive,
+            credited,
+            prefetch: u32::from(prefetch),
+            priority: spec.priority,
+            arguments: spec.arguments,
+            user: spec.user,
+            // What counts as acknowledged once it is sent is never answered late.
+            timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
+            default_timeout_ms: self.broker.settings.consumer_timeout_ms,
+        };
+        let number = self.consumers.insert(SessionConsumer {
+            group: target.group,
+            tag: spec.tag.clone(),
+            handle: ConsumerHandle { tag, key: Reference::default() },
+            no_ack: spec.no_ack && !credited,
+            reports_sent,
+            unanswered: 0,
+            next_msg_id: 0,
+            resync: None,
+            cancelling: false,
+            cancelled: false,
+            prefetch: spec.prefetch,
+            shares_window: Capabilities::of(target.kind).global_qos && !credited,
+            attach: Some(Box::new(request.clone())),
+            attaching: None,
+            credit,
+        }) as u32;
+        self.by_tag.insert(spec.tag.clone(), number);
+        let _ = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
+        (number, request)
     }
 
     /// Cancels a consumer; its deliveries can still be settled. `None` for an unknown tag.
@@ -168,6 +184,7 @@ impl Session {
             unanswered: 0,
             resync: None,
             attach: old.attach.take(),
+            credit: old.credit.take(),
             ..*old
         };
         self.retire(number);
@@ -191,12 +208,21 @@ impl Session {
         let QueueReply::Attached { key, .. } = reply else {
             let consumer = self.consumers.remove(number);
             self.by_tag.remove(&consumer.tag);
-            out.push(Output::Cancelled { tag: consumer.tag });
+            out.push(match (reply, consumer.credit) {
+                (QueueReply::ExclusiveUse, Some(_)) => Output::Credit { tag: consumer.tag, event: CreditEvent::Locked },
+                _ => Output::Cancelled { tag: consumer.tag },
+            });
             return;
         };
         if consumer.handle.key != *key {
             consumer.handle.key = *key;
             consumer.next_msg_id = 0;
+        }
+        if let Some(credit) = &mut consumer.credit {
+            credit.attached();
+            consumer.resync = None;
+            out.push(Output::Credit { tag: consumer.tag.clone(), event: CreditEvent::Attached });
+            return self.advance_credit(number as u32, out);
         }
         // What came before this answer was passed over.
         consumer.ask(self.me, leader, &mut self.outbox);
@@ -220,6 +246,12 @@ impl Session {
         }
         // Said again by the next leader.
         let Some(number) = self.subscription(group, &handle.tag) else { return };
+        match queue.kind {
+            QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {
+                return self.credited_timed_out(number, ids, out);
+            }
+            QueueKind::Quorum | QueueKind::Classic => {}
+        }
         let tag = self.consumers[number as usize].tag.clone();
         self.cancel(&tag);
         self.cancelled(&tag);

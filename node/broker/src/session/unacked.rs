@@ -43,6 +43,11 @@ impl UnackedDeliveries {
         if tag == 0 || self.len() < waiting { Ok(()) } else { Err(UnknownTag(tag)) }
     }
 
+    /// Visits all deliveries by ascending tag, and forgets those for which `keep` returns false.
+    pub fn retain(&mut self, keep: impl FnMut(u64, &mut Unacked) -> bool) {
+        self.0.retain(0..=u64::MAX, keep);
+    }
+
     /// Undoes the settlement of a tag.
     pub fn restore(&mut self, tag: u64, delivery: Unacked) {
         self.0.restore(tag, delivery);

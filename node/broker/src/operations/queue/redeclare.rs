@@ -71,6 +71,7 @@ impl Broker {
         Ok(stats.map(|stats| QueueDeclared {
             name: spec.name.clone(),
             messages: stats.ready,
+            created: false,
             consumers: stats.consumers.len() as u64,
         }))
     }

@@ -112,6 +112,7 @@ impl ClassicQueue {
                     let event = QueueEvent::Released { tag: consumer.tag, key: Reference(key.0), ids, dequeue };
                     self.send(consumer.session, event);
                 }
+                Event::ActivityChanged(id) => self.send(id.session, QueueEvent::ActivityChanged { tag: id.tag }),
                 Event::LastConsumerGone => {
                     unused |= self.record.auto_delete && state.machine.consumers().next().is_none();
                 }

@@ -27,6 +27,13 @@ impl ClassicQueue {
                 QueueItem::Publishes { first_seq, messages } => {
                     self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages);
                 }
+                QueueItem::Command { correlation, request: request @ QueueRequest::Credit { key, drain, .. } } => {
+                    execute(state, now_ms, session, request);
+                    self.follow_up(state, now_ms);
+                    let credit = state.machine.finish_grant(ConsumerKey(key.0), drain);
+                    let reply = credit.map_or(QueueReply::NotFound, QueueReply::Credited);
+                    self.send(session, QueueEvent::Replied { correlation, reply });
+                }
                 QueueItem::Command { correlation, request } => {
                     let response = execute(state, now_ms, session, request);
                     self.reply(state, session, correlation, response);
@@ -95,6 +102,7 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
             tag,
             no_ack,
             exclusive,
+            credited,
             prefetch,
             priority,
             arguments,
@@ -104,12 +112,16 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         } => {
             let meta = ConsumerMeta { ack: !no_ack, args: arguments, username: Bytes::from(user) };
             let attach = Attach { consumer: ConsumerId { session, tag }, exclusive, prefetch, priority, meta };
-            machine.attach(
+            let response = machine.attach(
                 now_ms,
                 &attach,
                 ConsumerTimeout { own_ms: timeout_ms, default_ms: default_timeout_ms },
                 events,
-            )
+            );
+            if credited && let Response::Attached { key, .. } = response {
+                machine.grant(key, 0, 0);
+            }
+            response
         }
         QueueRequest::Dequeue { tag, default_timeout_ms } => {
             let timeout = ConsumerTimeout { own_ms: None, default_ms: default_timeout_ms };
@@ -129,6 +141,20 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
             Response::Ok
         }
         QueueRequest::Cancel { tag } => machine.cancel(now_ms, &ConsumerId { session, tag }.into(), events),
+        QueueRequest::Remove { tag } => machine.remove(now_ms, &ConsumerId { session, tag }.into(), events),
+        QueueRequest::Credit { key, credit, delivery_count, .. } => {
+            machine.grant(ConsumerKey(key.0), credit, delivery_count);
+            Response::Ok
+        }
+        QueueRequest::Modify { key, ids, modification } => {
+            let (consumer, failed) = (ConsumerKey(key.0).into(), modification.failed);
+            if modification.undeliverable_here {
+                machine.reject(&consumer, &ids, failed, events);
+            } else {
+                machine.requeue(&consumer, &ids, failed, events);
+            }
+            Response::Ok
+        }
         QueueRequest::Purge => Response::Purged { count: machine.purge() },
         QueueRequest::PurgeOnce { id } => {
             let count = purges.get(id).unwrap_or_else(|| {

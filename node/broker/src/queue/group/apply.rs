@@ -97,6 +97,10 @@ impl QuorumMachine {
             let stats = QueueEvent::Stats { correlation: awaited.correlation, stats: self.stats() };
             return self.say(awaited.session, cx, stats);
         }
+        if let Awaits::Credit(key) = awaited.awaits {
+            let reply = self.queue.credit_state(key).map_or(QueueReply::NotFound, QueueReply::Credited);
+            return self.say(awaited.session, cx, QueueEvent::Replied { correlation: awaited.correlation, reply });
+        }
         let reply = match reply {
             Reply::Ok | Reply::Cancelled { .. } | Reply::Retried { .. } => QueueReply::Done,
             Reply::Registered { blocked, .. } => QueueReply::Registered { reject: blocked },

@@ -60,23 +60,24 @@ impl<'a> Bodies<'a> {
             msg_id: message.msg_id,
             acquired_count: message.acquired_count,
             delivery_count: message.delivery_count,
-            body: self.body(message.reference),
+            body: self.body(message),
         }
     }
 
-    pub(super) fn body(&mut self, reference: Reference) -> Body {
+    pub(super) fn body(&mut self, message: &Delivered) -> Body {
+        let (reference, annotations) = (message.reference, message.annotations.as_ref());
         if self.lean {
-            return Body::InLog(reference);
+            return Body::InLog(reference, annotations.cloned());
         }
         if self.recent.as_ref().is_none_or(|(index, _)| *index != reference.index()) {
             let Some(batch) = self.cx.entries.cached(self.cx.group, reference.index()) else {
-                return Body::InLog(reference);
+                return Body::InLog(reference, annotations.cloned());
             };
             self.recent = Some((reference.index(), batch));
         }
         let command = self.recent.as_ref().and_then(|(_, batch)| batch.get(usize::from(reference.position())));
         match command.as_ref().and_then(stored_message) {
-            Some(message) => Body::Here(message.into_container()),
+            Some(message) => Body::annotated(message.into_container(), annotations),
             None => Body::Gone,
         }
     }

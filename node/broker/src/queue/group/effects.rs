@@ -40,7 +40,10 @@ impl QuorumMachine {
                 Effect::Released { session, tag, key, ids, dequeue } => {
                     self.say(session, cx, QueueEvent::Released { tag, key: Reference(key.0), ids, dequeue });
                 }
-                // Clients that grant credit, or hear of turns, come by AMQP 1.0.
+                Effect::ConsumerActive { session, tag, key, .. } if self.queue.credit_state(key).is_some() => {
+                    self.say(session, cx, QueueEvent::ActivityChanged { tag });
+                }
+                // An effect can be lost, so the state of the credit goes in the reply to the command.
                 Effect::CreditReply(_) | Effect::ConsumerActive { .. } => {}
                 Effect::DeadLetter { reason, messages } => self.publish_dead(reason, &messages, &mut bodies, cx),
                 Effect::DlxDeliver { session, messages } => self.hand_to_worker(session, &messages, &mut bodies),
@@ -98,8 +101,9 @@ impl QuorumMachine {
                 reason,
                 reference: m.reference,
                 delivery_count: m.delivery_count,
+                annotations: m.annotations.clone(),
             };
-            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), bodies.body(m.reference))).collect();
+            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), bodies.body(m))).collect();
             worker.deliver(Handout { session, to: to.clone(), may_park: self.version >= MV3, messages });
         }
     }

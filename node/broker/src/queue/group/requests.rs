@@ -85,7 +85,11 @@ impl QuorumMachine {
                 self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
             }
             QueueItem::Command { correlation, request } => {
-                let awaits = if idempotent { Awaits::Reply } else { Awaits::ReplyWithoutRetry };
+                let awaits = match request {
+                    QueueRequest::Credit { key, .. } => Awaits::Credit(ConsumerKey(key.0)),
+                    _ if idempotent => Awaits::Reply,
+                    _ => Awaits::ReplyWithoutRetry,
+                };
                 let command = match command(from, request) {
                     Command::DlxAttach { session, prefetch } if out.effective() >= MV3 => {
                         Command::DlxPrefetch { session, prefetch }
@@ -148,6 +152,7 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
             tag,
             no_ack,
             exclusive: _,
+            credited,
             prefetch,
             priority,
             arguments,
@@ -156,7 +161,11 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
             default_timeout_ms,
         } => Command::Attach(Box::new(Attach {
             consumer: ConsumerId { session: from, tag },
-            mode: Mode::SimplePrefetch(if no_ack { 0 } else { prefetch }),
+            mode: if credited {
+                Mode::Credited { initial_delivery_count: 0 }
+            } else {
+                Mode::SimplePrefetch(if no_ack { 0 } else { prefetch })
+            },
             priority,
             timeout_ms,
             default_timeout_ms,
@@ -187,6 +196,20 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
         QueueRequest::Cancel { tag } => {
             Command::Cancel { consumer: ConsumerRef::Id(ConsumerId { session: from, tag }) }
         }
+        QueueRequest::Remove { tag } => {
+            Command::Remove { consumer: ConsumerRef::Id(ConsumerId { session: from, tag }) }
+        }
+        QueueRequest::Credit { key, credit, delivery_count, drain } => {
+            Command::Credit { consumer: ConsumerKey(key.0).into(), credit, delivery_count, drain }
+        }
+        QueueRequest::Modify { key, ids, modification } => Command::Modify(Box::new(Modify {
+            consumer: ConsumerKey(key.0).into(),
+            ids,
+            failed: modification.failed,
+            undeliverable_here: modification.undeliverable_here,
+            deliver_at_ms: modification.deliver_at_ms,
+            annotations: modification.annotations,
+        })),
         QueueRequest::Purge => Command::Purge,
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
         QueueRequest::Sent { .. } | QueueRequest::Probe => Command::Continue,

@@ -89,6 +89,7 @@ impl Fixture {
     fn attach(&mut self, session: SessionRef) {
         let mut batch = BatchBuilder::new(VERSION);
         let attach = QueueRequest::Attach {
+            credited: false,
             tag: Bytes::from_static(b"t"),
             no_ack: false,
             exclusive: false,

@@ -1,0 +1,223 @@
+//! Mediates between a client's link credit and the credit that its queue holds.
+//!
+//! The queue gets the credit in bounded batches, with one request in flight. Requests name absolute counts, so they can
+//! be resent. A reply counts only once the deliveries before it have arrived, which may come by another way.
+
+use std::time::{Duration, Instant};
+
+use warren_proto::ids::{NodeId, Reference};
+use warren_queues::CreditState;
+
+use crate::queue_rpc::protocol::QueueRequest;
+
+/// How long deliveries may lag behind the reply that counts them before they are requested again.
+const DELIVERY_LAG: Duration = Duration::from_millis(500);
+
+/// A client's flow state.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CreditGrant {
+    /// Deliveries that it wants beyond those it has been given.
+    pub credit: u32,
+    /// Credit that cannot be used now is to be given up.
+    pub drain: bool,
+    /// It wants a [`CreditEvent::State`].
+    pub echo: bool,
+}
+
+/// News for a consumer that grants credit.
+#[derive(Debug, PartialEq, Eq)]
+pub enum CreditEvent {
+    /// The queue has the consumer. Repeated if the queue had to be told again.
+    Attached,
+    /// The queue has an exclusive consumer, so this one has ended.
+    Locked,
+    /// The reply to a drain or an echo, or a change of the single active consumer.
+    State {
+        /// Messages ready for it.
+        available: u64,
+        /// Its remaining credit is given up.
+        drained: bool,
+        /// Whether it is the single active consumer, if that is new.
+        active: Option<bool>,
+    },
+    /// The queue took deliveries back after the consumer timeout. No more follow until they are settled.
+    Released {
+        /// Ascending.
+        delivery_tags: Vec<u64>,
+    },
+}
+
+#[derive(Debug, Default)]
+enum Request {
+    #[default]
+    None,
+    Sent(u64),
+    Replied {
+        state: CreditState,
+        leader: NodeId,
+        at: Instant,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Credit {
+    batch: u32,
+    single_active: bool,
+    /// What the client was last told of that.
+    active: Option<bool>,
+    wanted: CreditGrant,
+    /// The client has changed `wanted` since the last request.
+    changed: bool,
+    /// The queue's state may differ from its last reply.
+    stale: bool,
+    /// The message id at which the queue's credit ends.
+    limit: u64,
+    /// The queue's delivery count minus its next message id: the credit drained so far.
+    drained: u32,
+    request: Request,
+}
+
+impl Credit {
+    pub fn new(batch: u32, single_active: bool) -> Self {
+        Credit { batch, single_active, ..Credit::default() }
+    }
+
+    pub fn grant(&mut self, grant: CreditGrant) {
+        self.wanted = CreditGrant { echo: grant.echo || self.wanted.echo, ..grant };
+        self.changed = true;
+    }
+
+    /// The queue has attached the consumer, without credit.
+    pub fn attached(&mut self) {
+        (self.limit, self.drained, self.request) = (0, 0, Request::None);
+        self.changed |= self.wanted.drain || self.wanted.echo;
+    }
+
+    pub fn refresh(&mut self) {
+        self.stale = true;
+    }
+
+    /// Counts a delivery. Returns the notice that must precede it.
+    #[inline]
+    pub fn delivered(&mut self) -> Option<CreditEvent> {
+        self.wanted.credit = self.wanted.credit.saturating_sub(1);
+        self.set_active(true).map(|_| CreditEvent::State { available: 1, drained: false, active: Some(true) })
+    }
+
+    fn set_active(&mut self, active: bool) -> Option<bool> {
+        (self.single_active && self.active.replace(active) != Some(active)).then_some(active)
+    }
+
+    /// The request that is due, if any; the caller reports it as [`sent`](Self::sent).
+    pub fn next_request(&mut self, key: Reference, next_msg_id: u64) -> Option<QueueRequest> {
+        let (credit, left) = (self.wanted.credit.min(self.batch), self.limit.saturating_sub(next_msg_id));
+        let runs_low = left < credit.into() && left <= (self.batch / 2).into();
+        if !matches!(self.request, Request::None) || !(self.changed || self.stale || runs_low) {
+            return None;
+        }
+        (self.changed, self.stale, self.limit) = (false, false, next_msg_id + u64::from(credit));
+        let delivery_count = (next_msg_id as u32).wrapping_add(self.drained);
+        Some(QueueRequest::Credit { key, credit, delivery_count, drain: self.wanted.drain })
+    }
+
+    pub fn sent(&mut self, correlation: u64) {
+        self.request = Request::Sent(correlation);
+    }
+
+    pub fn awaits(&self, correlation: u64) -> bool {
+        matches!(self.request, Request::Sent(sent) if sent == correlation)
+    }
+
+    pub fn replied(&mut self, state: CreditState, leader: NodeId) {
+        self.request = Request::Replied { state, leader, at: Instant::now() };
+    }
+
+    pub fn misses_deliveries(&self, now: Instant) -> bool {
+        matches!(self.request, Request::Replied { at, .. } if now >= at + DELIVERY_LAG)
+    }
+
+    /// `from` holds no delivery that the session lacks: those it counted were requeued while the node was cut off.
+    pub fn nothing_missed(&mut self, from: NodeId, next_msg_id: &mut u64) {
+        self.stale = true;
+        match self.request {
+            Request::Replied { state, leader, .. } if leader == from => {
+                *next_msg_id = state.next_msg_id.max(*next_msg_id)
+            }
+            Request::Replied { .. } => self.request = Request::None,
+            Request::None | Request::Sent(_) => {}
+        }
+    }
+
+    /// Acts on the reply if its deliveries have arrived.
+    pub fn complete(&mut self, next_msg_id: u64) -> Option<CreditEvent> {
+        let state = match self.request {
+            Request::Replied { state, .. } if state.next_msg_id <= next_msg_id => state,
+            _ => return None,
+        };
+        // The batch ran out before the messages did.
+        let unfinished = state.available > 0 && (state.next_msg_id >= self.limit || state.credit > 0);
+        self.changed |= self.wanted.drain && self.wanted.credit > 0 && unfinished;
+        self.request = Request::None;
+        self.limit = state.next_msg_id + u64::from(state.credit);
+        self.drained = state.delivery_count.wrapping_sub(state.next_msg_id as u32);
+        let active = self.set_active(state.active || next_msg_id > state.next_msg_id);
+        let drained = !self.changed && std::mem::take(&mut self.wanted.drain);
+        let echo = !self.changed && std::mem::take(&mut self.wanted.echo);
+        if drained {
+            self.wanted.credit = 0;
+        }
+        (drained || echo || active.is_some()).then_some(CreditEvent::State {
+            available: state.available,
+            drained,
+            active,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: Reference = Reference(1);
+    const LEADER: NodeId = NodeId(1);
+
+    /// A consumer with batches of 10 whose first request has got this reply.
+    fn replied(grant: CreditGrant, next_msg_id: u64, available: u64) -> Credit {
+        let mut credit = Credit::new(10, false);
+        credit.grant(grant);
+        assert_eq!(credit.next_request(KEY, 0), request(10, 0, grant.drain));
+        credit.replied(CreditState { next_msg_id, delivery_count: 10, credit: 0, available, active: true }, LEADER);
+        credit
+    }
+
+    fn request(credit: u32, delivery_count: u32, drain: bool) -> Option<QueueRequest> {
+        Some(QueueRequest::Credit { key: KEY, credit, delivery_count, drain })
+    }
+
+    #[test]
+    fn a_drain_ends_only_after_its_deliveries() {
+        let mut credit = replied(CreditGrant { credit: 99, drain: true, echo: false }, 2, 0);
+        assert_eq!(credit.complete(1), None);
+        assert_eq!(credit.complete(2), Some(CreditEvent::State { available: 0, drained: true, active: None }));
+        assert_eq!(credit.next_request(KEY, 2), None);
+        credit.grant(CreditGrant { credit: 1, ..CreditGrant::default() });
+        assert_eq!(credit.next_request(KEY, 2), request(1, 10, false));
+    }
+
+    #[test]
+    fn a_drain_continues_over_several_batches() {
+        let mut credit = replied(CreditGrant { credit: 15, drain: true, echo: false }, 10, 7);
+        (0..10).for_each(|_| assert_eq!(credit.delivered(), None));
+        assert_eq!(credit.complete(10), None);
+        assert_eq!(credit.next_request(KEY, 10), request(5, 10, true));
+    }
+
+    #[test]
+    fn credit_spent_on_lost_deliveries_is_granted_again() {
+        let (mut credit, mut next_msg_id) = (replied(CreditGrant { credit: 10, ..CreditGrant::default() }, 10, 0), 0);
+        assert!(credit.misses_deliveries(Instant::now() + DELIVERY_LAG));
+        credit.nothing_missed(LEADER, &mut next_msg_id);
+        assert_eq!(credit.complete(next_msg_id), None);
+        assert_eq!(credit.next_request(KEY, next_msg_id), request(10, 10, false));
+    }
+}

@@ -1,0 +1,150 @@
+//! Consumers that grant credit. They need the feature flag `warren_0.2.0`.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::table::{TableRef, ValueRef};
+use warren_queues::MsgIds;
+
+use super::Session;
+use super::consumer::{ConsumerSpec, SessionConsumer};
+use super::credit::{Credit, CreditEvent, CreditGrant};
+use super::deliver::Output;
+use crate::queue_rpc::protocol::{Modification, QueueReply, QueueRequest, Settlement};
+
+impl Session {
+    /// Subscribes without waiting; [`CreditEvent::Attached`] follows. The queue holds at most `batch` credit at a time.
+    /// The caller settles every delivery, also with `no_ack`.
+    pub fn consume_with_credit(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec, batch: u32) {
+        let single_active =
+            TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
+        let (number, request) = self.add_consumer(target, spec, Some(Box::new(Credit::new(batch, single_active))));
+        self.consumers[number as usize].attaching = self.command(target.group, request);
+    }
+
+    /// Replaces a consumer's credit. The next flush tells its queue.
+    pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
+        if let Some(&number) = self.by_tag.get(tag) {
+            self.update_credit(number, |credit| credit.grant(grant));
+        }
+    }
+
+    /// Ends a consumer, and requeues what it holds in its original order without counting a failure.
+    pub fn remove_consumer(&mut self, tag: &[u8]) {
+        if let Some(number) = self.by_tag.remove(tag) {
+            let consumer = &self.consumers[number as usize];
+            self.command_in_order(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
+        }
+        self.unacked.retain(|_, delivery| self.consumers.get(delivery.consumer as usize).is_some_and(|c| c.tag != tag));
+        self.consumers.retain(|_, consumer| consumer.tag != tag);
+        self.forget_all_gone();
+    }
+
+    /// Requeues or dead-letters deliveries with annotations. Unknown tags are ignored.
+    pub fn modify(&mut self, delivery_tags: &[u64], modification: &Modification) {
+        let mut taken = Vec::new();
+        for tag in delivery_tags {
+            let _ = self.unacked.settle(*tag, false, |_, delivery| taken.push(delivery));
+        }
+        taken.sort_by_key(|delivery| delivery.consumer);
+        for run in taken.chunk_by(|a, b| a.consumer == b.consumer) {
+            let Some(consumer) = self.consumers.get_mut(run[0].consumer as usize) else { continue };
+            consumer.unanswered -= run.len();
+            let (key, ids) = (consumer.handle.key, run.iter().map(|delivery| delivery.msg_id).collect());
+            let modification = Box::new(modification.clone());
+            self.command_in_order(run[0].group, QueueRequest::Modify { key, ids, modification });
+        }
+    }
+
+    /// Adds a command behind the settlements so far, which a flush would otherwise send last.
+    fn command_in_order(&mut self, group: GroupId, request: QueueRequest) -> Option<u64> {
+        self.clients.get_mut(&group)?.seal_settlements(&mut || {
+            self.next_correlation += 1;
+            self.next_correlation
+        });
+        self.command(group, request)
+    }
+
+    fn update_credit<T>(&mut self, number: u32, change: impl FnOnce(&mut Credit) -> T) -> Option<T> {
+        let result = change(self.consumers.get_mut(number as usize)?.credit.as_mut()?);
+        if self.credit_due.last() != Some(&number) {
+            self.credit_due.push(number);
+        }
+        Some(result)
+    }
+
+    pub(super) fn request_credit(&mut self) {
+        for at in 0..self.credit_due.len() {
+            let number = self.credit_due[at] as usize;
+            if let Some(consumer) = self.consumers.get_mut(number).filter(|c| c.attaching.is_none() && !c.cancelled)
+                && let (Some(credit), group) = (&mut consumer.credit, consumer.group)
+                && let Some(request) = credit.next_request(consumer.handle.key, consumer.next_msg_id)
+                && let Some(correlation) = self.command_in_order(group, request)
+                && let Some(credit) = &mut self.consumers[number].credit
+            {
+                credit.sent(correlation);
+            }
+        }
+        self.credit_due.clear();
+    }
+
+    /// After deliveries or a reply: reports what has completed, and has the next flush top up the queue's credit.
+    pub(super) fn advance_credit(&mut self, number: u32, out: &mut Vec<Output>) {
+        let next_msg_id = self.consumers[number as usize].next_msg_id;
+        if let Some(event) = self.update_credit(number, |credit| credit.complete(next_msg_id)).flatten() {
+            out.push(Output::Credit { tag: self.consumers[number as usize].tag.clone(), event });
+        }
+    }
+
+    pub(super) fn credit_replied(
+        &mut self,
+        correlation: u64,
+        leader: NodeId,
+        reply: &QueueReply,
+        out: &mut Vec<Output>,
+    ) {
+        let awaits =
+            |c: &SessionConsumer| !c.cancelled && c.credit.as_ref().is_some_and(|credit| credit.awaits(correlation));
+        let Some(number) = self.consumers.iter().find_map(|(n, c)| awaits(c).then_some(n as u32)) else { return };
+        let QueueReply::Credited(state) = reply else { return self.attach_again(number) };
+        self.update_credit(number, |credit| credit.replied(*state, leader));
+        self.advance_credit(number, out);
+    }
+
+    pub(super) fn activity_changed(&mut self, group: GroupId, tag: &Bytes) {
+        if let Some(number) = self.subscription(group, tag) {
+            self.update_credit(number, Credit::refresh);
+        }
+    }
+
+    /// Asks for deliveries that used credit and never arrived. No later one would reveal the gap.
+    pub(super) fn ask_for_credited(&mut self, now: Instant) {
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled && c.resync.is_none()) {
+            if consumer.credit.as_ref().is_some_and(|credit| credit.misses_deliveries(now))
+                && let Some(leader) = self.clients.get(&consumer.group).and_then(|client| client.leader())
+            {
+                consumer.ask(self.me, leader, &mut self.outbox);
+            }
+        }
+    }
+
+    /// A quorum queue took back overdue deliveries, and pauses the consumer until each is settled.
+    pub(super) fn credited_timed_out(&mut self, number: u32, ids: &MsgIds, out: &mut Vec<Output>) {
+        let mut unseen: std::collections::BTreeSet<u64> =
+            ids.runs().iter().flat_map(|run| run.start..run.start + run.count).collect();
+        let mut delivery_tags = Vec::new();
+        self.unacked.retain(|tag, delivery| {
+            delivery_tags.extend((delivery.consumer == number && unseen.remove(&delivery.msg_id)).then_some(tag));
+            true
+        });
+        let consumer = &self.consumers[number as usize];
+        out.push(Output::Credit { tag: consumer.tag.clone(), event: CreditEvent::Released { delivery_tags } });
+        if !unseen.is_empty() {
+            let (key, settlement) = (consumer.handle.key, Settlement::Requeue { failed: false });
+            self.command(consumer.group, QueueRequest::Settle { key, settlement, ids: unseen.into_iter().collect() });
+        }
+    }
+}
