@@ -58,10 +58,12 @@ impl ClientListeners {
             handshake_timeout: settings.tls.handshake_timeout,
             ..ListenerOptions::default()
         };
+        let amqp10 =
+            warren_amqp10::handler(Arc::clone(&broker), crate::config::amqp10::frontend_settings(settings, &amqp091));
         let amqp = AmqpDispatch {
             timeout: amqp091.handshake_timeout,
             amqp091: warren_amqp091::handler(broker, amqp091),
-            amqp10: None,
+            amqp10: Some(amqp10),
         }
         .into_handler();
         let mut services = vec![Service {

@@ -50,8 +50,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("tcp_listen_options", any, Why::NoMeaning),
     ("tcp_listen_options.**", any, Why::NotYet),
     ("reverse_dns_lookups", boolean, Why::NotYet),
-    ("session_max_per_connection", integer, Why::NotYet),
-    ("link_max_per_session", integer, Why::NotYet),
     ("amqp10.**", any, Why::NotYet),
     ("amqp1_0.**", any, Why::NotYet),
     ("amqp_client.**", any, Why::NotYet),

@@ -3,6 +3,7 @@
 //! [`load`] reports every problem at once, with its file and line. A key that exists in RabbitMQ and has no effect here is
 //! accepted with one warning; an unknown key is an error.
 
+pub mod amqp10;
 mod encrypted;
 pub mod environment;
 mod identity;

@@ -23,6 +23,8 @@ pub struct Settings {
     pub tls: Tls,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
+    /// What only AMQP 1.0 has.
+    pub amqp10: warren_amqp10::Tuning,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -420,6 +422,7 @@ impl Default for Settings {
                 sndbuf: None,
                 recbuf: None,
             },
+            amqp10: warren_amqp10::Tuning::default(),
             amqp091: Amqp091 {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),

@@ -1,0 +1,71 @@
+//! One connection: a task that reads, handles and writes.
+
+mod close;
+mod frames;
+mod open;
+mod running;
+mod sasl;
+mod transport;
+
+use std::io;
+use std::sync::Arc;
+
+use tracing::info;
+use warren_broker::Broker;
+use warren_net::{Handler, Socket};
+
+use crate::fault::Fault;
+use crate::settings::Settings;
+use running::Running;
+use transport::Transport;
+
+/// Why a connection ends.
+enum End {
+    /// The client sent `close`.
+    Closed,
+    /// The client is sent this error.
+    Error(Fault),
+    /// The socket failed, or the client closed it.
+    Lost(io::Error),
+}
+
+impl<T> From<T> for End
+where
+    Fault: From<T>,
+{
+    fn from(fault: T) -> Self {
+        End::Error(fault.into())
+    }
+}
+
+/// Serves sockets whose SASL protocol header has been read.
+pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
+    let settings = Arc::new(settings);
+    Handler::new(move |socket| {
+        // The phases are boxed, so that an idle connection's task holds the state of its loop alone.
+        let opening = Box::pin(handshake(socket, Arc::clone(&broker), Arc::clone(&settings)));
+        async move {
+            let Some(mut running) = opening.await else { return };
+            let Err(end) = running.run().await;
+            Box::pin(running.close(end)).await;
+        }
+    })
+}
+
+async fn handshake(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
+    let (peer, deadline) = (socket.peer_addr(), socket.opened_at() + settings.handshake_timeout);
+    let mut transport = Transport::new(socket);
+    let negotiate = async {
+        let login = sasl::authenticate(&mut transport, &broker, &settings).await?;
+        open::open(&mut transport, login, &broker, &settings).await
+    };
+    match tokio::time::timeout_at(deadline, negotiate).await {
+        Ok(Ok(opened)) => return Some(Box::new(Running::new(transport, opened, broker, settings))),
+        Ok(Err(End::Error(fault))) => fault.log(peer, "AMQP 1.0 connection refused"),
+        Ok(Err(End::Lost(error))) => info!(%peer, %error, "connection lost during the handshake"),
+        Ok(Err(End::Closed)) => {}
+        Err(_) => info!(%peer, "handshake timed out"),
+    }
+    transport.shut_down().await;
+    None
+}

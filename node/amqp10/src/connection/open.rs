@@ -1,0 +1,137 @@
+//! Negotiates and admits a connection (section 2.4.1).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use warren_broker::limits::Admission;
+use warren_broker::{Broker, ConnectionInfo, identity};
+use warren_proto::amqp10::{
+    AMQP_HEADER, Close, Encoded, FrameKind, MIN_MAX_FRAME_SIZE, Open, Performative, Unrepresentable, condition,
+    write_frame,
+};
+use warren_proto::table::{FieldTable, FieldValue};
+
+use super::End;
+use super::sasl::Login;
+use super::transport::{HANDSHAKE_FRAME_SIZE, Transport};
+use crate::fault::Fault;
+use crate::settings::Settings;
+
+/// The shortest idle timeout that a client may ask for, in ms.
+const MIN_IDLE_TIMEOUT: u32 = 1000;
+
+pub struct Opened {
+    pub login: Login,
+    pub info: ConnectionInfo,
+    /// The silence after which the client gives up.
+    pub idle_timeout: Option<Duration>,
+    /// Counts the connection against limits until it is registered.
+    pub admission: Admission,
+}
+
+/// A refused client gets `open` and then `close`, so that it can report the reason.
+pub async fn open(
+    transport: &mut Transport,
+    login: Login,
+    broker: &Broker,
+    settings: &Settings,
+) -> Result<Opened, End> {
+    let header = transport.read_protocol_header().await?;
+    transport.write_all(&AMQP_HEADER[..]).await?;
+    if header[..] != AMQP_HEADER {
+        return Err(Fault::new(condition::FRAMING_ERROR, "expected the AMQP protocol header after SASL").into());
+    }
+    let opened = negotiate(transport, login, broker, settings).await;
+    let mut out = BytesMut::new();
+    write_open(&mut out, opened.as_ref().ok().map(|opened| opened.info.channel_max), broker, settings);
+    if let Err(End::Error(fault)) = &opened {
+        write_frame(&mut out, 0, &Close { error: Some(fault.error()) });
+    }
+    transport.write_all(out).await?;
+    if opened.is_err() {
+        transport.await_close(HANDSHAKE_FRAME_SIZE).await;
+    }
+    opened
+}
+
+async fn negotiate(
+    transport: &mut Transport,
+    login: Login,
+    broker: &Broker,
+    settings: &Settings,
+) -> Result<Opened, End> {
+    let frame = transport.read_frame(FrameKind::Amqp, HANDSHAKE_FRAME_SIZE).await?;
+    let (Performative::Open(open), _) = Performative::decode(&frame)? else {
+        return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
+    };
+    let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
+    let admission = admit(&login.user.name, vhost, broker, settings).await?;
+    let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
+    if frame_max < MIN_MAX_FRAME_SIZE {
+        let text = format!("max-frame-size {frame_max} is below the minimum of {MIN_MAX_FRAME_SIZE}");
+        return Err(Fault::new(condition::FRAME_SIZE_TOO_SMALL, text).into());
+    }
+    if let Some(ms @ 1..MIN_IDLE_TIMEOUT) = open.idle_time_out {
+        let text = format!("idle-time-out {ms} ms is below the minimum of {MIN_IDLE_TIMEOUT} ms");
+        return Err(Fault::new(condition::NOT_ALLOWED, text).into());
+    }
+    let properties = open.properties.to_table(Unrepresentable::Skip).unwrap_or_default();
+    let info = ConnectionInfo {
+        user: login.user.name.to_string(),
+        vhost: vhost.to_owned(),
+        protocol: "AMQP 1.0",
+        peer: transport.socket.peer_addr(),
+        local: transport.socket.local_addr(),
+        tls: transport.socket.tls_info().map(Box::new),
+        container_id: Some(open.container_id.to_owned()),
+        client_name: properties.get("connection_name").and_then(FieldValue::as_str).map(str::to_owned),
+        client_properties: properties.to_bytes(),
+        channel_max: open.channel_max.unwrap_or(u16::MAX).min(settings.tuning.max_sessions - 1),
+        frame_max,
+        heartbeat: settings.heartbeat,
+        auth_mechanism: login.mechanism.to_owned(),
+        traffic: Arc::clone(&transport.traffic),
+    };
+    let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
+    Ok(Opened { login, info, idle_timeout, admission })
+}
+
+async fn admit(user: &str, vhost: &str, broker: &Broker, settings: &Settings) -> Result<Admission, Fault> {
+    // Older nodes can neither read these messages nor take credit.
+    broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
+    if let Some(limit) = settings.max_connections.filter(|limit| broker.connections().len() >= *limit) {
+        return Err(Fault::new(
+            condition::RESOURCE_LIMIT_EXCEEDED,
+            format!("node connection limit ({limit}) is reached"),
+        ));
+    }
+    broker.check_vhost_access(user, vhost).map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
+    broker.admit_connection(user, vhost).await.map_err(|error| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error))
+}
+
+fn write_open(out: &mut BytesMut, channel_max: Option<u16>, broker: &Broker, settings: &Settings) {
+    let mut properties = FieldTable::new()
+        .with("cluster_name", settings.cluster_name.as_str())
+        .with("node", broker.name())
+        .with("copyright", "Copyright (c) the Warren authors")
+        .with("information", "Licensed under the Apache License 2.0")
+        .with("platform", identity::PRODUCT)
+        .with("product", identity::CLIENT_PRODUCT)
+        .with("version", identity::CLIENT_VERSION)
+        .with("warren_version", identity::VERSION);
+    settings.server_properties.iter().for_each(|(name, value)| properties.set(name, value.clone()));
+    let properties = Encoded::new(FieldValue::Table(properties));
+    let capabilities = Encoded::symbols(["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"]);
+    let open = Open {
+        container_id: &settings.cluster_name,
+        max_frame_size: Some(settings.max_frame_size),
+        channel_max,
+        // Half of the real threshold, as section 2.4.5 advises.
+        idle_time_out: (settings.heartbeat > 0).then(|| u32::from(settings.heartbeat) * 500),
+        offered_capabilities: capabilities.value(),
+        properties: properties.as_map(),
+        ..Open::default()
+    };
+    write_frame(out, 0, &open);
+}

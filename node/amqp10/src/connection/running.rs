@@ -1,0 +1,281 @@
+//! An open connection: its state and its event loop.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use rustc_hash::FxHashMap;
+use tokio::time::Instant;
+use warren_broker::queue_rpc::registry::Sessions;
+use warren_broker::{Broker, CloseReason, EventReceiver, Hold, SessionEvent, operations};
+use warren_metastore::projections::PermissionView;
+use warren_proto::amqp10::{EMPTY_FRAME, condition};
+use warren_proto::amqp091::FrameSink as _;
+use warren_proto::ids::SessionRef;
+
+use super::End;
+use super::open::Opened;
+use super::transport::Transport;
+use crate::context::Context;
+use crate::fault::Fault;
+use crate::session::{Io, Session};
+use crate::settings::Settings;
+
+/// Interval of the timer while the connection is busy. It doubles while nothing happens.
+const TICK: Duration = Duration::from_millis(100);
+/// Its longest interval with links, whose queues may vanish unannounced, and without.
+const LINK_TICK: Duration = Duration::from_millis(3200);
+const IDLE_TICK: Duration = Duration::from_secs(3600);
+/// The largest frame that is sent, whatever the client allows.
+const MAX_FRAME_SIZE: u32 = 1 << 20;
+/// Events in one batch at most, so that reading is not starved.
+const EVENTS_PER_BATCH: usize = 256;
+/// Bytes of output at which a batch of events ends.
+const FLUSH_AT: usize = 64 << 10;
+/// Bytes of unsent output at which deliveries pause.
+const HIGH_WATER: usize = 1 << 20;
+/// Bytes of unsent output, besides one message, at which input pauses too.
+const MAX_UNSENT: usize = 16 << 20;
+/// Bytes of unconfirmed publishes at which input pauses. Credit counts messages, so it is no bound on memory.
+const MAX_UNCONFIRMED: usize = 256 << 20;
+/// Operations in progress at which input pauses. They can outlive their sessions.
+const MAX_OPERATIONS: usize = 4096;
+
+pub struct Running {
+    pub(super) transport: Transport,
+    pub(super) cx: Arc<Context>,
+    pub(super) io: Io,
+    /// By channel. `None` from the broker's `end` until the client's.
+    pub(super) sessions: FxHashMap<u16, Option<Box<Session>>>,
+    /// Channels to flush at the end of the batch.
+    touched: Vec<u16>,
+    pub(super) alarm: bool,
+    events: EventReceiver,
+    idle_timeout: Option<Duration>,
+    /// The metadata that access was last checked against.
+    generation: u64,
+    permission: Option<Arc<PermissionView>>,
+    /// Time to the next tick; zero if something has happened since the last.
+    pause: Duration,
+}
+
+impl Running {
+    pub fn new(transport: Transport, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+        let Opened { login, info, idle_timeout, admission } = opened;
+        tracing::info!(peer = %info.peer, user = info.user, vhost = info.vhost, container_id = info.container_id, "AMQP 1.0 connection opened");
+        let connection = broker.connections().add(info);
+        drop(admission);
+        let (sender, events) = Sessions::channel(broker.entry_reader());
+        broker.sessions().connect(connection.id, sender.clone());
+        let vhost = connection.info.vhost.as_str().into();
+        let cx = Context {
+            broker,
+            settings,
+            caller: operations::Context { user: login.user, vhost, connection: connection.id },
+            max_frame_size: connection.info.frame_max.min(MAX_FRAME_SIZE),
+            connection,
+            events: sender,
+            partial_bytes: 0.into(),
+        };
+        Running {
+            transport,
+            cx: Arc::new(cx),
+            io: Io::default(),
+            sessions: FxHashMap::default(),
+            touched: Vec::new(),
+            alarm: false,
+            events,
+            idle_timeout,
+            generation: 0,
+            permission: None,
+            pause: Duration::ZERO,
+        }
+    }
+
+    pub(super) async fn run(&mut self) -> Result<Infallible, End> {
+        let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
+        let mut alarms = self.cx.broker.alarms().changes();
+        self.alarm = !alarms.borrow_and_update().is_empty();
+        // The client may have sent frames behind its `open`.
+        self.handle_frames().await?;
+        loop {
+            self.check_access()?;
+            self.flush()?;
+            let (reading, due) = (self.apply_back_pressure(), self.next_tick());
+            if due < timer.deadline() {
+                timer.as_mut().reset(due);
+            }
+            // Socket readiness does not yield to other tasks by itself.
+            tokio::task::consume_budget().await;
+            let socket = &self.transport.socket;
+            tokio::select! {
+                ready = async { if reading { socket.readable().await } else { socket.closed().await } } => {
+                    ready.map_err(End::Lost)?;
+                    self.transport.try_read()?;
+                    self.handle_frames().await?;
+                }
+                ready = socket.writable(), if !self.io.egress.is_empty() => ready.map_err(End::Lost)?,
+                Some(event) = self.events.recv() => self.handle_events(event)?,
+                Some((session, completion)) = self.io.operations.next() => {
+                    self.with_owner(session, |session, io| session.complete(completion, io));
+                }
+                Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
+                () = &mut timer => {
+                    self.tick()?;
+                    timer.as_mut().reset(self.next_tick());
+                }
+            }
+        }
+    }
+
+    /// Runs `action` on a channel's session, and ends the session if it fails.
+    #[inline]
+    pub(super) fn with_session(
+        &mut self,
+        channel: u16,
+        action: impl FnOnce(&mut Session, &mut Io) -> Result<(), Fault>,
+    ) {
+        let Some(Some(session)) = self.sessions.get_mut(&channel) else { return };
+        if self.touched.last() != Some(&channel) {
+            self.touched.push(channel);
+        }
+        if let Err(fault) = action(session, &mut self.io) {
+            self.end_session(channel, Some(&fault));
+        }
+    }
+
+    fn with_owner(&mut self, identity: SessionRef, action: impl FnOnce(&mut Session, &mut Io) -> Result<(), Fault>) {
+        let owner =
+            self.live().find(|(_, s)| s.id() == identity).or_else(|| self.live().find(|(_, s)| s.owns(identity)));
+        if let Some((channel, _)) = owner {
+            self.with_session(channel, action);
+        }
+        self.note_activity();
+    }
+
+    fn with_all(&mut self, action: impl Fn(&mut Session, &mut Io) -> Result<(), Fault>) {
+        for channel in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.with_session(channel, &action);
+        }
+    }
+
+    fn live(&self) -> impl Iterator<Item = (u16, &Session)> {
+        self.sessions.iter().filter_map(|(channel, session)| Some((*channel, session.as_deref()?)))
+    }
+
+    pub(super) fn note_activity(&mut self) {
+        self.pause = Duration::ZERO;
+    }
+
+    fn set_alarm(&mut self, alarm: bool) {
+        self.alarm = alarm;
+        self.sessions.values_mut().flatten().for_each(|session| session.set_alarm(alarm, &mut self.io));
+    }
+
+    fn handle_events(&mut self, mut event: SessionEvent) -> Result<(), End> {
+        self.check_access()?;
+        for left in (0..EVENTS_PER_BATCH).rev() {
+            match event {
+                SessionEvent::Queue(to) => self.with_owner(to.session, |session, io| session.event(to, io)),
+                SessionEvent::Missed { session, group } => self.with_owner(session, |session, _| {
+                    session.missed(group);
+                    Ok(())
+                }),
+                SessionEvent::NodeUp(node) => {
+                    self.sessions.values_mut().flatten().for_each(|session| session.node_up(node));
+                    self.note_activity();
+                }
+                SessionEvent::Close(reason) => return Err(self.forced(reason)),
+            }
+            let has_room = left > 0 && self.io.egress.len() < FLUSH_AT;
+            let Some(next) = has_room.then(|| self.events.try_recv()).flatten() else { break };
+            event = next;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), End> {
+        for channel in self.touched.drain(..) {
+            if let Some(Some(session)) = self.sessions.get_mut(&channel) {
+                session.flush(&mut self.io);
+            }
+        }
+        self.transport.try_write(&mut self.io.egress)
+    }
+
+    /// Returns whether to read from the client.
+    fn apply_back_pressure(&mut self) -> bool {
+        let unsent = self.io.egress.len();
+        self.events.pause_deliveries(unsent >= HIGH_WATER);
+        let held = self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= MAX_UNCONFIRMED
+            || self.io.operations.len() >= MAX_OPERATIONS;
+        self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
+        if held {
+            // The client's silence is not its fault.
+            self.transport.last_read = Instant::now();
+        }
+        !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size
+    }
+
+    /// Applies changes of the user, the virtual host, permissions and queues. One atomic load if there are none.
+    fn check_access(&mut self) -> Result<(), End> {
+        let projections = self.cx.broker.metadata().projections();
+        if projections.generation() == self.generation {
+            return Ok(());
+        }
+        let (view, user, vhost) = (projections.load(), &self.cx.caller.user.name, &self.cx.caller.vhost);
+        if view.user(user).is_none() {
+            return Err(self.forced(CloseReason::Operator(format!("user '{user}' is deleted"))));
+        }
+        if view.vhost(vhost).is_none() {
+            return Err(self.forced(CloseReason::VhostDeleted(vhost.to_string())));
+        }
+        let permission = view.permission(vhost, user).cloned();
+        let changed = permission.as_ref().map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
+        (self.generation, self.permission) = (view.generation(), permission);
+        self.with_all(|session, io| session.check_links(changed, io));
+        Ok(())
+    }
+
+    /// When a heartbeat is due, and when the client counts as lost.
+    fn deadlines(&self) -> [Option<Instant>; 2] {
+        let silence = Duration::from_secs(self.cx.settings.heartbeat.into());
+        [
+            self.idle_timeout.filter(|_| self.io.egress.is_empty()).map(|idle| self.transport.last_write + idle / 2),
+            (!silence.is_zero()).then(|| self.transport.last_read + silence),
+        ]
+    }
+
+    fn next_tick(&self) -> Instant {
+        self.deadlines().into_iter().flatten().fold(Instant::now() + self.pause.max(TICK), Instant::min)
+    }
+
+    fn tick(&mut self) -> Result<(), End> {
+        let due = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= Instant::now());
+        if due(self.deadlines()[1]) {
+            // After a stall of this process, the timer can win against frames that wait in the socket.
+            self.transport.try_read()?;
+        }
+        let [beat, lost] = self.deadlines().map(due);
+        if lost {
+            let text = format!("no frame received for {} seconds", self.cx.settings.heartbeat);
+            return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, text).into());
+        }
+        if beat {
+            self.io.egress.buffer().extend_from_slice(&EMPTY_FRAME);
+        }
+        self.with_all(Session::tick);
+        self.flush()?;
+        if self.pause.is_zero() || self.live().any(|(_, session)| session.is_waiting()) {
+            self.pause = TICK;
+            return Ok(());
+        }
+        let has_links = self.live().any(|(_, session)| session.has_links());
+        self.pause = if has_links { (self.pause * 2).min(LINK_TICK) } else { IDLE_TICK };
+        self.transport.shrink();
+        self.io.shrink();
+        self.sessions.values_mut().flatten().for_each(|session| session.shrink());
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! Authentication (section 5.3). It cannot be skipped.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use warren_broker::{Broker, BrokerError};
+use warren_metastore::records::{Stored, User};
+use warren_net::Socket;
+use warren_proto::amqp10::{
+    Decode, Encoded, FrameKind, SASL_HEADER, SaslInit, SaslMechanisms, SaslOutcome, Value, write_sasl_frame,
+};
+
+use super::End;
+use super::transport::{HANDSHAKE_FRAME_SIZE, Transport};
+use crate::settings::{Mechanism, Settings};
+
+pub struct Login {
+    pub user: Arc<Stored<User>>,
+    pub mechanism: &'static str,
+}
+
+pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: &Settings) -> Result<Login, End> {
+    let certified = transport.socket.peer_certificate().is_some();
+    let offered: Vec<_> =
+        settings.mechanisms.iter().filter(|m| certified || !matches!(m, Mechanism::External(_))).collect();
+    let names = Encoded::symbols(offered.iter().map(|mechanism| mechanism.name()));
+    let mut out = BytesMut::from(&SASL_HEADER[..]);
+    write_sasl_frame(&mut out, &SaslMechanisms { mechanisms: names.value() });
+    transport.write_all(&mut out).await?;
+
+    let frame = transport.read_frame(FrameKind::Sasl, HANDSHAKE_FRAME_SIZE).await?;
+    let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
+    let login = login(&offered, &init, &transport.socket, broker);
+    if let Err(error) = &login {
+        let peer = transport.socket.peer_addr();
+        tracing::warn!(%peer, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
+        tokio::time::sleep(settings.auth_failure_delay).await;
+    }
+    write_sasl_frame(&mut out, &SaslOutcome { code: login.is_err().into(), additional_data: None });
+    transport.write_all(out).await?;
+    login.map_err(|_| End::Closed)
+}
+
+fn login(offered: &[&Mechanism], init: &SaslInit<'_>, socket: &Socket, broker: &Broker) -> Result<Login, BrokerError> {
+    let refused = |text: &str| BrokerError::AccessRefused(text.to_owned());
+    let mechanism = offered.iter().find(|mechanism| mechanism.name() == init.mechanism.0);
+    let mechanism = mechanism.ok_or_else(|| refused("the mechanism is not offered"))?;
+    let user = match mechanism {
+        Mechanism::Plain => {
+            let credentials = plain(init.initial_response.unwrap_or_default().0);
+            let (user, password) =
+                credentials.ok_or_else(|| refused("malformed response, or authzid names another user"))?;
+            broker.authenticate(user, password, socket.is_loopback())?
+        }
+        Mechanism::Anonymous { user, password } => {
+            broker.authenticate(user, password.as_bytes(), socket.is_loopback())?
+        }
+        Mechanism::External(from) => {
+            let certificate = socket.peer_certificate().ok_or_else(|| refused("no client certificate"))?;
+            broker.authenticate_certificate(&certificate, *from, socket.is_loopback())?
+        }
+    };
+    Ok(Login { user, mechanism: mechanism.name() })
+}
+
+/// Reads `[authzid] NUL user NUL password` (RFC 4616).
+fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
+    let mut parts = response.splitn(3, |byte| *byte == 0);
+    let (authzid, user, password) = (parts.next()?, parts.next()?, parts.next()?);
+    (authzid.is_empty() || authzid == user).then_some((std::str::from_utf8(user).ok()?, password))
+}

@@ -1,0 +1,18 @@
+//! The AMQP 1.0 frontend.
+//!
+//! Each connection is one task that owns its sessions as plain state. A session never waits: requests to queues are
+//! pipelined, and what needs the metadata store runs as a future beside the connection's loop. Back-pressure is link
+//! credit, so a slow queue holds up only its own links.
+//!
+//! The codec is `warren_proto::amqp10`, and the handlers behind `/management` are `warren_topology_api`.
+
+mod connection;
+mod context;
+mod fault;
+mod management;
+mod session;
+mod settings;
+mod terminus;
+
+pub use connection::handler;
+pub use settings::{ErrorScope, Mechanism, Settings, Tuning};

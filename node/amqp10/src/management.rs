@@ -1,0 +1,105 @@
+//! Carries the topology API in AMQP messages.
+
+use bytes::{Bytes, BytesMut};
+use warren_broker::BrokerError;
+use warren_proto::amqp10::{
+    Decode, DecodeError, Encode, Properties, Unrepresentable, Value, descriptor, write_array, write_descriptor,
+    write_list, write_map,
+};
+use warren_topology_api::{ApiError, Document, Request, Response};
+
+use crate::context::Context;
+use crate::fault::Fault;
+use crate::settings::ErrorScope;
+
+pub const ADDRESS: &str = "/management";
+/// The largest request that is executed, in bytes. Decoded, a body takes up to 40 times its size.
+const MAX_REQUEST: usize = 1 << 20;
+
+/// Executes a request message and returns the response message.
+pub async fn execute(cx: &Context, request: &[u8]) -> Result<Bytes, Fault> {
+    let (properties, body) = sections(request)?;
+    let result = match request.len() {
+        ..=MAX_REQUEST => respond(cx, &properties, body).await,
+        _ => Err(ApiError::BadRequest(format!("the request is larger than {MAX_REQUEST} bytes"))),
+    };
+    let response = match result {
+        Err(ApiError::Unauthorized(text)) if cx.settings.tuning.unauthorized_scope == ErrorScope::Session => {
+            return Err(cx.fault(BrokerError::AccessRefused(text)));
+        }
+        Err(error) => Response { status: error.status(), body: Document::Text(error.to_string()) },
+        Ok(response) => response,
+    };
+    let (mut out, status) = (BytesMut::new(), response.status.to_string());
+    let subject = Value::String(status.as_bytes());
+    Properties { subject, correlation_id: properties.message_id, ..Properties::default() }.encode(&mut out);
+    write_descriptor(&mut out, descriptor::APPLICATION_PROPERTIES);
+    write_map(&mut out, |map| map.entry("http:response", "1.1"));
+    write_descriptor(&mut out, descriptor::AMQP_VALUE);
+    Body(&response.body).encode(&mut out);
+    Ok(out.freeze())
+}
+
+/// Takes sections in any order, and no body as null: RabbitMQ's Python client sends the body first, proton omits it.
+fn sections(mut message: &[u8]) -> Result<(Properties<'_>, Value<'_>), DecodeError> {
+    let (mut properties, mut body) = Default::default();
+    while !message.is_empty() {
+        let section = Value::read(&mut message)?;
+        match section.described() {
+            Some((descriptor::PROPERTIES, _)) => properties = Properties::decode(section)?,
+            Some((descriptor::DATA..=descriptor::AMQP_VALUE, value)) => body = Value::decode(value)?,
+            Some((descriptor::HEADER..=descriptor::FOOTER, _)) => {}
+            _ => return Err(DecodeError::Invalid("the request is not a sequence of sections")),
+        }
+    }
+    Ok((properties, body))
+}
+
+async fn respond(cx: &Context, properties: &Properties<'_>, body: Value<'_>) -> Result<Response, ApiError> {
+    let bad = |text: &str| ApiError::BadRequest(text.to_owned());
+    if properties.message_id == Value::Null {
+        return Err(bad("the request has no message-id"));
+    }
+    if properties.reply_to.as_str() != Some("$me") {
+        return Err(bad("reply-to must be '$me'"));
+    }
+    let target = properties.to.as_str().ok_or_else(|| bad("'to' must be the URI of a resource"))?;
+    let method = properties.subject.as_str().ok_or_else(|| bad("'subject' must be the method"))?;
+    if target == "/auth/tokens" {
+        return match (method, body) {
+            // Users of the internal database do not expire, and their permissions are always current.
+            ("PUT", Value::Binary(_)) => Ok(Response::NO_CONTENT),
+            ("PUT", _) => Err(bad("the token must be binary")),
+            _ => Err(ApiError::MethodNotAllowed(&["PUT"])),
+        };
+    }
+    let body = match body {
+        Value::Null => None,
+        Value::Map(map) => {
+            Some(map.to_table(Unrepresentable::Fail).ok_or_else(|| bad("unsupported argument type or key"))?)
+        }
+        _ => return Err(bad("the body must be a map or null")),
+    };
+    let timeout = cx.settings.tuning.management_request_timeout;
+    warren_topology_api::handle(&cx.broker, &cx.caller, Request { method, target, body }, timeout).await
+}
+
+struct Body<'a>(&'a Document);
+
+impl Encode for Body<'_> {
+    fn encode(&self, out: &mut BytesMut) {
+        match self.0 {
+            Document::Null => Value::Null.encode(out),
+            Document::Bool(flag) => flag.encode(out),
+            Document::U32(count) => count.encode(out),
+            Document::U64(count) => count.encode(out),
+            Document::Text(text) => text.as_str().encode(out),
+            Document::Texts(texts) => write_array(out, texts.iter().map(|text| Value::String(text.as_bytes()))),
+            Document::Arguments(table) => write_map(out, |map| table.iter().for_each(|(key, v)| map.entry(key, v))),
+            Document::Object(fields) => {
+                write_map(out, |map| fields.iter().for_each(|(key, v)| map.entry(key, Body(v))))
+            }
+            Document::List(items) => write_list(out, items.iter().map(Body)),
+        }
+    }
+}

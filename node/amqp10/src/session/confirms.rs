@@ -1,0 +1,123 @@
+//! Reports the outcomes of publishes, as ranges.
+
+use warren_broker::session::Outstanding;
+use warren_broker::session::confirms::{Cause, Failure, Token};
+use warren_proto::amqp10::{
+    Accepted, DeliveryId, Disposition, Encode, Encoded, Rejected, Released, Role, Symbol, condition,
+};
+
+use super::incoming::Delivery;
+use super::{Io, Link, LinkId, Session};
+use crate::context::Context;
+use crate::fault::Fault;
+
+struct Unconfirmed {
+    link: LinkId,
+    /// `None` if the client has settled it and wants no outcome.
+    id: Option<DeliveryId>,
+    size: u32,
+}
+
+/// The publishes of a session whose outcome has not been sent.
+#[derive(Default)]
+pub struct Confirms {
+    waiting: Outstanding<Unconfirmed>,
+    bytes: usize,
+    released: Vec<DeliveryId>,
+}
+
+impl Confirms {
+    #[inline]
+    pub fn track(&mut self, link: LinkId, delivery: Delivery, size: usize) -> Token {
+        self.bytes += size;
+        self.waiting.push(Unconfirmed { link, id: (!delivery.settled).then_some(delivery.id), size: size as u32 })
+    }
+
+    /// Records a message that went to no queue.
+    pub fn release(&mut self, delivery: Delivery) {
+        self.released.extend((!delivery.settled).then_some(delivery.id));
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn settled_by_sender(&mut self, disposition: &Disposition<'_>) {
+        let (first, last) = (disposition.first, disposition.last.unwrap_or(disposition.first));
+        // Some clients settle each delivery after its outcome; that must not cost a scan.
+        let oldest = self.waiting.get_mut(self.waiting.lowest()).and_then(|publish| publish.id);
+        if !disposition.settled || oldest.is_some_and(|oldest| oldest.since(last) > 0) {
+            return;
+        }
+        self.waiting.retain(0..=u64::MAX, |_, publish| {
+            publish.id.take_if(|id| id.since(first) >= 0 && last.since(*id) >= 0);
+            true
+        });
+    }
+}
+
+impl Session {
+    pub(super) fn write_outcomes(&mut self, io: &mut Io) {
+        let (channel, resolved) = (self.channel, self.queues.take_confirms().unwrap_or_default());
+        for failures in resolved.failures.chunk_by(|a, b| (a.group, a.cause) == (b.group, b.cause)) {
+            let fault = rejection(&self.cx, &failures[0]);
+            let ids = failures.iter().filter_map(|failure| self.confirmed(failure.token));
+            match fault {
+                Some(fault) => write_dispositions(channel, ids, Rejected { error: Some(fault.error()) }, io),
+                None => write_dispositions(channel, ids, Released {}, io),
+            }
+        }
+        write_dispositions(channel, self.confirms.released.drain(..), Released {}, io);
+        write_dispositions(channel, resolved.acks.iter().filter_map(|token| self.confirmed(*token)), Accepted {}, io);
+    }
+
+    /// Finishes a publish, once. Returns its id if the client waits for the outcome.
+    #[inline]
+    fn confirmed(&mut self, token: Token) -> Option<DeliveryId> {
+        let publish = self.confirms.waiting.take(token)?;
+        self.confirms.bytes -= publish.size as usize;
+        match self.links.get_mut(&publish.link.handle)? {
+            Link::Incoming(link) if link.id == publish.link => {
+                link.confirm(publish.size);
+                link.note_if_low(&mut self.low_on_credit);
+                publish.id
+            }
+            _ => None,
+        }
+    }
+}
+
+/// `None` if the message counts as unroutable.
+fn rejection(cx: &Context, failure: &Failure) -> Option<Fault> {
+    let (condition, reason, text) = match failure.cause {
+        Cause::Deleted => return None,
+        Cause::Full => (condition::RESOURCE_LIMIT_EXCEEDED, "maxlen", "has reached its maximum length"),
+        Cause::Unavailable => (condition::PRECONDITION_FAILED, "unavailable", "is unavailable"),
+    };
+    let queue = cx.broker.metadata().queue_of_group(failure.group);
+    let name = queue.as_ref().map_or("", |queue| &queue.name);
+    // The name is in the frame twice, which may have only 512 bytes.
+    let fault = Fault::new(condition, format!("queue '{}' {text}", &name[..name.floor_char_boundary(64)]));
+    Some(fault.with_info(|info| {
+        info.entry(Symbol("queue"), name);
+        info.entry(Symbol("reason"), Symbol(reason));
+    }))
+}
+
+/// Settles incoming deliveries.
+pub fn write_dispositions(channel: u16, ids: impl IntoIterator<Item = DeliveryId>, outcome: impl Encode, io: &mut Io) {
+    let mut state = None;
+    for (first, last) in ranges(ids) {
+        let state = state.get_or_insert_with(|| Encoded::new(&outcome)).value();
+        io.send(channel, &Disposition { role: Role::Receiver, first, last, settled: true, state, batchable: false });
+    }
+}
+
+/// Joins consecutive ids into the `first` and `last` of dispositions.
+pub fn ranges(ids: impl IntoIterator<Item = DeliveryId>) -> impl Iterator<Item = (DeliveryId, Option<DeliveryId>)> {
+    let mut ids = ids.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let first = ids.next()?;
+        Some((first, std::iter::successors(Some(first), |id| ids.next_if_eq(&id.plus(1))).skip(1).last()))
+    })
+}

@@ -1,0 +1,96 @@
+//! Ends links, at the client's request or with an error.
+
+use warren_broker::access::{Permission, Resource};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::amqp10::{Attach, Decode, Detach, Value, condition};
+
+use super::outgoing::consumer_tag;
+use super::{Io, Link, Session, unattached};
+use crate::fault::Fault;
+use crate::settings::ErrorScope;
+use crate::terminus::{Destination, Origin};
+
+impl Session {
+    /// Links cannot be resumed, so `closed` is only echoed.
+    pub(super) fn detach(&mut self, detach: &Detach<'_>, io: &mut Io) -> Result<(), Fault> {
+        if !self.links.contains_key(&detach.handle) {
+            return Err(unattached(detach.handle));
+        }
+        self.remove_link(&Detach { error: None, ..*detach }, io);
+        Ok(())
+    }
+
+    /// Detaches a link with an error, or passes on an error that ends the session.
+    pub(super) fn fail(&mut self, handle: u32, fault: Fault, io: &mut Io) -> Result<(), Fault> {
+        if fault.scope == ErrorScope::Session {
+            return Err(fault);
+        }
+        fault.log(self.cx.connection.info.peer, "link detached with an error");
+        let credit = self.remove_link(&Detach { handle, closed: true, error: Some(fault.error()) }, io);
+        self.links.insert(handle, Link::Detached { credit });
+        Ok(())
+    }
+
+    /// Returns how many deliveries the client may still complete on the link.
+    fn remove_link(&mut self, detach: &Detach<'_>, io: &mut Io) -> u32 {
+        self.write_outcomes(io);
+        let mut credit = 0;
+        match self.links.remove(&detach.handle) {
+            None => return 0,
+            Some(Link::Detached { credit }) => return credit,
+            Some(Link::Attaching(link)) => io.send(self.channel, &link.refusal()),
+            // One more for the delivery that may be under way.
+            Some(Link::Incoming(link)) => credit = link.credit + 1,
+            Some(Link::Outgoing(link)) => {
+                if let Some(Ok(reply)) = link.unsent_attach.as_ref().map(|reply| Attach::decode(reply.value())) {
+                    io.send(self.channel, &Attach { source: Value::Null, ..reply });
+                }
+                self.windows.forget(detach.handle, &mut self.queues, io);
+                self.queues.remove_consumer(&consumer_tag(detach.handle));
+            }
+        }
+        self.leave_pair(detach.handle);
+        io.send(self.channel, detach);
+        self.set_alarm(self.alarm, io);
+        credit
+    }
+
+    /// Ends the links whose queue is deleted or unreachable, and consumers that have lost their permission.
+    pub fn check_links(&mut self, permissions_changed: bool, io: &mut Io) -> Result<(), Fault> {
+        let faults = self
+            .links
+            .iter()
+            .filter_map(|(handle, link)| Some((*handle, self.check_link(link, permissions_changed).err()?)));
+        let faults: Vec<_> = faults.collect();
+        if !faults.is_empty() {
+            // Publishes to a deleted queue get their outcome before their link goes.
+            self.tick_queues(io)?;
+        }
+        faults.into_iter().try_for_each(|(handle, fault)| self.fail(handle, fault, io))
+    }
+
+    fn check_link(&self, link: &Link, permissions_changed: bool) -> Result<(), Fault> {
+        let broker = &self.cx.broker;
+        match link {
+            Link::Incoming(link) => match &link.destination {
+                Destination::Queue(queue) if !broker.metadata().has_queue(queue.group) => Err(deleted(queue)),
+                _ => Ok(()),
+            },
+            Link::Outgoing(link) => match &link.origin {
+                Origin::Queue(queue) if broker.router().home_is_lost(queue) => {
+                    let text = format!("the node of queue '{}' in vhost '{}' is down", queue.name, queue.vhost);
+                    Err(Fault::new(condition::ILLEGAL_STATE, text))
+                }
+                Origin::Queue(queue) if permissions_changed => {
+                    self.cx.check(Permission::Read, Resource::Queue(&queue.name))
+                }
+                _ => Ok(()),
+            },
+            Link::Attaching(_) | Link::Detached { .. } => Ok(()),
+        }
+    }
+}
+
+pub(super) fn deleted(queue: &QueueTarget) -> Fault {
+    Fault::new(condition::RESOURCE_DELETED, format!("queue '{}' in vhost '{}' was deleted", queue.name, queue.vhost))
+}

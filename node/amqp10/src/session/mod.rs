@@ -1,0 +1,252 @@
+//! A session: its links, driven by the client's frames and by events from queues.
+//!
+//! An `Err` from any method here ends the session. Errors that end only a link are handled where they arise.
+
+mod attach;
+mod confirms;
+mod deliver;
+mod detach;
+mod events;
+mod incoming;
+mod outgoing;
+mod pairs;
+mod publish;
+mod settle;
+mod windows;
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use rustc_hash::FxHashMap;
+use warren_broker::{Channel, ChannelFigures, Output, Publisher};
+use warren_proto::amqp10::{Begin, Encode, Flow, Performative, Role, condition, write_frame};
+use warren_proto::amqp091::{Egress, FrameSink};
+use warren_proto::ids::{GroupId, SessionRef};
+
+use crate::context::Context;
+use crate::fault::Fault;
+use crate::terminus::{Destination, Terminus};
+use attach::Attaching;
+use confirms::Confirms;
+use incoming::Incoming;
+use outgoing::Outgoing;
+use pairs::Pair;
+use windows::{LinkFlow, Windows};
+
+/// Where the sessions of a connection put their effects, and the buffers that they share.
+#[derive(Default)]
+pub struct Io {
+    pub egress: Egress,
+    /// What sessions wait for.
+    pub operations: FuturesUnordered<BoxFuture<'static, (SessionRef, Completion)>>,
+    /// Memory for the heads of messages.
+    arena: BytesMut,
+    outputs: Vec<Output>,
+}
+
+impl Io {
+    pub fn send(&mut self, channel: u16, performative: &impl Encode) {
+        write_frame(self.egress.buffer(), channel, performative);
+    }
+
+    /// Frees the buffers of an idle connection.
+    pub fn shrink(&mut self) {
+        if self.egress.is_empty() {
+            self.egress = Egress::new();
+        }
+        (self.arena, self.outputs) = Default::default();
+    }
+}
+
+/// The result of an operation.
+pub enum Completion {
+    Resolved(LinkId, Result<Terminus, Fault>),
+    Responded {
+        pair: u32,
+        response: Result<Bytes, Fault>,
+    },
+    /// The queues have applied the end of the session.
+    Ended,
+}
+
+/// Tells a link from earlier ones with the same handle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkId {
+    handle: u32,
+    serial: u32,
+}
+
+/// A handle in use. The broker uses the same handle as the client.
+enum Link {
+    Attaching(Box<Attaching>),
+    Incoming(Box<Incoming>),
+    Outgoing(Box<Outgoing>),
+    /// Detached by the broker. So many deliveries may still be on their way from the client.
+    Detached {
+        credit: u32,
+    },
+}
+
+pub struct Session {
+    cx: Arc<Context>,
+    channel: u16,
+    queues: warren_broker::Session,
+    publisher: Publisher,
+    listing: Arc<Channel>,
+    windows: Windows,
+    handle_max: u32,
+    links: FxHashMap<u32, Link>,
+    last_serial: u32,
+    /// Attaches and management requests that have not completed, also those whose links are gone.
+    operations: u32,
+    pairs: Vec<Pair>,
+    confirms: Confirms,
+    /// Incoming links that may be due for credit at the end of the batch.
+    low_on_credit: Vec<u32>,
+    /// Queues whose deliveries were dropped because the client's window was closed.
+    missed: Vec<GroupId>,
+    alarm: bool,
+}
+
+impl Session {
+    /// Replies to the client's `begin`.
+    pub fn begin(cx: &Arc<Context>, channel: u16, begin: &Begin<'_>, alarm: bool, io: &mut Io) -> Self {
+        let queues = warren_broker::Session::open(cx.broker.router(), cx.events.clone());
+        let handle_max = begin.handle_max.unwrap_or(u32::MAX).min(cx.settings.tuning.max_links - 1);
+        let windows = Windows::new(cx, channel, begin, alarm);
+        io.send(channel, &Begin { handle_max: Some(handle_max), ..windows.begin() });
+        Session {
+            cx: Arc::clone(cx),
+            channel,
+            publisher: Publisher::new(Arc::clone(&cx.broker), cx.caller.user.name.clone(), cx.caller.vhost.clone()),
+            listing: cx.connection.open_channel(channel, queues.id()),
+            queues,
+            windows,
+            handle_max,
+            links: FxHashMap::default(),
+            last_serial: 0,
+            operations: 0,
+            pairs: Vec::new(),
+            confirms: Confirms::default(),
+            low_on_credit: Vec::new(),
+            missed: Vec::new(),
+            alarm,
+        }
+    }
+
+    pub fn id(&self) -> SessionRef {
+        self.queues.id()
+    }
+
+    /// Handles a frame of a link. `payload` lies in `buffer`.
+    #[inline]
+    pub fn frame(
+        &mut self,
+        performative: &Performative<'_>,
+        payload: &[u8],
+        buffer: &Bytes,
+        io: &mut Io,
+    ) -> Result<(), Fault> {
+        match performative {
+            Performative::Transfer(transfer) => self.transfer(transfer, buffer.slice_ref(payload), io),
+            Performative::Disposition(disposition) => match disposition.role {
+                Role::Receiver => self.settle(disposition, io),
+                Role::Sender => {
+                    self.confirms.settled_by_sender(disposition);
+                    Ok(())
+                }
+            },
+            Performative::Flow(flow) => self.flow(flow, io),
+            Performative::Attach(attach) => self.attach(attach, io),
+            Performative::Detach(detach) => self.detach(detach, io),
+            Performative::Open(_) | Performative::Begin(_) | Performative::End(_) | Performative::Close(_) => {
+                Err(Fault::new(condition::ILLEGAL_STATE, "unexpected performative"))
+            }
+        }
+    }
+
+    fn flow(&mut self, flow: &Flow<'_>, io: &mut Io) -> Result<(), Fault> {
+        self.windows.update(flow, &mut self.queues, io)?;
+        let Some(handle) = flow.handle else {
+            if flow.echo {
+                self.windows.write_flow(None, io);
+            }
+            return Ok(());
+        };
+        match self.links.get_mut(&handle).ok_or_else(|| unattached(handle))? {
+            Link::Attaching(link) => link.grant = Some(flow.into()),
+            Link::Incoming(link) if flow.echo => self.windows.write_flow(Some(link.flow()), io),
+            Link::Outgoing(_) => self.grant(handle, flow.into(), io),
+            Link::Incoming(_) | Link::Detached { .. } => {}
+        }
+        Ok(())
+    }
+
+    pub fn complete(&mut self, completion: Completion, io: &mut Io) -> Result<(), Fault> {
+        self.operations -= 1;
+        match completion {
+            Completion::Resolved(id, terminus) => self.resolved(id, terminus, io),
+            Completion::Responded { pair, response } => self.responded(pair, response, io),
+            Completion::Ended => Ok(()),
+        }
+    }
+
+    /// Sends what a batch of frames or events has gathered: requests to queues, then outcomes and credit.
+    pub fn flush(&mut self, io: &mut Io) {
+        if !self.windows.is_backlogged() {
+            self.missed.drain(..).for_each(|group| self.queues.missed(group));
+        }
+        self.queues.flush();
+        self.write_outcomes(io);
+        (0..self.pairs.len()).for_each(|at| self.pace_requests(at));
+        while let Some(handle) = self.low_on_credit.pop() {
+            if let Some(Link::Incoming(link)) = self.links.get_mut(&handle)
+                && link.replenish(self.cx.settings.tuning.max_link_credit)
+            {
+                self.windows.make_room_for(link.credit);
+                self.windows.write_flow(Some(link.flow()), io);
+            }
+        }
+        self.windows.replenish(io);
+    }
+
+    /// Closes the incoming window during a resource alarm. A session that only manages keeps it, so that it can purge.
+    pub fn set_alarm(&mut self, alarm: bool, io: &mut Io) {
+        self.alarm = alarm;
+        let publishes =
+            |link: &Link| matches!(link, Link::Incoming(link) if !matches!(link.destination, Destination::Management));
+        self.windows.set_closed(alarm && (self.pairs.is_empty() || self.links.values().any(publishes)), io);
+    }
+
+    /// Bytes of publishes and management requests that are in progress.
+    pub fn unconfirmed_bytes(&self) -> usize {
+        self.confirms.bytes() + self.pairs.iter().map(Pair::queued_bytes).sum::<usize>()
+    }
+
+    fn update_listing(&self) {
+        self.listing.set_figures(ChannelFigures {
+            confirm: true,
+            consumers: self.queues.consumer_count() as u32,
+            unacknowledged: self.queues.unacknowledged() as u32,
+            unconfirmed: self.queues.unconfirmed() as u32,
+            ..ChannelFigures::default()
+        });
+    }
+
+    /// Ends the session. Its publishes still reach their queues, and its unsettled deliveries count as failed.
+    pub fn end(mut self, io: &mut Io) {
+        self.write_outcomes(io);
+        self.cx.connection.close_channel(self.channel);
+        let (id, closed) = (self.id(), self.queues.close());
+        io.operations.push(Box::pin(async move {
+            let _ = closed.await;
+            (id, Completion::Ended)
+        }));
+    }
+}
+
+fn unattached(handle: u32) -> Fault {
+    Fault::new(condition::UNATTACHED_HANDLE, format!("handle {handle} is not attached"))
+}

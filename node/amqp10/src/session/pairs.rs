@@ -1,0 +1,137 @@
+//! Link pairs to the management node. Each executes its requests one at a time, in order.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_proto::amqp10::{Accepted, Attach, Decode, Role, SenderSettleMode, Source, Target, Value, condition};
+
+use super::confirms::write_dispositions;
+use super::incoming::Delivery;
+use super::{Completion, Io, Link, Session};
+use crate::fault::Fault;
+use crate::management;
+use crate::terminus::{Destination, Node, Origin};
+
+/// Two links with the same name and client address.
+#[derive(Default)]
+pub struct Pair {
+    id: u32,
+    name: String,
+    address: Option<String>,
+    request_link: Option<u32>,
+    response_link: Option<u32>,
+    /// The first is being executed.
+    requests: VecDeque<Bytes>,
+}
+
+impl Pair {
+    pub fn queued_bytes(&self) -> usize {
+        self.requests.iter().map(Bytes::len).sum()
+    }
+}
+
+impl Session {
+    /// Adds a link to its pair. `None` if it is not for the management node.
+    pub(super) fn join_pair(&mut self, attach: &Attach<'_>) -> Option<Result<Node, Fault>> {
+        let source = Source::decode(attach.source).unwrap_or_default().address;
+        let target = Target::decode(attach.target).unwrap_or_default().address;
+        let (node, client) = if attach.role == Role::Sender { (target, source) } else { (source, target) };
+        (node == Some(management::ADDRESS)).then(|| self.add_half(attach, client))
+    }
+
+    fn add_half(&mut self, attach: &Attach<'_>, address: Option<&str>) -> Result<Node, Fault> {
+        if attach.properties.get("paired") != Some(Value::Bool(true)) {
+            return Err(Fault::invalid("a link to /management needs the property paired=true"));
+        }
+        if attach.role == Role::Sender && attach.snd_settle_mode != SenderSettleMode::Settled {
+            return Err(Fault::invalid("a link to /management needs snd-settle-mode settled"));
+        }
+        let at = self.pairs.iter().position(|pair| pair.name == attach.name).unwrap_or_else(|| {
+            let (name, address) = (attach.name.to_owned(), address.map(str::to_owned));
+            self.pairs.push(Pair { id: self.last_serial, name, address, ..Pair::default() });
+            self.pairs.len() - 1
+        });
+        let pair = &mut self.pairs[at];
+        let (half, node) = match attach.role {
+            Role::Sender => (&mut pair.request_link, Node::Destination(Destination::Management)),
+            Role::Receiver => (&mut pair.response_link, Node::Origin(Origin::Management)),
+        };
+        if half.is_some() || pair.address.as_deref() != address {
+            let text = format!("link pair '{}' has this half already, or another address", attach.name);
+            return Err(Fault::new(condition::PRECONDITION_FAILED, text));
+        }
+        *half = Some(attach.handle);
+        Ok(node)
+    }
+
+    pub(super) fn leave_pair(&mut self, handle: u32) {
+        self.pairs.retain_mut(|pair| {
+            pair.request_link.take_if(|link| *link == handle);
+            pair.response_link.take_if(|link| *link == handle);
+            pair.request_link.or(pair.response_link).is_some()
+        });
+    }
+
+    pub(super) fn request(
+        &mut self,
+        handle: u32,
+        delivery: Delivery,
+        message: &[u8],
+        io: &mut Io,
+    ) -> Result<(), Fault> {
+        let Some(at) = self.pairs.iter().position(|pair| pair.request_link == Some(handle)) else { return Ok(()) };
+        let pair = &mut self.pairs[at];
+        let Some(Link::Outgoing(responses)) = pair.response_link.and_then(|handle| self.links.get(&handle)) else {
+            return Err(Fault::new(condition::PRECONDITION_FAILED, "the response link is not attached"));
+        };
+        if responses.credit as usize <= pair.requests.len() {
+            return Err(Fault::new(condition::PRECONDITION_FAILED, "the response link has no credit"));
+        }
+        write_dispositions(self.channel, (!delivery.settled).then_some(delivery.id), Accepted {}, io);
+        pair.requests.push_back(Bytes::copy_from_slice(message));
+        if pair.requests.len() == 1 {
+            self.execute_next(at, io);
+        }
+        Ok(())
+    }
+
+    fn execute_next(&mut self, at: usize, io: &mut Io) {
+        let Some(request) = self.pairs[at].requests.front().cloned() else { return };
+        let (cx, session, pair) = (Arc::clone(&self.cx), self.id(), self.pairs[at].id);
+        self.operations += 1;
+        io.operations.push(Box::pin(async move {
+            (session, Completion::Responded { pair, response: management::execute(&cx, &request).await })
+        }));
+    }
+
+    /// A request link gets no credit while its requests, or the session's output, pile up.
+    pub(super) fn pace_requests(&mut self, at: usize) {
+        let pair = &self.pairs[at];
+        if let Some(Link::Incoming(link)) = pair.request_link.and_then(|handle| self.links.get_mut(&handle)) {
+            link.unconfirmed = if self.windows.is_backlogged() { u32::MAX } else { pair.requests.len() as u32 };
+            link.note_if_low(&mut self.low_on_credit);
+        }
+    }
+
+    pub(super) fn responded(&mut self, pair: u32, response: Result<Bytes, Fault>, io: &mut Io) -> Result<(), Fault> {
+        let Some(at) = self.pairs.iter().position(|candidate| candidate.id == pair) else { return Ok(()) };
+        self.pairs[at].requests.pop_front();
+        let Pair { request_link, response_link, .. } = self.pairs[at];
+        let response = match response {
+            Ok(response) => response,
+            Err(fault) => {
+                self.pairs[at].requests.clear();
+                return request_link.or(response_link).map_or(Ok(()), |handle| self.fail(handle, fault, io));
+            }
+        };
+        self.execute_next(at, io);
+        let Some(handle) = response_link else { return Ok(()) };
+        let Some(Link::Outgoing(link)) = self.links.get_mut(&handle) else { return Ok(()) };
+        match link.admit(response.len(), None) {
+            Ok(envelope) => self.windows.send(envelope, &[], response, &mut self.queues, io),
+            Err(fault) => return self.fail(handle, fault, io),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! Checks, routes and publishes incoming messages.
+
+use bytes::{Buf, Bytes, BytesMut};
+use smallvec::{SmallVec, smallvec};
+use warren_broker::{PublishOptions, Publisher, QueuedMessage, Route, Traits};
+use warren_proto::amqp10::address::{Address, MAX_NAME};
+use warren_proto::amqp10::{Binary, Rejected, Sections, Symbol, Transfer, Value, condition};
+use warren_proto::message::{CC_ANNOTATION, Message};
+
+use super::confirms::write_dispositions;
+use super::incoming::Delivery;
+use super::{Io, Link, Session, unattached};
+use crate::context::Context;
+use crate::fault::Fault;
+use crate::terminus::Destination;
+
+/// Sections before the body are remembered up to this size, in bytes.
+const MAX_CACHED_PREFIX: usize = 1024;
+/// Bytes that are allocated at a time for the heads of messages.
+const ARENA: usize = 16 << 10;
+
+/// All that follows from the sections before a message's body.
+#[derive(Default)]
+pub struct Prepared {
+    /// Whether `prefix` holds those sections.
+    cached: bool,
+    prefix: Vec<u8>,
+    head: Bytes,
+    traits: Traits,
+    route: Route,
+}
+
+impl Prepared {
+    /// Checks and routes a message, and advances `payload` to its body.
+    #[inline]
+    fn update(
+        &mut self,
+        payload: &mut Bytes,
+        to: &Destination,
+        publisher: &mut Publisher,
+        cx: &Context,
+        arena: &mut BytesMut,
+    ) -> Result<(), Fault> {
+        if self.cached
+            && payload.strip_prefix(&self.prefix[..]).is_some_and(|body| Sections::check_body(body).is_ok())
+            && publisher.may_reuse(&self.route)
+        {
+            payload.advance(self.prefix.len());
+            return Ok(());
+        }
+        let sections = Sections::parse(payload)?;
+        (self.head, self.route) = route(&sections, to, publisher, cx, arena)?;
+        let header = sections.header;
+        self.traits = Traits { delivery_count: 0, priority: header.priority, ttl_ms: header.ttl.map(u64::from) };
+        let len = payload.len() - sections.body.len();
+        self.cached = len <= MAX_CACHED_PREFIX;
+        if self.cached {
+            payload[..len].clone_into(&mut self.prefix);
+        }
+        payload.advance(len);
+        Ok(())
+    }
+}
+
+/// Returns the stored head of a message, and its route.
+fn route(
+    sections: &Sections<'_>,
+    to: &Destination,
+    publisher: &mut Publisher,
+    cx: &Context,
+    arena: &mut BytesMut,
+) -> Result<(Bytes, Route), Fault> {
+    let properties = sections.properties();
+    // Older versions of proton encode an absent user-id as empty.
+    if let Some(Binary(user @ [_, ..])) = properties.user_id {
+        let checked = publisher.check_user_id(&String::from_utf8_lossy(user));
+        checked.map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
+    }
+    let address;
+    let (exchange, key) = match to {
+        Destination::Queue(queue) => ("", &*queue.name),
+        Destination::Exchange { name, key } => (&**name, key.as_deref().or(properties.subject.as_str()).unwrap_or("")),
+        Destination::Anonymous | Destination::Management => {
+            let failed = |text: String| Fault::new(condition::PRECONDITION_FAILED, text);
+            let to = properties
+                .to
+                .as_str()
+                .ok_or_else(|| failed("the link has no target address, and 'to' is not set".into()))?;
+            address = Address::parse(to).ok_or_else(|| failed(format!("bad 'to' address '{to}'")))?;
+            address.route()
+        }
+    };
+    let keys = routing_keys(key, sections)?;
+    if arena.capacity() < MAX_CACHED_PREFIX {
+        arena.reserve(ARENA);
+    }
+    let message = Message::from_amqp10(arena, exchange, key.as_bytes(), sections, Bytes::new());
+    let route = publisher.route(exchange, &keys, Some(&message));
+    let route = route.map_err(|error| cx.check_exchange(exchange).err().unwrap_or_else(|| cx.fault(error)))?;
+    Ok((message.head().clone(), route))
+}
+
+fn routing_keys<'a>(first: &'a str, sections: &Sections<'a>) -> Result<SmallVec<[&'a [u8]; 4]>, Fault> {
+    let invalid = || Fault::invalid("annotation 'x-cc' must be a list of strings");
+    let mut keys: SmallVec<[&[u8]; 4]> = smallvec![first.as_bytes()];
+    match sections.annotations.get(CC_ANNOTATION) {
+        None => {}
+        Some(Value::List(list)) => {
+            for key in list.iter() {
+                keys.push(key.as_str().ok_or_else(invalid)?.as_bytes());
+            }
+        }
+        Some(_) => return Err(invalid()),
+    }
+    if keys.iter().any(|key| key.len() > MAX_NAME) {
+        return Err(Fault::invalid(format!("a routing key is longer than {MAX_NAME} bytes")));
+    }
+    Ok(keys)
+}
+
+impl Session {
+    #[inline]
+    pub(super) fn transfer(&mut self, transfer: &Transfer<'_>, payload: Bytes, io: &mut Io) -> Result<(), Fault> {
+        self.windows.received()?;
+        let handle = transfer.handle;
+        let Some(Link::Incoming(link)) = self.links.get_mut(&handle) else { return self.stray_transfer(transfer, io) };
+        let received = link.receive(transfer, payload, &self.cx);
+        link.note_if_low(&mut self.low_on_credit);
+        let (delivery, mut body) = match received {
+            Ok(Some(complete)) => complete,
+            Ok(None) => return Ok(()),
+            Err(fault) => return self.fail(handle, fault, io),
+        };
+        if matches!(link.destination, Destination::Management) {
+            return self.request(handle, delivery, &body, io);
+        }
+        let prepared = &mut link.prepared;
+        if let Err(fault) = prepared.update(&mut body, &link.destination, &mut self.publisher, &self.cx, &mut io.arena)
+        {
+            let anonymous = matches!(link.destination, Destination::Anonymous);
+            return self.refuse(handle, delivery, anonymous, fault, io);
+        }
+        if prepared.route.is_empty() {
+            self.confirms.release(delivery);
+            return Ok(());
+        }
+        // Settled messages are confirmed too: that is what paces the link's credit.
+        let message = QueuedMessage { head: prepared.head.clone(), body, traits: prepared.traits };
+        let token = Some(self.confirms.track(link.id, delivery, message.len()));
+        link.unconfirmed += 1;
+        let submitted = self.queues.submit(&prepared.route, message, PublishOptions { token, mandatory: false });
+        submitted.map_err(|error| self.cx.fault(error))
+    }
+
+    /// A routing error on an anonymous link concerns one message, and leaves the link alone if an outcome can report it.
+    fn refuse(
+        &mut self,
+        handle: u32,
+        delivery: Delivery,
+        anonymous: bool,
+        fault: Fault,
+        io: &mut Io,
+    ) -> Result<(), Fault> {
+        if [condition::DECODE_ERROR, condition::UNAUTHORIZED_ACCESS].contains(&&*fault.condition) {
+            return self.fail(handle, fault, io);
+        }
+        if anonymous && !delivery.settled {
+            write_dispositions(self.channel, [delivery.id], Rejected { error: Some(fault.error()) }, io);
+            return Ok(());
+        }
+        self.confirms.release(delivery);
+        self.fail(handle, fault.with_info(|info| info.entry(Symbol("delivery-tag"), Binary(delivery.tag()))), io)
+    }
+
+    fn stray_transfer(&mut self, transfer: &Transfer<'_>, io: &mut Io) -> Result<(), Fault> {
+        let handle = transfer.handle;
+        match self.links.get_mut(&handle).ok_or_else(|| unattached(handle))? {
+            Link::Detached { credit: 0 } => {
+                Err(Fault::new(condition::ERRANT_LINK, format!("handle {handle} was detached")))
+            }
+            Link::Detached { credit } => {
+                *credit -= u32::from(!transfer.more || transfer.aborted);
+                Ok(())
+            }
+            _ => self.fail(handle, Fault::new(condition::TRANSFER_LIMIT_EXCEEDED, "the link has no credit"), io),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Nodes that live as long as the link that created them.
+
+use std::sync::Arc;
+
+use warren_broker::Broker;
+use warren_broker::direct_reply::ReplyAddress;
+use warren_broker::error::no_queue;
+use warren_broker::operations::QueueSpec;
+use warren_metastore::records::{Queue, Stored};
+use warren_proto::ids::SessionRef;
+use warren_proto::table::FieldTable;
+
+use crate::context::Context;
+use crate::fault::Fault;
+
+pub const DYNAMIC_PREFIX: &str = "amq.dyn";
+
+/// An exclusive queue that is deleted on drop. If that fails, it still goes with its connection.
+pub struct TemporaryQueue {
+    broker: Arc<Broker>,
+    record: Arc<Stored<Queue>>,
+}
+
+impl TemporaryQueue {
+    pub async fn declare(cx: &Context, prefix: &str) -> Result<Self, Fault> {
+        let spec = QueueSpec {
+            name: String::new(),
+            passive: false,
+            durable: false,
+            exclusive: true,
+            auto_delete: false,
+            nowait: false,
+            arguments: FieldTable::new().with("x-name-prefix", prefix),
+        };
+        let name = cx.broker.queue_declare(&cx.caller, spec).await.map_err(|error| cx.fault(error))?.name;
+        let vhost = &cx.caller.vhost;
+        let record = cx.broker.metadata().queue(vhost, &name).ok_or_else(|| cx.fault(no_queue(vhost, &name)))?;
+        Ok(TemporaryQueue { broker: Arc::clone(&cx.broker), record })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.record.name
+    }
+}
+
+impl Drop for TemporaryQueue {
+    fn drop(&mut self) {
+        let (broker, record) = (Arc::clone(&self.broker), Arc::clone(&self.record));
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
+            if let Err(error) = broker.delete_queue(&record).await {
+                tracing::warn!(queue = &*record.name, vhost = &*record.vhost, %error, "failed to delete temporary queue");
+            }
+        });
+    }
+}
+
+/// A direct reply-to address. It has a session identity of its own, so that it dies with the link.
+pub struct ReplyEndpoint {
+    broker: Arc<Broker>,
+    pub identity: SessionRef,
+    pub address: ReplyAddress,
+}
+
+impl ReplyEndpoint {
+    pub fn new(cx: &Context) -> Result<Self, Fault> {
+        let identity = cx.broker.sessions().register(cx.events.clone());
+        let address = ReplyAddress::generate(identity).inspect_err(|_| cx.broker.sessions().unregister(identity));
+        Ok(ReplyEndpoint { broker: Arc::clone(&cx.broker), identity, address: address.map_err(|e| cx.fault(e))? })
+    }
+}
+
+impl Drop for ReplyEndpoint {
+    fn drop(&mut self) {
+        self.broker.sessions().unregister(self.identity);
+    }
+}

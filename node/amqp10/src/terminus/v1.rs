@@ -1,0 +1,89 @@
+//! Address format version 1: the deprecated feature `amqp_address_v1`.
+
+use warren_broker::feature_flags::Feature;
+use warren_broker::operations::{BindingSpec, QueueSpec};
+use warren_metastore::records::DestinationKind;
+use warren_proto::amqp10::address::{Address, MAX_NAME};
+use warren_proto::table::FieldTable;
+
+use super::{Destination, TemporaryQueue, Terminus, bad_address, from_queue, to_exchange, to_queue};
+use crate::context::Context;
+use crate::fault::Fault;
+
+enum Parsed {
+    Exchange(String, Option<String>),
+    ExistingQueue(String),
+    /// Declared if it is missing.
+    Queue(String),
+}
+
+fn parse(address: &str) -> Option<Parsed> {
+    let name = |text: &str| Some(text.replace("%2F", "/")).filter(|name| name.len() <= MAX_NAME);
+    let queue = |text| name(text).filter(|name| !name.is_empty() && !name.contains(['\r', '\n']));
+    let Some(path) = address.strip_prefix('/') else { return queue(address).map(Parsed::Queue) };
+    Some(match path.splitn(4, '/').collect::<Vec<_>>()[..] {
+        ["exchange", exchange] => Parsed::Exchange(name(exchange)?, None),
+        ["exchange", exchange, key] => Parsed::Exchange(name(exchange)?, Some(name(key)?)),
+        ["topic", key] => Parsed::Exchange("amq.topic".into(), Some(name(key)?)),
+        ["queue"] => Parsed::Exchange(String::new(), None),
+        ["queue", text] => Parsed::Queue(queue(text)?),
+        ["amq", "queue", text] => Parsed::ExistingQueue(queue(text)?),
+        _ => return None,
+    })
+}
+
+fn permitted(cx: &Context, address: &str) -> Result<Parsed, Fault> {
+    let parsed = parse(address).filter(|_| !Address::is_v2(address)).ok_or_else(|| bad_address(address))?;
+    let permit = cx.broker.feature_flags().permits(Feature::AmqpAddressV1);
+    permit.map_err(|why| Fault::invalid(format!("address format v1 is not permitted: '{address}'. {why}")))?;
+    Ok(parsed)
+}
+
+pub async fn target(cx: &Context, address: &str, durable: Option<u32>) -> Result<Destination, Fault> {
+    match permitted(cx, address)? {
+        Parsed::Exchange(name, key) => to_exchange(cx, &name, key.as_deref()).await,
+        Parsed::ExistingQueue(name) => to_queue(cx, &name).await,
+        Parsed::Queue(name) => {
+            declare_if_missing(cx, &name, durable).await?;
+            to_queue(cx, &name).await
+        }
+    }
+}
+
+pub async fn source(cx: &Context, address: &str, durable: Option<u32>) -> Result<Terminus, Fault> {
+    match permitted(cx, address)? {
+        Parsed::Exchange(_, None) => Err(bad_address(address)),
+        Parsed::Exchange(source, Some(key)) => {
+            let queue = TemporaryQueue::declare(cx, "amq.gen").await?;
+            let (kind, destination) = (DestinationKind::Queue, queue.name().to_owned());
+            let binding = BindingSpec { source, kind, destination, key: key.into(), arguments: FieldTable::new() };
+            cx.broker.bind(&cx.caller, binding).await.map_err(|error| cx.fault(error))?;
+            Ok(Terminus { node: from_queue(cx, queue.name()).await?, temporary: Some(queue) })
+        }
+        Parsed::ExistingQueue(name) => from_queue(cx, &name).await.map(Terminus::from),
+        Parsed::Queue(name) => {
+            declare_if_missing(cx, &name, durable).await?;
+            from_queue(cx, &name).await.map(Terminus::from)
+        }
+    }
+}
+
+async fn declare_if_missing(cx: &Context, name: &str, durable: Option<u32>) -> Result<(), Fault> {
+    let exists = || cx.broker.metadata().queue(&cx.caller.vhost, name).is_some();
+    if exists() {
+        return Ok(());
+    }
+    let spec = QueueSpec {
+        name: name.to_owned(),
+        passive: false,
+        durable: durable.unwrap_or(0) > 0,
+        exclusive: false,
+        auto_delete: false,
+        nowait: false,
+        arguments: FieldTable::new(),
+    };
+    match cx.broker.queue_declare(&cx.caller, spec).await {
+        Err(error) if !exists() => Err(cx.fault(error)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,121 @@
+//! `/bindings` and `/bindings/ID`, where the id is `src=X;dstq=Q;key=K;args=HASH`, with `dste` for an exchange.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest, Sha256};
+use warren_broker::direct_reply::REPLY_TO;
+use warren_broker::operations::{BindingSpec, Context};
+use warren_broker::{Broker, BrokerError};
+use warren_metastore::records::{Binding, DestinationKind};
+use warren_proto::amqp10::address::{MAX_NAME, decode_segment, encode_segment};
+use warren_proto::table::FieldTable;
+
+use crate::fields::Fields;
+use crate::target::{Target, checked_name};
+use crate::{ApiError, Document, Response};
+
+pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result<Response, ApiError> {
+    let known = ["source", "destination_queue", "destination_exchange", "binding_key", "arguments"];
+    let fields = Fields::new("binding", body, &known)?;
+    let (queue, exchange) = (fields.text("destination_queue")?, fields.text("destination_exchange")?);
+    let (key, arguments) = (fields.text("binding_key")?.unwrap_or_default(), fields.arguments()?);
+    let spec = BindingSpec { arguments, ..spec(fields.text("source")?, queue, exchange, key)? };
+    broker.bind(caller, spec).await.map_err(ApiError::in_body)?;
+    Ok(Response::NO_CONTENT)
+}
+
+pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Response, ApiError> {
+    let key =
+        target.parameter("key")?.ok_or_else(|| ApiError::BadRequest("query parameter 'key' is missing".into()))?;
+    let spec = spec(target.parameter("src")?, target.parameter("dstq")?, target.parameter("dste")?, key)?;
+    match broker.check_binding(caller, &spec) {
+        Ok(()) | Err(BrokerError::ResourceLocked(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let bindings = argument_sets(broker, caller, &spec)?.into_iter().map(|arguments| describe(&spec, arguments));
+    Ok(Response::ok(Document::List(bindings.collect())))
+}
+
+pub async fn unbind(broker: &Broker, caller: &Context, id: &str) -> Result<Response, ApiError> {
+    let (mut spec, wanted) = parse_id(id)?;
+    broker.check_binding(caller, &spec)?;
+    if !wanted.is_empty() {
+        let stored =
+            || argument_sets(broker, caller, &spec).map(|all| all.into_iter().find(|a| hash(a) == wanted)).transpose();
+        let Some(arguments) = broker.metadata().find(stored).await else { return Ok(Response::NO_CONTENT) };
+        spec.arguments = arguments?;
+    }
+    broker.unbind(caller, spec).await?;
+    Ok(Response::NO_CONTENT)
+}
+
+fn spec(
+    source: Option<String>,
+    queue: Option<String>,
+    exchange: Option<String>,
+    key: String,
+) -> Result<BindingSpec, ApiError> {
+    let (source, kind, destination) = match (source, queue, exchange) {
+        (_, Some(queue), _) if queue.starts_with(REPLY_TO) => {
+            return Err(ApiError::BadRequest("a direct reply-to address cannot be bound".into()));
+        }
+        (Some(source), Some(queue), None) => (source, DestinationKind::Queue, queue),
+        (Some(source), None, Some(exchange)) => (source, DestinationKind::Exchange, exchange),
+        _ => return Err(ApiError::BadRequest("a binding needs a source and exactly one destination".into())),
+    };
+    let (source, destination) = (checked_name(source)?, checked_name(destination)?);
+    if key.len() > MAX_NAME {
+        return Err(ApiError::BadRequest(format!("the binding key is longer than {MAX_NAME} bytes")));
+    }
+    if source.is_empty() || (kind == DestinationKind::Exchange && destination.is_empty()) {
+        return Err(ApiError::default_exchange());
+    }
+    Ok(BindingSpec { source, kind, destination, key: key.into_bytes(), arguments: FieldTable::new() })
+}
+
+/// The binding without its arguments, and their hash.
+fn parse_id(id: &str) -> Result<(BindingSpec, String), ApiError> {
+    let parts: Vec<&str> = id.split(';').collect();
+    let part = |at: usize, prefix| decode_segment(parts.get(at)?.strip_prefix(prefix)?).map(String::from);
+    let (queue, exchange) = (part(1, "dstq="), part(1, "dste="));
+    match (part(0, "src="), part(2, "key="), part(3, "args=")) {
+        (source @ Some(_), Some(key), Some(hash)) if parts.len() == 4 && queue.is_some() != exchange.is_some() => {
+            Ok((spec(source, queue, exchange, key)?, hash))
+        }
+        _ => Err(ApiError::BadRequest(format!("bad binding path segment '{id}'"))),
+    }
+}
+
+/// The arguments of each binding with this source, destination and key.
+fn argument_sets(broker: &Broker, caller: &Context, spec: &BindingSpec) -> Result<Vec<FieldTable>, ApiError> {
+    let tree = broker.metadata().tree();
+    let bindings = Binding::list_between(&tree, &caller.vhost, &spec.source, spec.kind, &spec.destination)
+        .map_err(|error| ApiError::Internal(error.to_string()))?;
+    let matching = bindings.iter().filter(|binding| *binding.key == *spec.key);
+    Ok(matching.filter_map(|binding| FieldTable::decode_bare(&binding.arguments).ok()).collect())
+}
+
+/// Hashes the stored form, which is what tells bindings apart. Clients keep locations, so this must never change.
+fn hash(arguments: &FieldTable) -> String {
+    if arguments.is_empty() {
+        return String::new();
+    }
+    URL_SAFE_NO_PAD.encode(&Sha256::digest(arguments.sorted().to_bytes())[..12])
+}
+
+fn describe(spec: &BindingSpec, arguments: FieldTable) -> Document {
+    let (field, kind) = match spec.kind {
+        DestinationKind::Queue => ("destination_queue", "dstq"),
+        DestinationKind::Exchange => ("destination_exchange", "dste"),
+    };
+    let [source, destination, key] =
+        [spec.source.as_bytes(), spec.destination.as_bytes(), &spec.key].map(encode_segment);
+    let location = format!("/bindings/src={source};{kind}={destination};key={key};args={}", hash(&arguments));
+    Document::Object(vec![
+        ("source", Document::text(&spec.source)),
+        (field, Document::text(&spec.destination)),
+        ("binding_key", Document::text(&String::from_utf8_lossy(&spec.key))),
+        ("arguments", Document::Arguments(arguments)),
+        ("location", Document::Text(location)),
+    ])
+}
