@@ -4,6 +4,8 @@
 # BENCH_SECONDS (10) and BENCH_ROUNDS (3) set length and repetitions; BENCH_CASES picks among "small large many priorities", and among
 # the cases about disks: "drained backlog spread1 spread10 spread1000". BENCH_NODES ("1 3") picks the clusters.
 # "classic-small classic-large" use a durable classic queue, and run on single nodes only.
+# "amqp10-small amqp10-classic-small", or any other case with that prefix, use AMQP 1.0. "amqp10-idle" measures the memory of idle
+# connections on single nodes; put it first, since memory that other cases have freed hides growth.
 # "tls" is "large" over TLS, and runs on Warren only.
 # BENCH_PEERS="rabbit1 rabbit3" also starts and measures one RabbitMQ node and three, with rabbitmq.sh or the script in PEERS_SH.
 # BENCH_URL=amqp://... also measures a broker that is already running; give a cluster's URLs with commas between them.
@@ -13,12 +15,14 @@ warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-small large tls many classic-small classic-large}
+cases=${BENCH_CASES:-amqp10-idle small large tls many classic-small classic-large amqp10-small amqp10-classic-small}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 peers=${PEERS_SH:-$here/rabbitmq.sh}
 peer=
 export BENCH_RABBITMQ_DATA=$work
+# Idle connections need descriptors, here and in the brokers.
+[ "$(ulimit -Sn)" -ge 8192 ] || ulimit -Sn 8192
 
 clean() {
   [ -z "$peer" ] || "$peers" wipe "$peer"
@@ -65,15 +69,23 @@ perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1 && counts_syncs=tr
 
 # measure TARGET URIS PIDS [TLS_URIS]: every case, the run with the median consumed rate as one line
 measure() {
-  local target=$1 pids=$3 uris case round
+  local target=$1 pids=$3 uris case round protocol
   for case in $cases; do
     if [ "$case" = tls ]; then uris=${4:-}; else uris=$2; fi
     [ -n "$uris" ] || continue
-    [[ $case = classic-* && $uris = *,* ]] && continue
+    [[ ($case = *classic-* || $case = amqp10-idle) && $uris = *,* ]] && continue
+    if [ "$case" = amqp10-idle ]; then
+      [ -n "$pids" ] || continue
+      printf '%-10s %-20s ' "$target" "$case"
+      "$warren" perf amqp10-idle --uri "$uris" --pids "$pids"
+      continue
+    fi
+    protocol=amqp091
+    [[ $case = amqp10-* ]] && protocol=amqp10
     for round in $(seq "$rounds"); do
       # shellcheck disable=SC2046 # options are words
-      while_counting "$work/$round.syncs" "$pids" "$warren" perf amqp091 --json --quiet --window 1000 --prefetch 1000 --duration "$seconds" --uri "$uris" \
-        ${pids:+--pids "$pids"} $(options_of "$case") >"$work/$round.json"
+      while_counting "$work/$round.syncs" "$pids" "$warren" perf "$protocol" --json --quiet --window 1000 --prefetch 1000 --duration "$seconds" --uri "$uris" \
+        ${pids:+--pids "$pids"} $(options_of "${case#amqp10-}") >"$work/$round.json"
     done
     python3 - "$target" "$case" "$work"/[0-9]*.json <<'END'
 import json, sys
@@ -99,7 +111,7 @@ published = run["confirmed_per_second"] * run["seconds"] * run["size"]
 written = sum(p.get("written_bytes", 0) for p in run["watched"]) / max(len(run["watched"]), 1)
 ratio = f"{written / published:.2f}" if published and written else "-"
 ms = lambda name: f"{confirm[name] / 1000:.2f}" if name in confirm else "-"
-print(f"{target:<10} {case:<13} {run['consumed_per_second']:>10.0f} {run['confirmed_per_second']:>10.0f} "
+print(f"{target:<10} {case:<20} {run['consumed_per_second']:>10.0f} {run['confirmed_per_second']:>10.0f} "
       f"{ms('p50'):>9} {ms('p99'):>9} {cpu:>8.2f} {syncs:>8} {resident:>9.0f} {ratio:>8}", flush=True)
 END
     rm -f "$work"/[0-9]*
@@ -144,7 +156,7 @@ warren_nodes() {
 }
 
 echo "persistent messages, window 1000, prefetch 1000; $seconds s a run, median of $rounds; times in ms, memory in MB, bytes written by a node per byte of body"
-printf '%-10s %-13s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
+printf '%-10s %-20s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
 for count in ${BENCH_NODES:-1 3}; do
   warren_nodes "$count"
   measure "warren$count" "$uris" "$pids" "$tls_uris"

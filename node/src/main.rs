@@ -32,6 +32,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use warren_perf::Protocol;
 
 use cli::Tool;
 use exit::Exit;
@@ -72,6 +73,10 @@ enum Command {
 enum Perf {
     /// Drives a broker over AMQP 0-9-1
     Amqp091(warren_perf::Options),
+    /// The same over AMQP 1.0, where --prefetch is the link credit
+    Amqp10(warren_perf::Options),
+    /// Measures the memory of idle AMQP 1.0 connections
+    Amqp10Idle(warren_perf::amqp10::idle::Options),
     /// Declares, binds and deletes queues over AMQP 0-9-1
     Declarations(warren_perf::declarations::Options),
 }
@@ -114,7 +119,9 @@ fn run() -> Exit {
     match Warren::try_parse_from(arguments) {
         Ok(warren) => match warren.command {
             Command::Server(options) => server::run(options),
-            Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(options)),
+            Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(Protocol::Amqp091, options)),
+            Command::Perf(Perf::Amqp10(options)) => print_report(warren_perf::run(Protocol::Amqp10, options)),
+            Command::Perf(Perf::Amqp10Idle(options)) => print_report(warren_perf::amqp10::idle::run(options)),
             Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
             Command::Migrate(command) => cli::migrate::run(&command),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),

@@ -24,6 +24,17 @@ pub const CHANNEL: u16 = 1;
 /// Frames larger than this are not asked for.
 const FRAME_MAX: u32 = 131_072;
 
+/// Connects, with TLS if the URI asks for it.
+pub async fn dial(uri: &Uri) -> io::Result<Socket> {
+    let stream = timeout(ANSWER, TcpStream::connect((uri.host.as_str(), uri.port))).await??;
+    stream.set_nodelay(true)?;
+    let mut stream = Socket::new(stream)?;
+    if let Some(tls) = &uri.tls {
+        stream = timeout(ANSWER, tls.connector.connect(stream, &tls.server_name)).await?.map_err(io::Error::other)?;
+    }
+    Ok(stream)
+}
+
 /// An open connection with an open channel.
 #[derive(Debug)]
 pub struct Connection {
@@ -39,13 +50,7 @@ pub struct Connection {
 impl Connection {
     /// Connects, logs in, and opens the channel.
     pub async fn open(uri: &Uri) -> io::Result<Self> {
-        let stream = timeout(ANSWER, TcpStream::connect((uri.host.as_str(), uri.port))).await??;
-        stream.set_nodelay(true)?;
-        let mut stream = Socket::new(stream)?;
-        if let Some(tls) = &uri.tls {
-            stream =
-                timeout(ANSWER, tls.connector.connect(stream, &tls.server_name)).await?.map_err(io::Error::other)?;
-        }
+        let stream = dial(uri).await?;
         let mut connection = Connection { stream, inbox: Inbox::new(), frame_max: FRAME_MAX, out: BytesMut::new() };
         connection.out.extend_from_slice(b"AMQP\x00\x00\x09\x01");
         connection.login(uri).await?;

@@ -15,9 +15,10 @@ use super::inbox::Inbox;
 use super::measure::{Latencies, Run};
 use super::publication::STAMP;
 use super::uri::Uri;
+use super::{Protocol, amqp10};
 
 /// How long a consumer waits for more before it acknowledges what it has.
-const IDLE: Duration = Duration::from_millis(20);
+pub const IDLE: Duration = Duration::from_millis(20);
 /// Wait before a broken connection is opened again.
 const REDIAL: Duration = Duration::from_millis(250);
 
@@ -37,10 +38,15 @@ pub struct ConsumerPlan {
 }
 
 /// Runs a consumer until it is stopped.
-pub async fn consume(plan: ConsumerPlan, run: Arc<Run>) {
+pub async fn consume(protocol: Protocol, plan: ConsumerPlan, run: Arc<Run>) {
     let mut latencies = Latencies::new();
     for attempt in 0.. {
-        match session(&plan.uris[attempt % plan.uris.len()], &plan, &run, &mut latencies).await {
+        let uri = &plan.uris[attempt % plan.uris.len()];
+        let result = match protocol {
+            Protocol::Amqp091 => session(uri, &plan, &run, &mut latencies).await,
+            Protocol::Amqp10 => amqp10::consumer::session(uri, &plan, &run, &mut latencies).await,
+        };
+        match result {
             Ok(()) => break,
             Err(error) => run.error("consumer", &error),
         }

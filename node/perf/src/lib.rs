@@ -1,10 +1,11 @@
-//! `warren perf`: a load generator for any AMQP 0-9-1 broker. It shares the machine with what it measures, so it does as
+//! `warren perf`: a load generator for AMQP 0-9-1 and 1.0. It shares the machine with what it measures, so it does as
 //! little as it can per message: frames are laid out once, writes and acknowledgements are batched, and all
 //! connections share one thread unless told otherwise.
 //!
 //! In the open loop (`--rate`) a latency counts from the time at which a message was due, not from when it could be
 //! sent, so that a stalled broker does not hide its own stalls.
 
+pub mod amqp10;
 mod clock;
 mod connection;
 mod consumer;
@@ -32,6 +33,7 @@ use measure::{Run, Snapshot};
 pub use options::Options;
 use options::Plan;
 use publication::Bodies;
+pub use uri::Uri;
 
 /// How often the end of the run is looked for.
 const POLL: Duration = Duration::from_millis(20);
@@ -39,6 +41,15 @@ const POLL: Duration = Duration::from_millis(20);
 const DRAIN: Duration = Duration::from_secs(20);
 /// Consumers that get nothing for this long after the producers' end are done.
 const QUIET: Duration = Duration::from_secs(2);
+
+/// What producers and consumers speak.
+#[derive(Debug, Clone, Copy)]
+pub enum Protocol {
+    /// AMQP 0-9-1.
+    Amqp091,
+    /// AMQP 1.0.
+    Amqp10,
+}
 
 /// Why a run produced no report.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +72,7 @@ pub struct Report {
 }
 
 /// Publishes and consumes as the options say. Blocks until the run ends.
-pub fn run(options: Options) -> Result<Report, Error> {
+pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
     let plan = options.plan().map_err(Error::Usage)?;
     let runtime = match plan.threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
@@ -70,7 +81,7 @@ pub fn run(options: Options) -> Result<Report, Error> {
     let result = runtime.and_then(|runtime| {
         runtime.block_on(async {
             tokio::select! {
-                result = load(&plan) => result,
+                result = load(protocol, &plan) => result,
                 _ = tokio::signal::ctrl_c() => Err(io::Error::new(io::ErrorKind::Interrupted, "interrupted")),
             }
         })
@@ -95,17 +106,17 @@ struct Outcome {
     watched: Vec<process::Usage>,
 }
 
-async fn load(plan: &Plan) -> io::Result<Outcome> {
+async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
     prepare(plan).await?;
     let run = Arc::new(Run::new());
     let bodies = Arc::new(Bodies::new(plan.size));
     let mut consumers = JoinSet::new();
     for consumer in &plan.consumers {
-        consumers.spawn(consumer::consume(consumer.clone(), Arc::clone(&run)));
+        consumers.spawn(consumer::consume(protocol, consumer.clone(), Arc::clone(&run)));
     }
     let mut producers = JoinSet::new();
     for producer in &plan.producers {
-        producers.spawn(producer::produce(producer.clone(), Arc::clone(&bodies), Arc::clone(&run)));
+        producers.spawn(producer::produce(protocol, producer.clone(), Arc::clone(&bodies), Arc::clone(&run)));
     }
     let display = (io::stderr().is_terminal() && !plan.quiet).then(|| {
         let length = plan.duration.map(|duration| plan.warmup + duration);

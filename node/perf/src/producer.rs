@@ -14,13 +14,14 @@ use super::inbox::Inbox;
 use super::measure::{Latencies, Run};
 use super::publication::{Bodies, Publication};
 use super::uri::Uri;
+use super::{Protocol, amqp10};
 
 /// Bytes that are laid out before they are written.
 const BATCH: usize = 64 * 1024;
 /// How often an idle producer looks whether the run is over.
-const IDLE: Duration = Duration::from_millis(50);
+pub const IDLE: Duration = Duration::from_millis(50);
 /// How long confirms are awaited after the last publish.
-const DRAIN: u64 = 10_000_000_000;
+pub const DRAIN: u64 = 10_000_000_000;
 /// Wait before a broken connection is opened again.
 const REDIAL: Duration = Duration::from_millis(250);
 
@@ -48,13 +49,19 @@ pub struct ProducerPlan {
 }
 
 /// Runs a producer until it sent its messages or is stopped, and its confirms came.
-pub async fn produce(plan: ProducerPlan, bodies: Arc<Bodies>, run: Arc<Run>) {
+pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>, run: Arc<Run>) {
     let mut latencies = Latencies::new();
     let mut sent = 0;
     let start = run.clock.now();
     for attempt in 0.. {
         let uri = &plan.uris[attempt % plan.uris.len()];
-        match session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await {
+        let result = match protocol {
+            Protocol::Amqp091 => session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await,
+            Protocol::Amqp10 => {
+                amqp10::producer::session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await
+            }
+        };
+        match result {
             Ok(()) => break,
             Err(error) => run.error("producer", &error),
         }
@@ -68,27 +75,27 @@ pub async fn produce(plan: ProducerPlan, bodies: Arc<Bodies>, run: Arc<Run>) {
 
 /// Unconfirmed messages of a channel, by number: when each was sent, 0 once it is settled out of order.
 #[derive(Debug, Default)]
-struct Window {
-    sent: VecDeque<u64>,
+pub struct Window {
+    pub sent: VecDeque<u64>,
     /// Number of the first one; a channel counts from 1.
-    first: u64,
+    pub first: u64,
     /// Settled ones still in `sent`.
-    holes: usize,
+    pub holes: usize,
 }
 
 impl Window {
-    fn open(&self) -> usize {
+    pub fn open(&self) -> usize {
         self.sent.len() - self.holes
     }
 
     /// How many more may be sent. Confirms that overtake an old one widen the list, but not without end.
-    fn room(&self, window: usize) -> usize {
+    pub fn room(&self, window: usize) -> usize {
         window.saturating_sub(self.open()).min((window * 4).saturating_sub(self.sent.len()))
     }
 
     /// Settles `tag`, with all before it if `multiple`; tells `latency` how many were sent when. Returns how many it
     /// settled.
-    fn settle(&mut self, tag: u64, multiple: bool, mut latency: impl FnMut(u64, u64)) -> u64 {
+    pub fn settle(&mut self, tag: u64, multiple: bool, mut latency: impl FnMut(u64, u64)) -> u64 {
         let mut count = 0;
         if multiple {
             let last = if tag == 0 { u64::MAX } else { tag };

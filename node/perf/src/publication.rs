@@ -35,7 +35,7 @@ impl Bodies {
     }
 
     /// The body of message `number`.
-    fn body(&self, number: u64) -> &[u8] {
+    pub fn body(&self, number: u64) -> &[u8] {
         let at = (number.wrapping_mul(self.size as u64 + 61) % POOL as u64) as usize;
         &self.pool[at..at + self.size]
     }
