@@ -173,7 +173,9 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
         all
     };
     match workload {
-        "queue" | "queue-multi" | "queue-order" => queue(vec![("order", queue_records::order(records, faults))]),
+        "queue" | "queue-multi" | "queue-order" | "amqp10" => {
+            queue(vec![("order", queue_records::order(records, faults))])
+        }
         "rolling" => queue(vec![
             ("order", queue_records::order(records, faults)),
             ("served", run_rules::served_within(ROLLING_LIMIT, "rolling", records, faults)),

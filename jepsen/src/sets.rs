@@ -25,7 +25,7 @@ const LONG_CUTS: &str = "--time-before-partition 3 --partition-duration 16";
 /// Every change goes through these: arguments of `run`. Calm is for runs whose availability is judged.
 const CI: &[(&str, &str)] = &[
     ("--workload queue --nemesis partition-random-halves --nodes 5 --rate 10 --time-limit 50", LONG_CUTS),
-    ("--workload queue-multi --nemesis kill,pause --rate 20 --time-limit 40 --peer-tls", OFTEN),
+    ("--workload queue-multi,amqp10 --nemesis kill,pause --rate 20 --time-limit 40 --peer-tls", OFTEN),
     ("--workload queue --nemesis power-loss-then-pause --rate 20 --time-limit 40", OFTEN),
     ("--workload dead-letter --nemesis partition-leader --rate 20 --time-limit 30 --calm 0", OFTEN),
     ("--workload sac --nemesis kill,partition-random-node --rate 20 --time-limit 50 --calm 20", OFTEN),
@@ -129,6 +129,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("queue", "wipe", ""),
     ("queue-order", "pause-leader", ""),
     ("queue-multi", "kill,pause", ""),
+    ("amqp10", "kill,partition-leader", ""),
     ("dead-letter", "partition-leader", ""),
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),

@@ -1,5 +1,6 @@
 //! What clients do during a run.
 
+mod amqp10;
 mod caller;
 mod classic;
 mod command;
@@ -107,6 +108,7 @@ const ALL: &[(&str, &str, Make)] = &[
     ("disk", "the same with one queue, served again within 15 s when a disk stands still or is full", |options| {
         Arc::new(queue::QueueWorkload::disk(options))
     }),
+    ("amqp10", "publishers and consumers of one quorum queue over AMQP 1.0", |_| Arc::new(amqp10::Amqp10)),
     ("classic", "two durable classic queues, one consumed and one with a backlog", |options| {
         Arc::new(classic::Classic::new(options))
     }),
