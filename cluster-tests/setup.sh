@@ -58,6 +58,11 @@ missing_for() {
       missing_for venv
       have openssl || echo openssl
       have node || echo nodejs
+      # python-qpid-proton is built from source, with TLS only if it finds OpenSSL.
+      have cc || echo gcc
+      have pkg-config || echo pkg-config
+      pkg-config --exists openssl 2>/dev/null || echo libssl-dev
+      python3 -c 'import sysconfig; open(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null || echo python3-dev
       have npm || echo npm ;;
     lint | linters)
       missing_for clients

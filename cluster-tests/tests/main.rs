@@ -1,6 +1,7 @@
 //! One program for all of these, so that the clients they use are compiled and linked once.
 
 mod alarms;
+mod amqp10;
 mod backlog;
 mod boot;
 mod broker_model;

@@ -143,3 +143,10 @@ fn certificates_are_reloaded_and_health_checks_follow() {
     await_log(node, "failed to reload TLS certificates");
     assert_exit(&pki.s_client(port, ""), 0, "renewed");
 }
+
+#[test]
+fn amqp10_shares_the_tls_port_and_logs_in_by_certificate() {
+    let pki = Pki::new();
+    let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
+    Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+}

@@ -1,0 +1,110 @@
+//! AMQP 1.0 with proton, rhea, RabbitMQ's Python client and a frame-level client. Most cases are in
+//! `clients/python/amqp10`.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Cluster, Node, Program, Setup, wait_for, warren_binary};
+
+fn describe(node: &Node) -> Value {
+    let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+    let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
+    let ctl = json!(["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()]);
+    json!({"name": node.name(), "pid": node.pid(), "ctl": ctl})
+}
+
+fn suite(setup: Setup, nodes: usize, modules: &str) {
+    let cluster = setup.line("auth_failure_delay = 10").start(nodes);
+    let described: Value = (0..nodes).map(|index| describe(&cluster[index])).collect();
+    Program::python("amqp10_suite.py")
+        .arg("--ports", cluster.ports())
+        .arg("--nodes", described)
+        .arg("--modules", modules)
+        .pass();
+    for index in 0..nodes {
+        assert!(!cluster[index].log().contains("panicked"), "see {}", cluster[index].log_path().display());
+    }
+}
+
+fn perf(node: &Node, arguments: &str) -> std::process::Output {
+    let uri = format!("amqp://127.0.0.1:{}", node.amqp_port());
+    node.command().arg("perf").args(arguments.split(' ')).args(["--uri", &uri]).output().unwrap()
+}
+
+#[test]
+fn connections_links_and_messages_follow_the_standard() {
+    suite(Setup::new(), 3, "connections,publishing,consuming,messages");
+}
+
+#[test]
+fn clients_manage_the_topology() {
+    suite(Setup::new(), 3, "management,rabbitmq_client");
+}
+
+#[test]
+fn alarms_and_lost_nodes_stall_only_what_they_must() {
+    suite(Setup::new().line("amqp10.management_request_timeout = 3s"), 3, "faults");
+}
+
+#[test]
+fn settings_take_effect() {
+    let lines = [
+        "anonymous_login_user = none",
+        "heartbeat = 4",
+        "max_message_size = 1024",
+        "session_max_per_connection = 2",
+        "link_max_per_session = 8",
+        "amqp10.max_link_credit = 10",
+        "amqp10.max_queue_credit = 4",
+        "amqp10.max_incoming_window = 50",
+        "amqp10.unauthorized_scope = link",
+        "amqp10.forced_close_condition = amqp:internal-error",
+        "deprecated_features.permit.amqp_address_v1 = false",
+    ];
+    suite(lines.into_iter().fold(Setup::new(), Setup::line), 1, "settings");
+}
+
+#[test]
+fn rhea_works_and_reconnects_when_its_node_is_drained() {
+    let cluster = Cluster::start(3);
+    let mut rhea = Program::node("amqp10.js").arg("--ports", cluster.ports()).start();
+    wait_for("the last part of the program", Duration::from_secs(150), || {
+        let waits = cluster[0].log().contains("awaits-drain");
+        (waits || !rhea.is_running()).then_some(())
+    });
+    cluster[0].ctl_ok(&["drain"]);
+    rhea.pass();
+}
+
+#[test]
+fn perf_accounts_for_every_message() {
+    let cluster = Cluster::start(1);
+    for (count, options) in
+        [(20_000, "--queue-type quorum"), (20_000, "--queue-type classic --queues 3"), (50, "--size 300000")]
+    {
+        let output = perf(&cluster[0], &format!("amqp10 --json --duration 60 --messages {count} {options}"));
+        assert!(output.status.success(), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(["published", "confirmed", "consumed"].iter().all(|name| report[name] == count), "{report}");
+    }
+}
+
+#[test]
+fn clients_are_refused_until_the_feature_flag_is_enabled() {
+    let mut cluster = Setup::new().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
+    cluster.start_all();
+    let refused = perf(&cluster[0], "amqp10 --duration 1 --warmup 0");
+    assert!(String::from_utf8_lossy(&refused.stdout).contains("warren_0.2.0"), "{refused:?}");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
+    assert!(perf(&cluster[0], "amqp10 --messages 10").status.success());
+}
+
+#[test]
+fn the_programs_of_the_manual_run() {
+    let cluster = Cluster::start(1);
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/amqp10.md")).unwrap();
+    let page = page.replace("5672", &cluster[0].amqp_port().to_string());
+    let programs = page.split("```python\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    assert_eq!(programs.map(Program::paste).collect::<String>(), "ACCEPTED\nhello 0\n");
+}
