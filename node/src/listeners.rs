@@ -69,7 +69,7 @@ impl ClientListeners {
         let mut services = vec![Service {
             addresses: listeners.amqp(),
             protocol: "amqp",
-            purpose: "AMQP 0-9-1",
+            purpose: "AMQP 0-9-1 and AMQP 1.0",
             options: plain.clone(),
             handler: amqp.clone(),
         }];
@@ -77,7 +77,7 @@ impl ClientListeners {
             services.push(Service {
                 addresses: listeners.ssl.clone(),
                 protocol: "amqp/ssl",
-                purpose: "AMQP 0-9-1 over TLS",
+                purpose: "AMQP 0-9-1 and AMQP 1.0 over TLS",
                 options: ListenerOptions { tls: Some(tls.clone()), ..plain },
                 handler: amqp,
             });
