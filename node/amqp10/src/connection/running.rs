@@ -218,7 +218,7 @@ impl Running {
         !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size
     }
 
-    /// Applies changes of the user, the virtual host, permissions and queues. One atomic load if there are none.
+    /// Applies changes of the user, the virtual host and the permissions. One atomic load if there are none.
     fn check_access(&mut self) -> Result<(), End> {
         let projections = self.cx.broker.metadata().projections();
         if projections.generation() == self.generation {
@@ -234,7 +234,9 @@ impl Running {
         let permission = view.permission(vhost, user).cloned();
         let changed = permission.as_ref().map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
         (self.generation, self.permission) = (view.generation(), permission);
-        self.with_all(|session, io| session.check_links(changed, io));
+        if changed {
+            self.with_all(|session, io| session.check_links(changed, io));
+        }
         Ok(())
     }
 

@@ -73,7 +73,10 @@ impl Session {
         let broker = &self.cx.broker;
         match link {
             Link::Incoming(link) => match &link.destination {
-                Destination::Queue(queue) if !broker.metadata().has_queue(queue.group) => Err(deleted(queue)),
+                // A client that deletes the queue gets its response first: some raise an error at the detach.
+                Destination::Queue(queue) if self.operations == 0 && !broker.metadata().has_queue(queue.group) => {
+                    Err(deleted(queue))
+                }
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {
