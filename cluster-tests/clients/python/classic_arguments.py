@@ -3,7 +3,6 @@
 import time
 
 import pika
-
 import scenario
 
 
