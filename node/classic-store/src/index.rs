@@ -81,6 +81,8 @@ pub(crate) struct Usage {
 pub(crate) struct Index {
     queues: FxHashMap<GroupId, Blocks>,
     bodies: FxHashMap<BodyId, Body>,
+    /// For a block that compaction has copied, its earlier places in segments that still exist.
+    originals: FxHashMap<Location, Vec<Location>>,
     pub cache: Cache,
     pub segments: BTreeMap<SegmentId, Usage>,
     /// Not written yet.
@@ -207,6 +209,11 @@ impl Index {
                     new.live = block.live;
                     let old = std::mem::replace(block, new);
                     self.account(old.location, old.live_bytes(), 0);
+                    if old.location.is_on_disk() {
+                        let mut originals = self.originals.remove(&old.location).unwrap_or_default();
+                        originals.push(old.location);
+                        self.originals.insert(location, originals);
+                    }
                 }
                 if new.live != header.present {
                     self.account(location, location.len.into(), new.live_bytes());
@@ -216,14 +223,32 @@ impl Index {
         }
     }
 
-    /// Has the writer record what is left of a block.
+    /// Has the writer record what is left of a block, wherever recovery may find it.
     pub fn note_removal(&mut self, block: &Block) {
-        let Location { segment, offset, .. } = block.location;
-        if block.durable && block.location.is_on_disk() {
+        if !block.durable || !block.location.is_on_disk() {
+            return;
+        }
+        let originals = self.originals.get(&block.location).into_iter().flatten();
+        for &Location { segment, offset, .. } in originals.chain([&block.location]) {
             self.removals.pop_if(|last| (last.segment, last.offset) == (segment, offset));
             self.removals.push(Removal { segment, offset, live: block.live });
             self.has_garbage = true;
         }
+    }
+
+    /// Forgets the segments in which nothing is live, and returns them for deletion.
+    pub fn take_dead_segments(&mut self, active: Option<SegmentId>) -> Vec<SegmentId> {
+        let dead = self.segments.extract_if(.., |segment, usage| usage.live == 0 && Some(*segment) != active);
+        let dead: Vec<SegmentId> = dead.map(|(segment, _)| segment).collect();
+        if !dead.is_empty() {
+            self.removals.retain(|removal| self.segments.contains_key(&removal.segment));
+            self.originals.retain(|_, places| {
+                places.retain(|place| self.segments.contains_key(&place.segment));
+                !places.is_empty()
+            });
+            self.originals.shrink_to_fit();
+        }
+        dead
     }
 
     /// The live bytes of the frame at `location` changed.

@@ -20,7 +20,7 @@ const FRAME_HEADER: usize = 12;
 const WRITE_BUFFER: usize = 256 << 10;
 
 /// Where a frame is on disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Location {
     /// 0 while the record is in memory only.
     pub segment: SegmentId,

@@ -250,6 +250,23 @@ fn a_crash_between_copying_and_deleting_a_segment_leaves_each_message_once() {
 }
 
 #[test]
+fn a_copied_message_stays_removed_although_its_old_segment_remains() {
+    let mut f = Fixture::new(StoreConfig { compaction_delay: Duration::ZERO, ..plain() });
+    f.append(1, 1, 4, true);
+    f.append(2, 64, 400, true);
+    let mut f = f.restart();
+    // The first record cannot be copied.
+    edit(&first(&f.directory, "seg"), |data| data[9] ^= 1);
+    let before = f.store.stats().disk_bytes;
+    f.remove(2, |position| position > 0);
+    while f.store.stats().disk_bytes == before {
+        f.flush();
+    }
+    f.remove(2, |_| true);
+    assert_eq!(Vec::from_iter(f.restart().model.into_keys()), [(1, 0)]);
+}
+
+#[test]
 fn a_tail_torn_anywhere_costs_the_last_record_alone() {
     let (f, frame) = three_blocks();
     for lost in 1..frame {

@@ -115,10 +115,8 @@ impl Writer {
     fn take_garbage(&mut self, index: &mut Index) -> Garbage {
         (self.collect_at, index.has_garbage) = (None, false);
         let (active, config) = (self.active.as_ref().map(|active| active.id), &self.shared.config);
-        let dead = index.segments.extract_if(.., |segment, usage| usage.live == 0 && Some(*segment) != active);
-        let segments = dead.map(|(segment, _)| segment).collect();
-        let mut removals = std::mem::take(&mut index.removals);
-        removals.retain(|removal| index.segments.contains_key(&removal.segment));
+        let segments = index.take_dead_segments(active);
+        let removals = std::mem::take(&mut index.removals);
         let small = u64::from(config.segment_bytes / SMALL_SEGMENT);
         let worthwhile = index.segments.iter().filter(|(id, usage)| Some(**id) != active || usage.total > small);
         self.compaction.observe(worthwhile.map(|(id, usage)| (*id, *usage)), config.compaction_delay);
@@ -198,10 +196,6 @@ impl Writer {
     }
 
     fn close(mut self) -> Result<()> {
-        // Removals of a copied block are noted at the copy alone, so the original must not stay.
-        while self.compaction.is_running() {
-            self.compact()?;
-        }
         self.seal()?;
         let shared = Arc::clone(&self.shared);
         let garbage = self.take_garbage(&mut shared.state.lock().index);
