@@ -137,8 +137,8 @@ impl ClassicHost {
         }
     }
 
-    /// Until its record is deleted, the queue keeps nothing and takes no consumers. Publishes are confirmed, as they
-    /// are when a queue is deleted meanwhile.
+    /// Until its record is deleted, the queue takes no consumers, and a transient one keeps nothing. Publishes are
+    /// confirmed, as they are when a queue is deleted meanwhile.
     pub(crate) fn retire(&self, group: GroupId) {
         if let Some(queue) = self.get(group) {
             queue.update(|state, _| state.retire());

@@ -23,7 +23,7 @@ const LONG_QUEUE: u64 = 10_000;
 pub(super) enum Phase {
     #[default]
     Running,
-    /// Its record is about to be deleted; nothing can revive it.
+    /// Its record is about to be deleted; no declare or consumer revives it.
     Retired,
     /// Only pending dead letters and deliveries keep it.
     Deleted,
@@ -52,9 +52,6 @@ impl State {
 
     /// Does what follows from the last operation, as far as the machine goes.
     pub fn advance(&mut self, now_ms: u64) {
-        if self.phase != Phase::Running {
-            self.machine.purge();
-        }
         self.machine.advance(now_ms, &mut self.events);
         while self.machine.work_owed() {
             self.machine.advance(now_ms, &mut self.events);
@@ -99,6 +96,10 @@ impl ClassicQueue {
 
     /// Advances the machine and carries out what it asks for.
     pub fn follow_up(self: &Arc<Self>, state: &mut State, now_ms: u64) {
+        // A durable queue outlives its retirement if the node restarts before the record is deleted.
+        if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.record.durable {
+            state.machine.purge();
+        }
         state.advance(now_ms);
         let mut unused = state.machine.expires_at().is_some_and(|due_ms| due_ms <= now_ms);
         let mut bodies = self.bodies();
@@ -120,7 +121,6 @@ impl ClassicQueue {
         }
         if unused && state.phase == Phase::Running {
             state.retire();
-            state.machine.purge();
             let _ = self.cx.abandoned.send(self.record.group);
         }
         self.remove_content(state);
