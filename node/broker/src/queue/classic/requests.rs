@@ -43,9 +43,11 @@ impl ClassicQueue {
                 }
                 QueueItem::Stat { correlation, renew } => {
                     let mut stats = stats(&state.machine);
-                    if renew {
+                    // Without the flag, a declare through another node looks like a listing.
+                    if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
                         state.machine.renew(now_ms);
-                    } else {
+                    }
+                    if !renew {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
                     }
                     self.send(session, QueueEvent::Stats { correlation, stats });
