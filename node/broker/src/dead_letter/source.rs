@@ -19,6 +19,8 @@ use crate::queue_rpc::router::QueueRouter;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Messages that are read at a time.
 const CHUNK: usize = 256;
+/// Reads of a classic queue's store before an I/O error counts as permanent. The store pauses after each failure.
+const STORE_ATTEMPTS: usize = 60;
 /// Cycles that are remembered as told.
 const MAX_TOLD: usize = 1024;
 
@@ -63,6 +65,14 @@ impl Source {
         if chunk.iter().any(|message| message.body.needs_read()) {
             let (entries, group) = (self.router.entry_reader(), self.group);
             let loading = tokio::task::spawn_blocking(move || {
+                for _ in 1..STORE_ATTEMPTS {
+                    let mut loaded = chunk.clone();
+                    load_bodies(group, &mut loaded, &entries);
+                    let mut bodies = chunk.iter().zip(&loaded).map(|(before, after)| (&before.body, &after.body));
+                    if !bodies.any(|pair| matches!(pair, (Body::InStore(..), Body::Unreadable))) {
+                        return loaded;
+                    }
+                }
                 load_bodies(group, &mut chunk, &entries);
                 chunk
             });
