@@ -74,7 +74,7 @@ fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or
 fn a_torn_tail_and_a_corrupt_record_are_logged_and_cost_no_other_message() {
     let mut cluster = Cluster::start(1);
     let client = Client::of(&cluster[0]);
-    for queue in ["corrupt", "intact", "torn"] {
+    for queue in ["corrupt", "polled", "intact", "torn"] {
         client.declare(queue, &[]);
         (1..4).for_each(|n| client.publish(("", queue), n..n + 1, 400, PERSISTENT));
     }
@@ -84,14 +84,17 @@ fn a_torn_tail_and_a_corrupt_record_are_logged_and_cost_no_other_message() {
     fs::write(segment, &data[..data.len() - 7]).unwrap();
     cluster.restart(0);
     let mut data = fs::read(segment).unwrap();
-    let second = data.windows(400).position(|bytes| bytes == body(2, 400)).unwrap();
-    data[second + 9] ^= 1;
+    for _ in ["corrupt", "polled"] {
+        let second = data.windows(400).position(|bytes| bytes == body(2, 400)).unwrap();
+        data[second + 9] ^= 1;
+    }
     fs::write(segment, data).unwrap();
 
     let client = Client::of(&cluster[0]);
     client.expect("torn", 1..3);
     client.expect("intact", 1..4);
     client.expect("corrupt", [1, 3]);
+    assert_eq!([(); 2].map(|()| number(&client.get("polled"))), [1, 3]);
     for line in ["truncated the torn tail", "dropped corrupt messages"] {
         wait_for(line, LIMIT, || cluster[0].log().contains(line).then_some(()));
     }

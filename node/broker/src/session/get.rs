@@ -22,23 +22,27 @@ impl Session {
         no_ack: bool,
     ) -> Result<Option<(Delivered, u64)>, BrokerError> {
         self.flush();
-        self.next_correlation += 1;
-        // A tag of its own for each get, so that asking again after a leader change gives the same message.
-        let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
-        let default_timeout_ms = self.broker.settings.consumer_timeout_ms;
-        let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
-        let (key, message, ready) = match self.broker.call_queue(self.me, target, request).await? {
-            QueueReply::Got { key, message, ready } => (key, message, ready),
-            QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),
-            QueueReply::Empty => return Ok(None),
-            QueueReply::SingleActive => {
-                return Err(BrokerError::ResourceLocked(format!(
-                    "cannot obtain access to locked queue '{}' in vhost '{}'. basic.get operations are not supported by \
+        let (tag, key, message, ready) = loop {
+            self.next_correlation += 1;
+            // A tag of its own for each get, so that asking again after a leader change gives the same message.
+            let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
+            let default_timeout_ms = self.broker.settings.consumer_timeout_ms;
+            let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
+            match self.broker.call_queue(self.me, target, request).await? {
+                // It was corrupt, and the queue has dropped it.
+                QueueReply::Got { message: Delivery { body: Body::Gone, .. }, .. } => continue,
+                QueueReply::Got { key, message, ready } => break (tag, key, message, ready),
+                QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),
+                QueueReply::Empty => return Ok(None),
+                QueueReply::SingleActive => {
+                    return Err(BrokerError::ResourceLocked(format!(
+                        "cannot obtain access to locked queue '{}' in vhost '{}'. basic.get operations are not supported by \
                      quorum queues with single active consumer",
-                    target.name, target.vhost
-                )));
+                        target.name, target.vhost
+                    )));
+                }
+                other => return Err(unexpected(&other)),
             }
-            other => return Err(unexpected(&other)),
         };
         let Body::Here(container) = message.body else {
             return Err(BrokerError::Internal("the message could not be read".into()));
