@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::config::Config;
 use super::entry::{Entry, Packed};
 use super::event::{Event, Events};
+use super::messages::Tally;
 use super::state::Machine;
 use crate::msg_ids::MsgIds;
 use crate::quorum::DeadReason;
@@ -15,6 +16,7 @@ pub(super) struct Departures {
     pub removed: MsgIds,
     /// To be dead-lettered, in order. They wait as cheaply as ready messages, so a slow target loses none.
     pub dead: Packed,
+    tally: Tally,
     /// The reasons of `dead`, in runs.
     reasons: VecDeque<(DeadReason, u64)>,
 }
@@ -30,6 +32,7 @@ impl Departures {
             }
             return;
         }
+        self.tally.count(1, &entry);
         self.dead.push(entry);
         match self.reasons.back_mut() {
             Some((last, count)) if *last == reason => *count += 1,
@@ -44,18 +47,18 @@ impl Machine {
         std::mem::take(&mut self.departures.removed)
     }
 
-    /// Whether messages wait to be dead-lettered.
-    pub fn has_dead_letters(&self) -> bool {
-        self.departures.dead.front().is_some()
+    /// The messages that wait to be dead-lettered, and the bytes of their bodies.
+    pub fn dead_letters(&self) -> (u64, u64) {
+        (self.departures.tally.messages, self.departures.tally.bytes)
     }
 
     /// The next messages to dead-letter: of one reason, for as long as they `fit`. The host removes their content.
     pub fn take_dead_letters(&mut self, mut fit: impl FnMut(&Entry) -> bool) -> Option<(DeadReason, Vec<Entry>)> {
-        let Departures { dead, reasons, .. } = &mut self.departures;
+        let Departures { dead, reasons, tally, .. } = &mut self.departures;
         let (reason, mut left) = reasons.pop_front()?;
         let mut entries = Vec::new();
         while left > 0 && dead.front().is_some_and(&mut fit) {
-            entries.extend(dead.pop());
+            entries.extend(dead.pop().inspect(|entry| tally.count(-1, entry)));
             left -= 1;
         }
         if left > 0 {

@@ -103,7 +103,8 @@ fn drop_head_counts_ready_bytes_and_takes_an_oversized_message_too() {
     for size in [50, 6, 4, 1] {
         h.publish(size, None, None);
     }
-    assert_eq!(h.dead(), [(MaxLen, 1)]);
+    assert_eq!(h.machine.dead_letters(), (1, 6));
+    assert_eq!((h.dead(), h.machine.dead_letters()), (vec![(MaxLen, 1)], (0, 0)));
     h.publish(11, None, None);
     h.act(|m, _, fx| m.reject(&key.into(), &0.into(), true, fx));
     assert_eq!(h.dead(), [(MaxLen, 2), (MaxLen, 3), (MaxLen, 4), (Rejected, 0)]);

@@ -1,7 +1,7 @@
 //! Getting messages, with their content, to consumers and to the dead-letter exchange.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use warren_classic_store::{Reader, StoreError};
 use warren_proto::ids::Reference;
@@ -16,6 +16,8 @@ use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEv
 const EAGER_BYTES: usize = 2 << 20;
 /// Bytes of messages that are being dead-lettered at a time.
 const DEAD_LETTER_BYTES: usize = 1 << 20;
+/// How long dead-lettering goes on at shutdown. What is under way by then still has time to be confirmed.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed read: the session asks again at once.
 const READ_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -69,8 +71,12 @@ impl ClassicQueue {
 
     /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until they are published.
     pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State, bodies: &mut Bodies<'_>) {
-        while state.machine.has_dead_letters() && state.dead_lettering.is_empty() && !self.cx.dead_letters.is_stopping()
-        {
+        while state.machine.dead_letters().0 > 0 && state.dead_lettering.is_empty() {
+            if self.cx.dead_letters.is_stopping()
+                && state.stopping_since.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_GRACE
+            {
+                return;
+            }
             let mut room = Room::new(DEAD_LETTER_BYTES);
             let Some((reason, entries)) = state.machine.take_dead_letters(|entry| room.take(entry.size())) else {
                 return;

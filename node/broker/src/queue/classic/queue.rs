@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -42,6 +42,8 @@ pub(super) struct State {
     pub outlet: Outlet,
     /// The positions that the outlet is dead-lettering.
     pub dead_lettering: MsgIds,
+    /// When dead letters first met the node's shutdown.
+    pub stopping_since: Option<Instant>,
     timer: Option<Timer>,
 }
 
@@ -173,6 +175,10 @@ impl ClassicQueue {
     pub fn close(&self) -> MsgIds {
         let mut state = self.state.lock();
         state.phase = Phase::Closed;
+        if let (count @ 1.., _) = state.machine.dead_letters() {
+            let (queue, vhost) = (&*self.record.name, &*self.record.vhost);
+            tracing::warn!(queue, vhost, count, "stopping with pending dead letters; persistent ones are requeued");
+        }
         let mut delivered = std::mem::take(&mut state.dead_lettering);
         state.machine.delivered_positions().for_each(|position| delivered.push(position));
         delivered

@@ -21,7 +21,10 @@ pub(super) fn stats(machine: &Machine) -> QueueStats {
         user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
     });
     let (transient, transient_bytes) = machine.transient();
+    let (dead, dead_bytes) = machine.dead_letters();
     QueueStats {
+        dead,
+        dead_bytes,
         transient,
         transient_bytes,
         ready: overview.ready,
