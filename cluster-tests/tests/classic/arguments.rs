@@ -29,6 +29,8 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
     let client = Client::of(node);
     client.publish(("", "mail"), 0..5, 4, PERSISTENT);
     client.expect("mail", 3..5);
+    let dropped = r#"maxlen_total{queue_type="rabbit_classic_queue",dead_letter_strategy="disabled"} 3"#;
+    assert!(node.ctl_ok(&["metrics"]).contains(dropped));
 
     client.declare("dead", &[]);
     client.bind("dead", "amq.fanout");

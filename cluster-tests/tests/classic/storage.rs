@@ -129,6 +129,8 @@ fn a_transient_backlog_waits_on_disk() {
     let before = resident();
     client.publish(("", "q"), 0..COUNT, 50_000, TRANSIENT);
     assert!(resident() - before < 150.0, "400 MB of messages: from {before} MB to {} MB", resident());
+    let row = &cluster[0].ctl_rows(&["list_queues", "messages_persistent", "messages_ram"]).unwrap()[0];
+    assert!(row["messages_persistent"] == 0 && (1..1000).contains(&row["messages_ram"].as_u64().unwrap()), "{row}");
     client.expect("q", 0..COUNT);
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
+use warren_metastore::records::QueueKind;
 use warren_raft::log_store::StoreFigures;
 use warren_raft::runtime::HostFigures;
 use warren_raft::transport::Lane;
@@ -131,20 +132,25 @@ fn alarms(page: &mut Page, broker: &Broker) {
     }
 }
 
-/// Messages that left quorum queues unconsumed, under RabbitMQ's names.
+/// Messages that left queues unconsumed, under RabbitMQ's names.
 fn dead_letters(page: &mut Page, broker: &Broker) {
     let dead = broker.dead_letters();
-    let labels = |strategy: &str| format!("{{queue_type=\"rabbit_quorum_queue\",dead_letter_strategy=\"{strategy}\"}}");
+    let labels = |kind: QueueKind, strategy: Treatment| {
+        format!("{{queue_type=\"rabbit_{}_queue\",dead_letter_strategy=\"{}\"}}", kind.name(), strategy.name())
+    };
     for reason in REASONS {
         let name = format!("rabbitmq_global_messages_dead_lettered_{}_total", reason.name());
-        let of_reason = dead.counts().filter(|(other, ..)| *other == reason);
-        let samples: Vec<_> = of_reason.map(|(_, treatment, count)| (labels(treatment.name()), count)).collect();
+        let mut samples = Vec::new();
+        for kind in [QueueKind::Quorum, QueueKind::Classic] {
+            let of_reason = dead.counts(kind).filter(|(other, ..)| *other == reason);
+            samples.extend(of_reason.map(|(_, treatment, count)| (labels(kind, treatment), count)));
+        }
         page.family(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
     }
     page.family(
         "rabbitmq_global_messages_dead_lettered_confirmed_total",
         "Dead-lettered messages that all of their targets have confirmed.",
-        [(labels(Treatment::AtLeastOnce.name()), dead.confirmed())],
+        [(labels(QueueKind::Quorum, Treatment::AtLeastOnce), dead.confirmed())],
     );
     let drops = dead.drops().counts().map(|(cause, count)| (format!("{{cause=\"{cause}\"}}"), count));
     page.family("warren_dead_letters_dropped_total", "Dead-lettered messages that were dropped, by cause.", drops);

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::DeadReason;
 
@@ -73,11 +74,15 @@ impl Treatment {
 pub const REASONS: [DeadReason; 4] =
     [DeadReason::Rejected, DeadReason::DeliveryLimit, DeadReason::Expired, DeadReason::MaxLen];
 
+/// Dead letters by reason and treatment.
+type Counts = [[AtomicU64; 3]; 4];
+
 /// What the queues of this node share for their dead letters.
 pub struct DeadLetters {
     runtime: tokio::runtime::Handle,
     router: OnceLock<Weak<QueueRouter>>,
-    counts: [[AtomicU64; 3]; 4],
+    classic_counts: Counts,
+    quorum_counts: Counts,
     confirmed: AtomicU64,
     drops: Drops,
     phase: watch::Sender<Phase>,
@@ -111,7 +116,8 @@ impl DeadLetters {
         DeadLetters {
             runtime,
             router: OnceLock::new(),
-            counts: Default::default(),
+            classic_counts: Counts::default(),
+            quorum_counts: Counts::default(),
             confirmed: AtomicU64::new(0),
             drops: Drops::default(),
             phase: watch::Sender::new(Phase::Booting),
@@ -196,16 +202,23 @@ impl DeadLetters {
         self.workers.lock().get(&group).copied().unwrap_or(0)
     }
 
+    fn counts_of(&self, kind: QueueKind) -> &Counts {
+        match kind {
+            QueueKind::Classic => &self.classic_counts,
+            QueueKind::Quorum => &self.quorum_counts,
+        }
+    }
+
     /// Counts messages that died.
-    pub fn count(&self, reason: DeadReason, treatment: Treatment, count: u64) {
-        self.counts[reason as usize][treatment as usize].fetch_add(count, Ordering::Relaxed);
+    pub fn count(&self, kind: QueueKind, reason: DeadReason, treatment: Treatment, count: u64) {
+        self.counts_of(kind)[reason as usize][treatment as usize].fetch_add(count, Ordering::Relaxed);
     }
 
     /// Messages that died in queues led by this node since it started, by reason and treatment.
-    pub fn counts(&self) -> impl Iterator<Item = (DeadReason, Treatment, u64)> + '_ {
+    pub fn counts(&self, kind: QueueKind) -> impl Iterator<Item = (DeadReason, Treatment, u64)> + '_ {
         REASONS.into_iter().flat_map(move |reason| {
             Treatment::ALL.into_iter().map(move |treatment| {
-                (reason, treatment, self.counts[reason as usize][treatment as usize].load(Ordering::Relaxed))
+                (reason, treatment, self.counts_of(kind)[reason as usize][treatment as usize].load(Ordering::Relaxed))
             })
         })
     }

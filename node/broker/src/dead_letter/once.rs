@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
-use warren_metastore::records::{Queue, Stored};
+use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DeadLetter, DeadReason};
 
@@ -97,7 +97,7 @@ impl Outlet {
         let count = messages.len();
         if self.waiting.load(Ordering::Relaxed) >= FULL {
             shared.dropped(group, DropCause::Overload, count);
-            shared.count(reason, Treatment::Disabled, count as u64);
+            shared.count(QueueKind::Quorum, reason, Treatment::Disabled, count as u64);
             return;
         }
         let pinned = pins.pin(indexes);
@@ -155,12 +155,18 @@ async fn run(
     }
     posts.close();
     while let Some(post) = posts.recv().await {
-        unreadable(&shared, group, post.reason, post.messages.len());
+        unreadable(
+            &shared,
+            group,
+            record.as_ref().map_or(QueueKind::Quorum, |record| record.kind),
+            post.reason,
+            post.messages.len(),
+        );
     }
 }
 
-fn unreadable(shared: &DeadLetters, group: GroupId, reason: DeadReason, count: usize) {
-    shared.count(reason, Treatment::Disabled, count as u64);
+fn unreadable(shared: &DeadLetters, group: GroupId, kind: QueueKind, reason: DeadReason, count: usize) {
+    shared.count(kind, reason, Treatment::Disabled, count as u64);
     shared.dropped(group, DropCause::Unreadable, count);
 }
 
@@ -237,14 +243,14 @@ impl Task<'_> {
                 }
                 let treatment =
                     if outcome == Err(DropCause::NoExchange) { Treatment::Disabled } else { Treatment::AtMostOnce };
-                self.shared.count(reason, treatment, 1);
+                self.shared.count(self.source.kind, reason, treatment, 1);
                 if let Err(cause) = outcome {
                     self.shared.dropped(self.source.group, cause, 1);
                 }
             }
             self.session.flush();
         }
-        unreadable(self.shared, self.source.group, reason, unread);
+        unreadable(self.shared, self.source.group, self.source.kind, reason, unread);
         published();
         drop(waiting);
     }

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use warren_metastore::projections::Routed;
-use warren_metastore::records::Queue;
+use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
@@ -27,6 +27,7 @@ const MAX_TOLD: usize = 1024;
 pub(super) struct Source {
     pub router: Arc<QueueRouter>,
     pub group: GroupId,
+    pub kind: QueueKind,
     pub vhost: Arc<str>,
     pub name: Arc<str>,
     told: FxHashSet<Arc<str>>,
@@ -50,7 +51,7 @@ impl Source {
     /// For a queue that may be gone.
     pub fn of(router: Arc<QueueRouter>, queue: &Queue) -> Self {
         let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
-        Source { router, group: queue.group, vhost, name, told: FxHashSet::default() }
+        Source { router, group: queue.group, kind: queue.kind, vhost, name, told: FxHashSet::default() }
     }
 
     /// Reads the bodies of the first of `messages`, as many as are to be in memory at a time. `None` if that went wrong.

@@ -84,7 +84,7 @@ impl ClassicQueue {
             let positions = entries.iter().map(|entry| entry.position).collect();
             let Some(to) = &state.machine.config().dead_letter else {
                 // The policy was cleared while they waited.
-                self.cx.dead_letters.count(reason, Treatment::Disabled, entries.len() as u64);
+                self.cx.dead_letters.count(self.record.kind, reason, Treatment::Disabled, entries.len() as u64);
                 self.cx.store.remove(self.record.group, &positions);
                 continue;
             };

@@ -110,7 +110,9 @@ impl ClassicQueue {
                 Event::Deliver(deliver) => self.deliver(deliver, &mut bodies),
                 Event::Monitor(session) => _ = state.sessions.insert(session),
                 Event::Demonitor(session) => _ = state.sessions.remove(&session),
-                Event::Dropped { reason, count } => self.cx.dead_letters.count(reason, Treatment::Disabled, count),
+                Event::Dropped { reason, count } => {
+                    self.cx.dead_letters.count(self.record.kind, reason, Treatment::Disabled, count)
+                }
                 Event::TimedOut { consumer, key, ids, dequeue } => {
                     let event = QueueEvent::Released { tag: consumer.tag, key: Reference(key.0), ids, dequeue };
                     self.send(consumer.session, event);

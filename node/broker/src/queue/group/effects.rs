@@ -1,5 +1,6 @@
 //! Carries out the queue machine's effects.
 
+use warren_metastore::records::QueueKind;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::quorum::{DeadReason, Delivered, Effect, MV3};
@@ -65,7 +66,7 @@ impl QuorumMachine {
     }
 
     pub(super) fn count_dead(&self, reason: DeadReason, treatment: Treatment, count: u64) {
-        self.context.dead_letters.count(reason, treatment, count);
+        self.context.dead_letters.count(QueueKind::Quorum, reason, treatment, count);
     }
 
     /// Has dead messages published where the configuration says.
