@@ -171,8 +171,8 @@ fn checks_and_facts_of_a_node_are_told() {
     }
     assert!(fails(node, &["check_protocol_listener", "mqtt"], 69).contains("amqp"));
     assert!(node.ctl_ok(&["check_port_connectivity"]).contains(&port));
-    // An address where nobody listens: from the range that is kept for documents.
-    fails(node, &["check_port_connectivity", "--address", "192.0.2.1", "-t", "1"], 69);
+    // The node listens on 127.0.0.1 only.
+    fails(node, &["check_port_connectivity", "--address", "127.0.0.2", "-t", "1"], 69);
     assert!(node.ctl_ok(&["check_virtual_hosts"]).contains("All virtual hosts"));
     let log = node.ctl_ok(&["-s", "log_location"]);
     assert!(std::path::Path::new(log.trim()).is_file(), "{log}");
