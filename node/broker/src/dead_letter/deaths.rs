@@ -284,6 +284,7 @@ mod tests {
     fn what_a_client_says_of_deaths_is_not_believed() {
         let claimed = Death {
             count: 9,
+            times_ms: [1000; 2],
             reason: Bytes::from_static(b"expired"),
             queue: Bytes::from_static(b"b"),
             time: FieldValue::Timestamp(1),
