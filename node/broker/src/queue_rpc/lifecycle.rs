@@ -25,7 +25,7 @@ impl QueueRouter {
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew })
             .await;
         match reply.map(|reply| reply.event) {
-            Ok(QueueEvent::Stats { stats, .. }) => Ok(Some(stats)),
+            Ok(QueueEvent::Stats { stats, .. }) => Ok(Some(*stats)),
             Ok(QueueEvent::Replied { reply: QueueReply::NotFound, .. }) => Ok(None),
             Ok(other) => Err(unexpected(&other)),
             Err(_) if !self.metadata.has_queue(target.group) => Ok(None),

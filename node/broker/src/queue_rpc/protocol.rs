@@ -409,7 +409,7 @@ pub enum QueueEvent {
         /// The session's number for the question.
         correlation: u64,
         /// The figures.
-        stats: QueueStats,
+        stats: Box<QueueStats>,
     },
 }
 

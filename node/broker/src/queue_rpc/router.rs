@@ -160,7 +160,7 @@ impl QueueRouter {
         let answer =
             self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation, renew: false }).await?;
         match answer.event {
-            QueueEvent::Stats { stats, .. } => Ok(stats),
+            QueueEvent::Stats { stats, .. } => Ok(*stats),
             other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
         }
     }

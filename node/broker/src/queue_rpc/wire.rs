@@ -229,7 +229,7 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
         Kind::Eol(_) => QueueEvent::Eol,
         Kind::Stats(s) => QueueEvent::Stats {
             correlation: s.correlation,
-            stats: QueueStats {
+            stats: Box::new(QueueStats {
                 ready: s.ready,
                 unacknowledged: s.unacknowledged,
                 ready_bytes: s.ready_bytes,
@@ -267,7 +267,7 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                         })
                     })
                     .collect::<Result<_, WireError>>()?,
-            },
+            }),
         },
     };
     Ok(ToSession { session: session_ref(to.session)?, group: GroupId(to.group), leader: NodeId(to.leader), event })

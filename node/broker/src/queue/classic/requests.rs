@@ -50,7 +50,7 @@ impl ClassicQueue {
                     if !renew {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
                     }
-                    self.send(session, QueueEvent::Stats { correlation, stats });
+                    self.send(session, QueueEvent::Stats { correlation, stats: Box::new(stats) });
                 }
                 QueueItem::Redeliver { tag, from_msg_id } => {
                     self.redeliver(&state.machine, ConsumerId { session, tag }, from_msg_id);

@@ -102,7 +102,7 @@ impl QuorumMachine {
                 self.append_awaited(&Command::Renew, (from, correlation), Awaits::Stats, out, cx);
             }
             QueueItem::Stat { correlation, .. } => {
-                self.say(from, cx, QueueEvent::Stats { correlation, stats: self.stats() });
+                self.say(from, cx, QueueEvent::Stats { correlation, stats: Box::new(self.stats()) });
             }
             QueueItem::Redeliver { tag, from_msg_id } => self.redeliver(from, tag, from_msg_id, cx),
             QueueItem::Ended => {
