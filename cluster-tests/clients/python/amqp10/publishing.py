@@ -104,8 +104,9 @@ def test_outcomes_are_ranges_and_all_counters_wrap(case):
             frame, frames = raw.expect("disposition"), frames + 1
             equal(frame.state.kind, "accepted")
             covered += sent[sent.index(frame.first) : sent.index(frame.first if frame.last is None else frame.last) + 1]
-        flow = raw.expect("flow", handle=link)
-    equal((covered, flow.count, flow.next_in), (sent, 250, 250))
+        assert raw.expect("flow", handle=link).credit >= 170
+    raw.flow(handle=link, echo=True)
+    equal((covered, raw.expect("flow", count=250).next_in), (sent, 250))
     assert frames < 50, frames
 
 
