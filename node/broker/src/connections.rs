@@ -198,6 +198,10 @@ impl Connection {
 /// See the module's head.
 #[derive(Debug, Default)]
 pub struct Connections {
+    /// SASL exchanges of AMQP 1.0 clients that failed.
+    pub amqp10_login_failures: AtomicU64,
+    /// Direct replies that AMQP 1.0 requesters had no credit or window for.
+    pub amqp10_replies_dropped: AtomicU64,
     next: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
 }

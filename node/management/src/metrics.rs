@@ -1,6 +1,7 @@
 //! This node's metrics in Prometheus' text format.
 
 use std::fmt::Write as _;
+use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
@@ -98,6 +99,7 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
     dead_letters(&mut page, broker);
     classic_store(&mut page, broker);
+    amqp10(&mut page, broker);
     alarms(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();
     page.family("rabbitmq_process_resident_memory_bytes", "Memory of the process.", one(resident));
@@ -161,6 +163,13 @@ fn classic_store(page: &mut Page, broker: &Broker) {
     page.family("warren_classic_store_disk_bytes", "Size of the classic queues' segments.", one(stats.disk_bytes));
     page.family("warren_classic_store_live_bytes", "Segment bytes that still hold messages.", one(stats.live_bytes));
     page.family("warren_classic_store_memory_bytes", "Classic queue messages in memory.", one(stats.memory_bytes));
+}
+
+fn amqp10(page: &mut Page, broker: &Broker) {
+    let failures = broker.connections().amqp10_login_failures.load(Relaxed);
+    page.family("warren_amqp10_login_failures_total", "AMQP 1.0 logins that failed.", one(failures));
+    let dropped = broker.connections().amqp10_replies_dropped.load(Relaxed);
+    page.family("warren_amqp10_replies_dropped_total", "Direct replies without credit or window.", one(dropped));
 }
 
 fn of_peers(page: &mut Page, broker: &Broker) {

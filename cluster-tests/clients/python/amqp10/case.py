@@ -39,6 +39,9 @@ class Case(contextlib.ExitStack):
         command = self.nodes[node % len(self.nodes)]["ctl"] + list(arguments)
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
+    def metric(self, name):
+        return next(int(line.split()[1]) for line in self.ctl("metrics").splitlines() if line.startswith(name))
+
     def permit(self, user, configure=".*", write=".*", read=".*"):
         self.ctl("set_permissions", "-p", self.vhost, user, configure, write, read)
 

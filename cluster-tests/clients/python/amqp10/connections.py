@@ -24,6 +24,7 @@ def test_bad_credentials_get_outcome_1(case):
         raw.output = SASL
         raw.send("init", mechanism=symbol(mechanism), response=response)
         equal((raw.read(8), raw.expect("outcome").code, raw.read(1)), (SASL, 1, b""))
+    equal(case.metric("warren_amqp10_login_failures_total"), 3)
 
 
 def test_both_protocols_are_in_one_listing(case):

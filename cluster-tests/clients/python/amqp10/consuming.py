@@ -206,7 +206,7 @@ def test_direct_replies_beyond_the_credit_are_dropped(case):
     equal((raw.bodies(link, 1), manage("GET", address)), ([7], 200))
     sender = responder.sender(address)
     equal([responder.publish(sender).kind for _ in range(3)], ["accepted"] * 3)
-    becomes(lambda: raw.echo(link).count, 3)
+    becomes(lambda: case.metric("warren_amqp10_replies_dropped_total"), 1)
     raw.detach(link)
     equal((len(raw.seen("transfer")), responder.refusal(False, address)), (2, "not-found"))
     equal(manage("GET", address), 404)

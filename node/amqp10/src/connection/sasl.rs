@@ -1,6 +1,7 @@
 //! Authentication (section 5.3). It cannot be skipped.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
 use warren_broker::{Broker, BrokerError};
@@ -34,6 +35,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     if let Err(error) = &login {
         let peer = transport.socket.peer_addr();
         tracing::warn!(%peer, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
+        broker.connections().amqp10_login_failures.fetch_add(1, Relaxed);
         tokio::time::sleep(settings.auth_failure_delay).await;
     }
     write_sasl_frame(&mut out, &SaslOutcome { code: login.is_err().into(), additional_data: None });

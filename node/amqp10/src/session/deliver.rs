@@ -1,5 +1,7 @@
 //! Encodes stored messages and sends them on their links.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::{Buf, Bytes, BytesMut};
 use warren_broker::Delivered;
 use warren_broker::queue_rpc::protocol::{Body, QueueEvent};
@@ -59,11 +61,13 @@ impl Session {
         for message in messages {
             if let (Some(Link::Outgoing(link)), Body::Here(stored)) = (self.links.get(&handle), message.body)
                 && matches!(&link.origin, Origin::Replies(endpoint) if endpoint.address.has_secret(&tag))
-                && link.credit > 0
-                && self.windows.is_open()
-                && let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io)
             {
-                return self.fail(handle, fault, io);
+                if link.credit == 0 || !self.windows.is_open() {
+                    self.cx.broker.connections().amqp10_replies_dropped.fetch_add(1, Relaxed);
+                } else if let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io)
+                {
+                    return self.fail(handle, fault, io);
+                }
             }
         }
         Ok(())
