@@ -41,7 +41,7 @@ async fn under_load(world: &World, nodes: &[String], faults: impl Future<Output 
         }
         writes
     };
-    let (writes, ()) = join(join_all(nodes.iter().map(|node| client(node))), async {
+    let (writes, ()) = join(join_all(nodes.iter().map(client)), async {
         faults.await;
         done.set(true);
     })
