@@ -186,7 +186,7 @@ mod tests {
         let offer = Tuning { channel_max: 0, frame_max: 0, heartbeat: 0 };
         assert!(offer.agree(&tune_ok(0, 0, 500)).is_ok());
         assert!(offer.agree(&tune_ok(65535, u32::MAX, 0)).is_ok());
-        assert!(offer.agree(&tune_ok(0, 8191, 0)).is_err());
+        assert!(offer.agree(&tune_ok(0, 4095, 0)).is_err());
     }
 
     #[test]
