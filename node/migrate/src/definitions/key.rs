@@ -105,6 +105,9 @@ impl Key {
         let mut parents = self.ends().map_or_else(Vec::new, Vec::from);
         parents.extend(fields.get("vhost").map(|name| Key::named(Kind::Vhost, name)));
         parents.extend(fields.get("user").map(|name| Key::named(Kind::User, name)));
+        if self.kind == Kind::TopicPermission {
+            parents.push(Key::of(Kind::Exchange, &json!({"vhost": fields["vhost"], "name": fields["exchange"]})));
+        }
         parents
     }
 }

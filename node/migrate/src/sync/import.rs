@@ -143,6 +143,13 @@ impl Import<'_> {
                 }
             }
         }
+        // Topic permissions are deleted with their exchange, and a user without one is unrestricted.
+        for permission in before.keys().filter(|key| key.kind == Kind::TopicPermission) {
+            let parents = permission.parents();
+            for keys in restore.values_mut().filter(|keys| parents.iter().any(|parent| keys.contains(parent))) {
+                keys.insert(permission.clone());
+            }
+        }
         for &(key, body) in objects {
             if let Some(reason) = try_delete(self.target, key)? {
                 self.reject(format!("{key}: not replaced: {reason}"));
@@ -154,7 +161,10 @@ impl Import<'_> {
             }
             let old: Vec<_> = restore[key].iter().filter_map(|key| before.get_key_value(key)).collect();
             self.send(&[(key, body)], None).and_then(|()| self.send(&old, None)).inspect_err(|_| {
-                for (lost, _) in old.iter().filter(|(lost, _)| lost.kind == Kind::Binding || *lost == key) {
+                for (lost, _) in old
+                    .iter()
+                    .filter(|(lost, _)| matches!(lost.kind, Kind::Binding | Kind::TopicPermission) || *lost == key)
+                {
                     self.report.warn(format!("{lost}: may be missing after an interrupted replacement"));
                 }
             })?;

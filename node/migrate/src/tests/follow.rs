@@ -85,6 +85,15 @@ fn a_deletion_never_cascades_to_somebody_elses_object() {
 }
 
 #[test]
+fn a_topic_permission_survives_the_replacement_of_its_exchange_and_prevents_its_deletion() {
+    let permissions = json!([{"vhost": "v", "user": "u", "exchange": "x", "write": "^a", "read": "^a"}]);
+    let (mut followed, empty) = (Followed::new(FakeTarget::with(json!({"topic_permissions": permissions}))), json!({}));
+    followed.polls(&[&topology("direct"), &topology("topic"), &empty, &empty]).expect(0, "depend on it");
+    let kept = json!({"exchanges": [exchange("x", "topic")], "topic_permissions": permissions});
+    assert_eq!(followed.target.objects, definitions(kept));
+}
+
+#[test]
 fn a_queue_in_use_keeps_its_bindings_and_is_reported_once() {
     let (mut followed, empty) = (Followed::new(FakeTarget::default()), json!({}));
     followed.target.in_use.push("q");
