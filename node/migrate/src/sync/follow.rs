@@ -105,9 +105,40 @@ fn bound_queue(key: &Key) -> Option<Key> {
     key.ends().map(|[_, destination]| destination).filter(|destination| destination.kind == Kind::Queue)
 }
 
+/// Keeps one binding of each auto-delete exchange that has to stay.
+fn spare_last_bindings(
+    obsolete: &mut BTreeSet<Key>,
+    needed: &mut BTreeSet<Key>,
+    present: &Definitions,
+    report: &mut Report,
+) {
+    let auto_delete_source = |key: &Key| {
+        let [source, _] = key.ends()?;
+        (present.get(&source)?["auto_delete"] == true).then_some(source)
+    };
+    let mut bound: BTreeSet<Key> =
+        present.keys().filter(|key| !obsolete.contains(key)).filter_map(auto_delete_source).collect();
+    let candidates: Vec<(Key, Key)> =
+        obsolete.iter().filter_map(|key| Some((key.clone(), auto_delete_source(key)?))).collect();
+    // A spared binding may lead to another auto-delete exchange.
+    loop {
+        let count = obsolete.len();
+        for (binding, source) in &candidates {
+            if (needed.contains(source) || !obsolete.contains(source)) && bound.insert(source.clone()) {
+                report.warn(format!("{binding}: not deleted: its exchange would be auto-deleted"));
+                obsolete.remove(binding);
+                needed.extend(binding.parents());
+            }
+        }
+        if obsolete.len() == count {
+            return;
+        }
+    }
+}
+
 /// Deletes those of the `obsolete` objects that nothing needs, and removes them from `present`.
 fn delete(
-    obsolete: BTreeSet<Key>,
+    mut obsolete: BTreeSet<Key>,
     present: &mut Definitions,
     target: &mut dyn Target,
     report: &mut Report,
@@ -118,6 +149,7 @@ fn delete(
     }
     let mut needed = BTreeSet::new();
     needed.extend(present.keys().filter(|key| !obsolete.contains(key)).flat_map(Key::parents));
+    spare_last_bindings(&mut obsolete, &mut needed, present, report);
     // Queues first, since their bindings depend on the outcome; then each object before those it depends on.
     let (queues, others): (Vec<_>, Vec<_>) = obsolete.iter().rev().partition(|key| key.kind == Kind::Queue);
     for key in queues.into_iter().chain(others) {

@@ -94,6 +94,17 @@ fn a_topic_permission_survives_the_replacement_of_its_exchange_and_prevents_its_
 }
 
 #[test]
+fn only_an_auto_delete_exchange_that_was_there_before_keeps_its_last_binding() {
+    let (mut source, empty) = (topology("direct"), json!({}));
+    source["exchanges"][0]["auto_delete"] = true.into();
+    for (before, after) in [(json!({"exchanges": source["exchanges"]}), &source), (json!({}), &empty)] {
+        let mut followed = Followed::new(FakeTarget::with(before));
+        followed.polls(&[&source, &empty, &empty]);
+        assert_eq!(followed.target.objects, definitions(after.clone()));
+    }
+}
+
+#[test]
 fn a_queue_in_use_keeps_its_bindings_and_is_reported_once() {
     let (mut followed, empty) = (Followed::new(FakeTarget::default()), json!({}));
     followed.target.in_use.push("q");
