@@ -8,6 +8,7 @@ use warren_raft::log_store::{LogStore, StoreError, Write};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
 use super::identity_file::{Founder, IdentityError, NodeIdentity, database_paths};
+use crate::legacy_store;
 
 /// Groups written at once.
 const BATCH: usize = 256;
@@ -50,6 +51,9 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
     let node = NodeId::of_name(name);
     let (queues, reduced) = reduce(&RocksStore::open(&queues, StoreConfig::queues())?, node)?;
     reduce(&RocksStore::open(&metadata, StoreConfig::metadata())?, node)?;
+    if legacy_store::exists(data) {
+        legacy_store::force_boot(data).map_err(|error| StoreError::Write(error.to_string()))?;
+    }
     identity.store(data)?;
     Ok(Standalone { queues, reduced })
 }
