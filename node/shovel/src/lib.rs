@@ -1,0 +1,1 @@
+//! Shovels and federation.
