@@ -1,0 +1,104 @@
+// The HTTP API client. It authenticates with a bearer token, which browsers never attach to other sites' requests.
+
+import { textOrJson } from "./format.js";
+import { selectedVhost, stored } from "./state.js";
+
+const READ_TIMEOUT_MS = 30_000;
+
+/** The nodes that were missing from replies since this was last cleared. @type {Set<string>} */
+export const missingNodes = new Set();
+
+export class ApiError extends Error {
+  /**
+   * @param {number} status
+   * @param {{error?: string, reason?: unknown}} body
+   */
+  constructor(status, { error, reason }) {
+    super(textOrJson(reason ?? error ?? `The node replied with status ${status}.`));
+    this.status = status;
+    // The API uses 401 for missing permissions too, and marks those by this spelling.
+    this.needsLogin = status === 401 && error !== "not_authorised";
+  }
+
+  /**
+   * @param {unknown} error
+   * @param {number} status
+   */
+  static is(error, status) {
+    return error instanceof ApiError && error.status === status;
+  }
+}
+
+/** A template tag that percent-encodes names. @type {(parts: TemplateStringsArray, ...names: string[]) => string} */
+export const path = (parts, ...names) => String.raw(parts, ...names.map(encodeURIComponent));
+
+/** The path of a collection in the selected virtual host. @param {string} collection */
+export function scoped(collection) {
+  const vhost = encodeURIComponent(selectedVhost());
+  if (!vhost) return collection;
+  return ["connections", "channels"].includes(collection) ? `vhosts/${vhost}/${collection}` : `${collection}/${vhost}`;
+}
+
+/**
+ * Throws an `ApiError` unless the reply is a success.
+ * @param {string} resource
+ * @param {RequestInit} options
+ */
+export async function request(resource, options = {}) {
+  // Browsers resolve these segments even when they are encoded, so the request would act on another object.
+  if (/\/\.\.?([/?]|$)/.test(resource)) throw new Error('Browsers cannot address the names "." and "..".');
+  const token = stored("token");
+  const headers = {
+    "x-requested-with": "warren-ui",
+    ...(token && { authorization: `Bearer ${token}` }),
+    ...options.headers,
+  };
+  const response = await fetch(`api/${resource}`, { ...options, headers }).catch((cause) => {
+    throw new Error("The node does not respond.", { cause });
+  });
+  if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => ({})));
+  for (const node of response.headers.get("x-warren-missing-nodes")?.split(",") ?? []) missingNodes.add(node);
+  return response;
+}
+
+/** @type {<T>(resource: string, query?: Api.Query) => Promise<T>} */
+export const get = async (resource, query = {}) => {
+  const search = Object.entries(query)
+    .map(([key, value]) => path`${key}=${String(value)}`)
+    .join("&");
+  const response = await request(search ? `${resource}?${search}` : resource, {
+    signal: AbortSignal.timeout(READ_TIMEOUT_MS),
+  });
+  return response.json();
+};
+
+/** Null instead of a 404. @type {<T>(resource: string) => Promise<T | null>} */
+export const find = async (resource) => {
+  try {
+    return await get(resource);
+  } catch (error) {
+    if (ApiError.is(error, 404)) return null;
+    throw error;
+  }
+};
+
+/** @type {(method: string) => <T = void>(resource: string, body?: object) => Promise<T>} */
+const writer = (method) => async (resource, body) => {
+  const response = await request(resource, {
+    method,
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify(body),
+  });
+  const text = await response.text();
+  return text ? JSON.parse(text) : undefined;
+};
+
+export const put = writer("PUT");
+export const post = writer("POST");
+export const remove = writer("DELETE");
+
+/** A PUT that refuses to overwrite. @type {(resource: string, body: object) => Promise<void>} */
+export const create = async (resource, body) => {
+  if (await find(resource)) throw new Error("This name is taken.");
+  await put(resource, body);
+};

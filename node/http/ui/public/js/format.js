@@ -1,0 +1,59 @@
+// Numbers and times as text. An unknown value is a dash, never a zero.
+
+export const UNKNOWN = "–";
+
+const decimal = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+/** @type {(format: (value: number) => string) => (value: unknown) => string} */
+const ifKnown = (format) => (value) => (typeof value === "number" ? format(value) : UNKNOWN);
+
+export const count = ifKnown(decimal.format);
+export const compact = ifKnown(
+  new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format,
+);
+export const rate = ifKnown((value) => `${count(value < 100 ? value : Math.round(value))}/s`);
+
+export const bytes = ifKnown((value) => {
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), BYTE_UNITS.length - 1);
+  return `${count(value / 1024 ** power)} ${BYTE_UNITS[power]}`;
+});
+
+export const byteRate = ifKnown((value) => `${bytes(value)}/s`);
+export const dateTime = ifKnown((ms) => new Date(ms).toLocaleString());
+
+export const duration = ifKnown((ms) => {
+  const [seconds, minutes, hours, days] = [1, 60, 3600, 86400].map((unit) => Math.floor(ms / 1000 / unit));
+  if (days) return `${days}d ${hours % 24}h`;
+  if (hours) return `${hours}h ${minutes % 60}m`;
+  if (minutes) return `${minutes}m ${seconds % 60}s`;
+  return seconds ? `${seconds}s` : `${ms}ms`;
+});
+
+/** @param {unknown} value */
+export function plain(value) {
+  if (value === undefined || value === null) return UNKNOWN;
+  if (typeof value === "boolean") return value ? "yes" : "no";
+  return Array.isArray(value) ? value.join(", ") : String(value);
+}
+
+/** @param {unknown} value */
+export const textOrJson = (value) => (typeof value === "string" ? value : JSON.stringify(value));
+
+/** @param {string} identifier */
+export const words = (identifier) => identifier.replaceAll("_", " ");
+
+/** @param {unknown} error */
+export const errorText = (error) => (error instanceof Error ? error.message : String(error));
+
+/** URIs without their credentials and query, which may hold a key's password. @param {unknown} uris */
+export const redactUris = (uris) =>
+  [uris ?? []]
+    .flat()
+    .map(
+      (uri) =>
+        String(uri)
+          .replace(/\/\/.*@/, "//")
+          .split("?")[0],
+    )
+    .join(", ");

@@ -1,0 +1,282 @@
+/** The fields of the HTTP API's replies that the UI reads by name. */
+declare namespace Api {
+  type Table = Record<string, unknown>;
+  type Query = Record<string, string | number | boolean>;
+
+  interface Page<T> {
+    items: T[];
+    filtered_count: number;
+  }
+
+  interface Sample {
+    sample: number;
+    timestamp: number;
+  }
+
+  interface Named {
+    name: string;
+    vhost: string;
+  }
+
+  interface Depth {
+    messages?: number;
+    messages_ready?: number;
+    messages_unacknowledged?: number;
+  }
+
+  interface Overview {
+    cluster_name: string;
+    product_name: string;
+    product_version: string;
+    node: string;
+    queue_totals: Depth;
+    object_totals: Record<string, number>;
+    message_stats?: Table;
+    churn_rates?: Table;
+    listeners?: Listener[];
+    exchange_types: { name: string }[];
+  }
+
+  /** A node that is down has no numbers. */
+  interface Node {
+    name: string;
+    running: boolean;
+    being_drained: boolean;
+    uptime?: number;
+    processors?: number;
+    os_pid?: string;
+    fd_used?: number;
+    fd_total?: number;
+    proc_used?: number;
+    mem_used?: number;
+    mem_limit?: number;
+    mem_alarm?: boolean;
+    disk_free?: number;
+    disk_free_limit?: number;
+    disk_free_alarm?: boolean;
+    partitions?: string[];
+    enabled_plugins?: string[];
+    config_files?: string[];
+    log_files?: string[];
+    db_dir?: string;
+    memory?: Table;
+  }
+
+  interface Listener {
+    node: string;
+    protocol: string;
+    ip_address: string;
+    port: number;
+  }
+
+  interface Cluster {
+    metadata_leader: string | null;
+    nodes: ClusterNode[];
+  }
+
+  interface ClusterNode {
+    name: string;
+    running: boolean;
+    being_drained: boolean;
+    leaders: number;
+    replicas: number;
+    unreplicated_queues: number;
+    safe_to_stop: boolean;
+    critical_count: number;
+    critical: GroupName[];
+  }
+
+  interface GroupName {
+    /** Null for the metadata store. */
+    vhost: string | null;
+    name: string;
+  }
+
+  interface Group extends GroupName {
+    health: string;
+    members: { node: string; state: string; voter: boolean; lag: number | null }[];
+  }
+
+  interface Member {
+    "Node Name": string;
+    "Raft State": string;
+  }
+
+  interface Migration {
+    store: string;
+    phase: string;
+    coordinator: string | null;
+    rows_copied: number | null;
+    rows_total: number | null;
+    elapsed_ms: number | null;
+    remaining_ms: number | null;
+    frozen_ms: number | null;
+    error: string | null;
+  }
+
+  interface Exchange extends Named {
+    type: string;
+    durable: boolean;
+    auto_delete: boolean;
+    internal?: boolean;
+    arguments: Table;
+    policy?: string | null;
+    message_stats?: Table;
+  }
+
+  interface Queue extends Exchange, Depth {
+    exclusive: boolean;
+    state?: string;
+    node?: string;
+    leader?: string | null;
+    members?: string[];
+    online?: string[];
+    operator_policy?: string | null;
+    effective_policy_definition?: Table;
+    consumers?: number;
+    consumer_details?: Consumer[];
+    memory?: number;
+    message_bytes?: number;
+    messages_by_priority?: Record<string, number>;
+    messages_ready_high?: number;
+    messages_ready_normal?: number;
+    messages_ready_returned?: number;
+    messages_delayed?: number;
+    messages_dlx?: number;
+    delivery_limit?: number | string;
+  }
+
+  interface Binding {
+    vhost: string;
+    source: string;
+    destination: string;
+    destination_type: "queue" | "exchange";
+    routing_key: string;
+    properties_key: string;
+  }
+
+  interface Message {
+    exchange: string;
+    routing_key: string;
+    redelivered: boolean;
+    properties: Table & { headers?: Table };
+    payload: string;
+    payload_bytes: number;
+    payload_encoding: "string" | "base64";
+  }
+
+  interface Connection extends Named {
+    node: string;
+    user: string;
+    protocol: string;
+    state?: string;
+    ssl?: boolean;
+    ssl_protocol?: string;
+    peer_cert_subject?: string;
+    auth_mechanism?: string;
+    connected_at: number;
+    timeout?: number;
+    frame_max?: number;
+    container_id?: string;
+    client_properties?: Table & { connection_name?: unknown; client_id?: string };
+  }
+
+  interface Session {
+    channel_number: number;
+    incoming_links: Table[];
+    outgoing_links: Table[];
+  }
+
+  interface Channel extends Named {
+    node: string;
+    user: string;
+    state?: string;
+    confirm: boolean;
+    transactional: boolean;
+    prefetch_count: number;
+    messages_unacknowledged: number;
+    messages_unconfirmed: number;
+    messages_uncommitted?: number;
+    connection_details: { name: string };
+    consumer_details?: Consumer[];
+    message_stats?: Table;
+  }
+
+  interface Consumer {
+    queue: Named;
+    channel_details?: { name?: string };
+  }
+
+  interface StreamClient {
+    queue: Named;
+    connection_details: { name: string };
+  }
+
+  interface User {
+    name: string;
+    tags: string[];
+    password_hash?: string;
+    hashing_algorithm?: string;
+  }
+
+  interface Vhost extends Depth {
+    name: string;
+    description?: string;
+    tags?: string[];
+    default_queue_type?: string;
+    tracing?: boolean;
+    protected_from_deletion?: boolean;
+    message_stats?: Table;
+  }
+
+  /** Topic permissions have `exchange` instead of `configure`. */
+  interface Permission {
+    user: string;
+    vhost: string;
+    exchange?: string;
+    configure?: string;
+    write: string;
+    read: string;
+  }
+
+  interface Policy extends Named {
+    pattern: string;
+    "apply-to": string;
+    priority: number;
+    definition: Table;
+  }
+
+  interface Parameter extends Named {
+    value: Table;
+  }
+
+  interface Limits {
+    vhost?: string;
+    user?: string;
+    value: Record<string, number>;
+  }
+
+  interface Feature {
+    name: string;
+    desc: string;
+    state?: string;
+    stability?: string;
+    deprecation_phase?: string;
+  }
+
+  interface Shovel extends Named, Table {
+    type: string;
+    state: string;
+    reason?: string;
+  }
+
+  interface FederationLink {
+    vhost: string;
+    id: string;
+    node: string;
+    status: string;
+    exchange?: string;
+    queue?: string;
+    error?: string;
+  }
+}

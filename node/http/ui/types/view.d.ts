@@ -1,0 +1,18 @@
+/** Anything that lit-html can render. */
+type View = import("lit-html").TemplateResult | Node | string | number | null | undefined | View[];
+
+/** Loads a page's data and returns its content. The arguments are the decoded segments after the section's. */
+type Page = (...segments: string[]) => Promise<View>;
+
+type Role = "management" | "policymaker" | "monitoring" | "administrator";
+
+interface Column<Row> {
+  title: string;
+  /** The dotted path of the field to sort by, and to show if there is no `cell`. */
+  key?: string;
+  /** Other fields that `cell` reads. */
+  needs?: string[];
+  cell?: (row: Row) => View;
+  numeric?: boolean;
+  hidden?: boolean;
+}
