@@ -1,0 +1,142 @@
+// Building blocks of pages. lit-html inserts every interpolated value as text.
+
+import { count, textOrJson, UNKNOWN, words } from "../format.js";
+import { href } from "../state.js";
+import { html } from "../vendor.js";
+
+/** @typedef {"good" | "warn" | "bad" | ""} Tone */
+
+/** @type {[Tone, string[]][]} */
+const STATE_TONES = [
+  ["good", ["running", "enabled", "leader", "up", "single_active", "finished", "healthy"]],
+  [
+    "warn",
+    ["flow", "blocking", "starting", "disabled", "state_changing", "maintenance", "elected", "closing", "degraded"],
+  ],
+  ["bad", ["down", "nodedown", "noproc", "minority", "blocked", "blocked_on_version", "stopped", "crashed"]],
+  ["bad", ["terminated", "error", "shutdown", "aborted", "interrupted", "unavailable"]],
+];
+
+/** @type {(condition: unknown, view: View) => View} */
+export const when = (condition, view) => (condition ? view : null);
+
+/** @type {(title: string, subtitle?: View, ...actions: View[]) => View} */
+export const heading = (title, subtitle, ...actions) =>
+  html`<header class="row spread">
+    <div>
+      <h1>${title}</h1>
+      <div class="muted subtitle">${subtitle}</div>
+    </div>
+    <div class="row">${actions}</div>
+  </header>`;
+
+/** @type {(title: string, body: View, ...actions: View[]) => View} */
+export const card = (title, body, ...actions) =>
+  html`<section class="card" aria-label=${title}>
+    <header class="row spread">
+      <h2>${title}</h2>
+      <div class="row">${actions}</div>
+    </header>
+    ${body}
+  </section>`;
+
+/** @param {View} body */
+export const panel = (body) => html`<div class="card">${body}</div>`;
+
+/** @param {View[]} cards */
+export const sideBySide = (...cards) => html`<div class="columns">${cards}</div>`;
+
+/** @type {(label: string, action: () => unknown, style?: "primary" | "danger") => View} */
+export const button = (label, action, style) =>
+  html`<button type="button" class=${style ?? ""} @click=${() => action()}>${label}</button>`;
+
+/** @type {(label: string, tone?: Tone, title?: string) => View} */
+export const badge = (label, tone, title) => html`<span class="badge ${tone}" title=${title ?? ""}>${label}</span>`;
+
+/** @param {string | undefined} state */
+export const stateBadge = (state) =>
+  state ? badge(words(state), STATE_TONES.find(([, states]) => states.includes(state))?.[0]) : UNKNOWN;
+
+/** @type {(tone: Tone, ...content: View[]) => View} */
+export const notice = (tone, ...content) =>
+  html`<p class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>${content}</p>`;
+
+/** @param {View} text */
+export const empty = (text) => html`<p class="empty">${text}</p>`;
+
+/** @param {View} text */
+export const note = (text) => when(text, html`<small>${text}</small>`);
+
+/** @param {View} text */
+export const code = (text) => html`<code>${text}</code>`;
+
+/** @type {(label: View, ...segments: string[]) => View} */
+export const link = (label, ...segments) => html`<a href=${href(...segments)}>${label}</a>`;
+
+/** @type {(vhost: string, name: string) => View} */
+export const queueLink = (vhost, name) => link(name, "queues", vhost, name);
+
+/** @type {(vhost: string, name: string) => View} */
+export const exchangeLink = (vhost, name) => link(name || "(default)", "exchanges", vhost, name || "amq.default");
+
+/** @param {Record<string, View>} values */
+const present = (values) => Object.entries(values).filter(([, value]) => (value ?? "") !== "");
+
+/** Headline numbers. @param {Record<string, View>} values */
+export const stats = (values) =>
+  html`<dl class="stats">
+    ${present(values).map(
+      ([label, value]) =>
+        html`<div class="card">
+          <dt>${label}</dt>
+          <dd>${value}</dd>
+        </div>`,
+    )}
+  </dl>`;
+
+/** Labelled values, without the absent ones. @param {Record<string, View>} values */
+export const facts = (values) =>
+  html`<dl class="facts">
+    ${present(values).map(
+      ([label, value]) =>
+        html`<dt>${label}</dt>
+          <dd>${value}</dd>`,
+    )}
+  </dl>`;
+
+/** Arguments, headers or a policy definition. @param {Api.Table | undefined} table */
+export function pairs(table) {
+  const entries = Object.entries(table ?? {});
+  return when(
+    entries.length,
+    entries.map(([key, value]) => html`<code class="pair"><span>${key}:</span> ${textOrJson(value)}</code>`),
+  );
+}
+
+/** @type {(label: string, value: number, max: number, tone?: Tone) => View} */
+export const bar = (label, value, max, tone) =>
+  html`<progress aria-label=${label} class=${tone ?? ""} max=${max || 1} value=${value}></progress>`;
+
+/** Each value's share of their sum. @param {[string, number][]} values */
+export function bars(values, format = count) {
+  const total = values.reduce((sum, [, value]) => sum + value, 0);
+  const rows = values.map(
+    ([label, value]) =>
+      html`<span>${label}</span>${bar(label, value, total)}<span class="numeric">${format(value)}</span>`,
+  );
+  return html`<div class="bars">${rows}</div>`;
+}
+
+/** @param {Api.Queue | Api.Exchange} resource */
+export function features(resource) {
+  const names = Object.keys(resource.arguments ?? {}).filter((name) => name !== "x-queue-type");
+  const badges = [
+    when(resource.durable, badge("D", "", "Durable")),
+    when(resource.auto_delete, badge("AD", "", "Auto-delete")),
+    when("exclusive" in resource && resource.exclusive, badge("Excl", "", "Exclusive")),
+    when(resource.internal, badge("I", "", "Internal")),
+    when(names.length, badge("Args", "", names.join(", "))),
+    when(resource.policy, badge("Pol", "", `Policy ${resource.policy}`)),
+  ];
+  return html`<span class="nowrap">${badges}</span>`;
+}

@@ -1,0 +1,97 @@
+// An editor for tables of typed values: arguments, headers and policy definitions.
+
+import { textOrJson } from "../format.js";
+import { html, keyed, render } from "../vendor.js";
+import { button } from "./display.js";
+import { picker, valueOf } from "./fields.js";
+
+/** @typedef {{key: string, text: string, type: string}} Entry */
+/** @typedef {Record<string, string>} Shortcuts Well-known keys and their types. */
+
+const SCALAR_TYPES = ["string", "number", "boolean"];
+
+/** @type {(entry: Entry) => unknown} */
+const parse = ({ key, text, type }) => {
+  if (type === "string") return text;
+  const invalid = new Error(`The value of "${key}" is not a valid ${type} value.`);
+  let value;
+  try {
+    value = JSON.parse(text);
+  } catch {
+    throw invalid;
+  }
+  if (type !== "JSON" && typeof value !== type) throw invalid;
+  if (type === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER)
+    throw new Error(`The value of "${key}" is too large.`);
+  return value;
+};
+
+export class TableEditor {
+  #element = Object.assign(document.createElement("fieldset"), { className: "field" });
+  #label;
+  /** @type {Entry[]} */
+  #entries;
+  /** @type {Shortcuts} */
+  #shortcuts = {};
+
+  /**
+   * @param {string} label
+   * @param {Api.Table} initial
+   */
+  constructor(label, initial = {}) {
+    this.#label = label;
+    this.#entries = Object.entries(initial).map(([key, value]) => ({
+      key,
+      text: textOrJson(value),
+      type: SCALAR_TYPES.includes(typeof value) ? typeof value : "JSON",
+    }));
+  }
+
+  /** Throws if a key is missing or repeated, or a value does not have its type. @returns {Api.Table} */
+  value() {
+    const table = new Map();
+    for (const entry of this.#entries.filter(({ key, text }) => key || text)) {
+      if (!entry.key) throw new Error(`The value "${entry.text}" has no key.`);
+      if (table.has(entry.key)) throw new Error(`"${entry.key}" is given twice.`);
+      table.set(entry.key, parse(entry));
+    }
+    return Object.fromEntries(table);
+  }
+
+  /** Redraws the editor and returns its element. */
+  view(shortcuts = this.#shortcuts) {
+    this.#shortcuts = shortcuts;
+    const unused = Object.keys(shortcuts).filter((key) => !this.#entries.some((entry) => entry.key === key));
+    const buttons = ["", ...unused].map((key) => button(key || "+ Add", () => this.#add(key)));
+    const rows = this.#entries.map((entry) => keyed(entry, this.#row(entry)));
+    render(
+      html`<legend>${this.#label}</legend>
+        ${rows}
+        <div class="row shortcuts">${buttons}</div>`,
+      this.#element,
+    );
+    return this.#element;
+  }
+
+  /** @param {string} key */
+  #add(key) {
+    this.#entries.push({ key, text: "", type: this.#shortcuts[key] ?? "string" });
+    [...this.view().querySelectorAll("input")].at(key ? -1 : -2)?.focus();
+  }
+
+  /** @param {Entry} entry */
+  #row(entry) {
+    /** @type {(part: keyof Entry) => (event: Event) => void} */
+    const update = (part) => (event) => (entry[part] = valueOf(event));
+    const remove = () => {
+      this.#entries = this.#entries.filter((other) => other !== entry);
+      this.view();
+    };
+    return html`<div class="argument">
+      <input aria-label="Key" placeholder="key" value=${entry.key} @input=${update("key")} />
+      <input aria-label="Value" placeholder="value" value=${entry.text} @input=${update("text")} />
+      ${picker("Value type", [...SCALAR_TYPES, "JSON"], entry.type, (type) => (entry.type = type))}
+      <button type="button" aria-label="Remove" @click=${remove}>×</button>
+    </div>`;
+  }
+}
