@@ -1,0 +1,159 @@
+// Client connections of all protocols.
+
+import { get, path, request, scoped } from "../api.js";
+import { samplesOf, trafficChart } from "../components/charts.js";
+import { NODE, numberColumn, optional, stateColumn, textColumn, VHOST } from "../components/columns.js";
+import { openForm } from "../components/dialog.js";
+import {
+  badge,
+  button,
+  card,
+  empty,
+  facts,
+  heading,
+  link,
+  note,
+  pairs,
+  sideBySide,
+  stateBadge,
+  when,
+} from "../components/display.js";
+import { input } from "../components/fields.js";
+import { pagedTable, table } from "../components/table.js";
+import { byteRate, bytes, dateTime, textOrJson } from "../format.js";
+import { hasRole, session } from "../session.js";
+import { navigate } from "../state.js";
+import { CHANNEL_COLUMNS } from "./channels.js";
+
+/** @param {unknown} seconds */
+const heartbeat = (seconds) => (seconds ? `${seconds}s` : "off");
+
+/** The name that the client chose. @param {Api.Connection} connection */
+const clientName = ({ client_properties: properties, container_id }) =>
+  textOrJson(properties?.connection_name ?? properties?.client_id ?? container_id ?? "");
+
+/** @type {Column<Api.Connection>[]} */
+export const CONNECTION_COLUMNS = [
+  {
+    title: "Name",
+    key: "name",
+    needs: ["client_properties.connection_name", "client_properties.client_id", "container_id"],
+    cell: (connection) => [link(connection.name, "connections", connection.name), note(clientName(connection))],
+  },
+  VHOST,
+  NODE,
+  textColumn("User", "user"),
+  {
+    title: "Protocol",
+    key: "protocol",
+    needs: ["ssl"],
+    cell: ({ protocol, ssl }) => [protocol, " ", when(ssl, badge("TLS", "good"))],
+  },
+  stateColumn(),
+  optional(numberColumn("Connected", "connected_at", dateTime)),
+  numberColumn("From client", "recv_oct_details.rate", byteRate),
+  numberColumn("To client", "send_oct_details.rate", byteRate),
+];
+
+const SESSION_COLUMNS = [
+  textColumn("Session", "channel_number"),
+  numberColumn("Incoming window", "incoming_window"),
+  numberColumn("Client's window", "remote_incoming_window"),
+  numberColumn("Unsettled", "outgoing_unsettled_deliveries"),
+];
+const LINK_COLUMNS = [
+  textColumn("Name", "link_name"),
+  textColumn("Session", "session"),
+  textColumn("Client's role", "role"),
+  textColumn("Address", "address"),
+  numberColumn("Delivery count", "delivery_count"),
+  numberColumn("Credit", "credit"),
+  numberColumn("Unconfirmed", "unconfirmed_messages"),
+];
+
+/** @type {Page} */
+export const connectionsPage = async () => [
+  heading("Connections"),
+  await pagedTable("connections", scoped("connections"), [...CONNECTION_COLUMNS, numberColumn("Channels", "channels")]),
+];
+
+/** @type {Page} */
+export const mqttPage = async () => {
+  const columns = [...CONNECTION_COLUMNS, numberColumn("Keep alive", "timeout", heartbeat)];
+  return [
+    heading("MQTT", "Connections over TCP and WebSocket, with their client IDs"),
+    await pagedTable("MQTT connections", scoped("connections"), columns, { protocol: "mqtt" }),
+  ];
+};
+
+/** @param {string} name */
+function closeConnection(name) {
+  openForm({
+    title: `Close ${name}`,
+    verb: "Close connection",
+    danger: true,
+    fields: () =>
+      input("reason", "Reason", {
+        value: "Closed from the web UI",
+        hint: "Sent to the client. Its unacknowledged messages are requeued.",
+      }),
+    submit: async ({ reason }) => {
+      // A header value is a string of bytes.
+      const headers = { "x-reason": String.fromCharCode(...new TextEncoder().encode(reason)) };
+      await request(path`connections/${name}`, { method: "DELETE", headers });
+      navigate("connections");
+    },
+  });
+}
+
+/** @param {Api.Session[]} sessions */
+function sessionCards(sessions) {
+  const links = sessions.flatMap(({ channel_number: session, incoming_links, outgoing_links }) => [
+    ...incoming_links.map((link) => ({ ...link, session, role: "sender", address: link.target_address })),
+    ...outgoing_links.map((link) => ({ ...link, session, role: "receiver", address: link.source_address })),
+  ]);
+  return [
+    card("Sessions", table("sessions", sessions, SESSION_COLUMNS)),
+    card("Links", table("links", links, LINK_COLUMNS)),
+  ];
+}
+
+/** @param {Api.Connection} connection */
+async function protocolCards({ name, protocol }) {
+  if (protocol.includes("AMQP 1")) return sessionCards(await get(path`connections/${name}/sessions`));
+  if (!protocol.includes("AMQP 0")) return null;
+  /** @type {Api.Channel[]} */
+  const channels = await get(path`connections/${name}/channels`);
+  return card("Channels", table("channels", channels, CHANNEL_COLUMNS));
+}
+
+/** @type {Page} */
+export const connectionPage = async (name) => {
+  /** @type {Api.Connection} */
+  const connection = await get(path`connections/${name}`, samplesOf("data_rates"));
+  const mayClose = hasRole("administrator") || connection.user === session.user?.name;
+  const details = facts({
+    Client: clientName(connection),
+    Node: connection.node,
+    User: connection.user,
+    Authentication: connection.auth_mechanism,
+    TLS: connection.ssl ? (connection.ssl_protocol ?? "yes") : "no",
+    Certificate: connection.peer_cert_subject,
+    Connected: dateTime(connection.connected_at),
+    Heartbeat: heartbeat(connection.timeout),
+    "Frame limit": when(connection.frame_max, bytes(connection.frame_max)),
+  });
+  return [
+    heading(
+      name,
+      [`${connection.protocol} connection to ${connection.vhost} `, stateBadge(connection.state)],
+      when(
+        mayClose,
+        button("Close connection", () => closeConnection(name), "danger"),
+      ),
+    ),
+    sideBySide(trafficChart(connection), card("Details", details)),
+    await protocolCards(connection),
+    card("Client properties", pairs(connection.client_properties) ?? empty("The client sent none.")),
+  ];
+};

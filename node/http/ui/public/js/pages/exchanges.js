@@ -1,0 +1,112 @@
+// Exchanges.
+
+import { get, path, put, scoped } from "../api.js";
+import { rateChart, samplesOf } from "../components/charts.js";
+import { optional, rateColumn, textColumn, VHOST } from "../components/columns.js";
+import { deleteButton, openForm } from "../components/dialog.js";
+import {
+  button,
+  card,
+  exchangeLink,
+  facts,
+  features,
+  heading,
+  notice,
+  pairs,
+  sideBySide,
+  when,
+} from "../components/display.js";
+import { checkbox, inline, nameField, select, vhostField } from "../components/fields.js";
+import { TableEditor } from "../components/table-editor.js";
+import { pagedTable } from "../components/table.js";
+import { bindingsCard } from "./bindings.js";
+import { publish } from "./messages.js";
+
+/** Loaded once. @type {Pick<Api.Overview, "exchange_types"> | undefined} */
+let supported;
+
+/** @type {Column<Api.Exchange>[]} */
+const COLUMNS = [
+  { title: "Name", key: "name", cell: ({ vhost, name }) => exchangeLink(vhost, name) },
+  VHOST,
+  textColumn("Type", "type"),
+  { title: "Features", needs: ["durable", "auto_delete", "internal", "arguments", "policy"], cell: features },
+  optional(textColumn("Policy", "policy")),
+  rateColumn("In", "publish_in"),
+  rateColumn("Out", "publish_out"),
+];
+
+function addExchange() {
+  const editor = new TableEditor("Arguments");
+  const types = supported?.exchange_types.map(({ name }) => name) ?? [];
+  openForm({
+    title: "Add exchange",
+    verb: "Add",
+    fields: () => [
+      nameField(),
+      inline(vhostField(), select("type", "Type", types, "direct")),
+      inline(
+        checkbox("durable", "Durable", true),
+        checkbox("autoDelete", "Auto-delete"),
+        checkbox("internal", "Internal"),
+      ),
+      editor.view({ "alternate-exchange": "string" }),
+    ],
+    submit: ({ vhost, name, type, durable, autoDelete, internal }) =>
+      put(path`exchanges/${vhost}/${name}`, {
+        type,
+        durable: Boolean(durable),
+        auto_delete: Boolean(autoDelete),
+        internal: Boolean(internal),
+        arguments: editor.value(),
+      }),
+  });
+}
+
+/** @type {Page} */
+export const exchangesPage = async () => {
+  supported ??= await get("overview", { columns: "exchange_types" });
+  return [
+    heading("Exchanges", null, button("Add exchange", addExchange, "primary")),
+    await pagedTable("exchanges", scoped("exchanges"), COLUMNS),
+  ];
+};
+
+/** @type {Page} */
+const bindings = async (vhost, name) => {
+  if (name === "amq.default")
+    return notice("", "The default exchange routes a message to the queue that its routing key names.");
+  const resource = path`exchanges/${vhost}/${name}/bindings`;
+  /** @type {[Api.Binding[], Api.Binding[]]} */
+  const [outgoing, incoming] = await Promise.all([get(`${resource}/source`), get(`${resource}/destination`)]);
+  return [
+    bindingsCard("Outgoing bindings", outgoing, { vhost, source: name }),
+    bindingsCard("Incoming bindings", incoming, { vhost, destination: name, destination_type: "exchange" }),
+  ];
+};
+
+/** @type {Page} */
+export const exchangePage = async (vhost, name) => {
+  const resource = path`exchanges/${vhost}/${name}`;
+  /** @type {[Api.Exchange, View]} */
+  const [exchange, bindingCards] = await Promise.all([get(resource, samplesOf("msg_rates")), bindings(vhost, name)]);
+  const details = facts({
+    Type: exchange.type,
+    Features: features(exchange),
+    Arguments: pairs(exchange.arguments),
+    Policy: exchange.policy,
+  });
+  return [
+    heading(
+      name,
+      `Exchange in ${vhost}`,
+      when(
+        !exchange.internal,
+        button("Publish", () => publish(vhost, name)),
+      ),
+      when(!name.startsWith("amq."), deleteButton(name, "Its bindings are deleted too.", resource, "exchanges")),
+    ),
+    sideBySide(rateChart(exchange.message_stats), card("Details", details)),
+    bindingCards,
+  ];
+};

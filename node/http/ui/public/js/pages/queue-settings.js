@@ -1,0 +1,54 @@
+// Well-known settings of queues, with their value types. As arguments they have the prefix `x-`.
+
+const LIMITS = {
+  "message-ttl": "number",
+  expires: "number",
+  "max-length": "number",
+  "max-length-bytes": "number",
+  overflow: "string",
+};
+const DEAD_LETTERS = { "dead-letter-exchange": "string", "dead-letter-routing-key": "string" };
+const RETRIES = {
+  "delivery-limit": "number",
+  "delayed-retry-type": "string",
+  "delayed-retry-min": "number",
+  "delayed-retry-max": "number",
+};
+const COMMON = { ...LIMITS, ...DEAD_LETTERS, "single-active-consumer": "boolean" };
+
+/** @type {Record<string, Record<string, string>>} */
+const BY_TYPE = {
+  classic: { ...COMMON, "max-priority": "number" },
+  quorum: {
+    ...COMMON,
+    ...RETRIES,
+    "dead-letter-strategy": "string",
+    "priority-mode": "string",
+    "quorum-initial-group-size": "number",
+  },
+  stream: {
+    "max-age": "string",
+    "max-length-bytes": "number",
+    "stream-max-segment-size-bytes": "number",
+    "initial-cluster-size": "number",
+  },
+};
+
+export const QUEUE_TYPES = Object.keys(BY_TYPE);
+
+/** @param {string} type */
+export const queueArguments = (type) =>
+  Object.fromEntries(Object.entries(BY_TYPE[type] ?? COMMON).map(([key, kind]) => [`x-${key}`, kind]));
+
+export const OPERATOR_POLICY_KEYS = { ...LIMITS, ...RETRIES, "target-group-size": "number" };
+
+export const POLICY_KEYS = {
+  ...OPERATOR_POLICY_KEYS,
+  ...DEAD_LETTERS,
+  "dead-letter-strategy": "string",
+  "consumer-timeout": "number",
+  "max-age": "string",
+  "alternate-exchange": "string",
+  "federation-upstream": "string",
+  "federation-upstream-set": "string",
+};

@@ -1,0 +1,121 @@
+// One queue or stream.
+
+import { get, path, remove } from "../api.js";
+import { depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { confirmButton, deleteButton } from "../components/dialog.js";
+import {
+  bars,
+  button,
+  card,
+  facts,
+  features,
+  heading,
+  notice,
+  pairs,
+  sideBySide,
+  stateBadge,
+  stats,
+  when,
+} from "../components/display.js";
+import { bytes, count } from "../format.js";
+import { hasRole } from "../session.js";
+import { bindingsCard } from "./bindings.js";
+import { consumersCard } from "./channels.js";
+import { getMessages, peek, publish } from "./messages.js";
+import { replicasCard } from "./replicas.js";
+import { moveMessages } from "./shovels.js";
+
+/** @param {Api.Queue} queue */
+function lanesCard(queue) {
+  if (queue.messages_ready_high === undefined) return null;
+  const lanes = { "High (5 and above)": queue.messages_ready_high, Normal: queue.messages_ready_normal ?? 0 };
+  /** @type {[string, number][]} */
+  const priorities = Object.entries(queue.messages_by_priority ?? {})
+    .reverse()
+    .map(([priority, ready]) => [`Priority ${priority}`, ready]);
+  const others = {
+    Returned: queue.messages_ready_returned ?? 0,
+    Delayed: queue.messages_delayed ?? 0,
+    "Being dead-lettered": queue.messages_dlx ?? 0,
+  };
+  const fair = queue.arguments["x-priority-mode"] === "fair";
+  return card(
+    "Priority lanes",
+    bars([...(fair || !priorities.length ? Object.entries(lanes) : priorities), ...Object.entries(others)]),
+  );
+}
+
+/** @param {Api.Queue} queue */
+const detailsCard = (queue) =>
+  card(
+    "Details",
+    facts({
+      Features: features(queue),
+      Node: queue.leader ?? queue.node,
+      Members: queue.members?.join(", "),
+      Arguments: pairs(queue.arguments),
+      Policy: queue.policy,
+      "Operator policy": queue.operator_policy,
+      "Effective policy": pairs(queue.effective_policy_definition),
+      "Delivery limit": queue.delivery_limit,
+    }),
+  );
+
+/** @param {Api.Queue} queue */
+function actions(queue) {
+  const { vhost, name } = queue;
+  const resource = path`queues/${vhost}/${name}`;
+  return [
+    button("Publish", () => publish(vhost, "amq.default", name)),
+    when(queue.type !== "stream", [
+      button("Peek", () => peek(queue)),
+      button("Get", () => getMessages(queue)),
+      when(
+        hasRole("policymaker"),
+        button("Move", () => moveMessages(queue)),
+      ),
+      confirmButton(
+        "Purge",
+        name,
+        `All ready messages are discarded (now ${count(queue.messages_ready)}).`,
+        () => remove(`${resource}/contents`),
+        "danger",
+      ),
+    ]),
+    deleteButton(name, `Its bindings and messages are deleted too (now ${count(queue.messages)}).`, resource, "queues"),
+  ];
+}
+
+/** @type {Page} */
+export const queuePage = async (vhost, name) => {
+  const resource = path`queues/${vhost}/${name}`;
+  /** @type {[Api.Queue, Api.Binding[]]} */
+  const [queue, bindings] = await Promise.all([
+    get(resource, samplesOf("lengths", "msg_rates")),
+    get(`${resource}/bindings`),
+  ]);
+  return [
+    heading(
+      name,
+      [queue.type === "stream" ? "Stream" : `${queue.type} queue`, ` in ${vhost} `, stateBadge(queue.state)],
+      actions(queue),
+    ),
+    when(
+      queue.state === "minority",
+      notice("bad", "The queue is unavailable until a majority of its replicas is online."),
+    ),
+    stats({
+      Ready: count(queue.messages_ready),
+      Unacked: count(queue.messages_unacknowledged),
+      Total: count(queue.messages),
+      Consumers: count(queue.consumers),
+      Size: bytes(queue.message_bytes),
+      Memory: bytes(queue.memory),
+    }),
+    sideBySide(depthChart(queue), rateChart(queue.message_stats)),
+    sideBySide(detailsCard(queue), lanesCard(queue)),
+    consumersCard(queue.consumer_details),
+    bindingsCard("Bindings", bindings, { vhost, destination: name, destination_type: "queue" }),
+    queue.type === "quorum" ? await replicasCard(queue) : null,
+  ];
+};

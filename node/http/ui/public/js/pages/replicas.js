@@ -1,0 +1,62 @@
+// The members of a quorum queue.
+
+import { get, path, post, remove } from "../api.js";
+import { actionsColumn, numberColumn, stateColumn, textColumn } from "../components/columns.js";
+import { confirmButton, openForm } from "../components/dialog.js";
+import { button, card, when } from "../components/display.js";
+import { input } from "../components/fields.js";
+import { table } from "../components/table.js";
+import { hasRole } from "../session.js";
+
+/** @param {string} resource */
+function addReplica(resource) {
+  openForm({
+    title: "Add replica",
+    verb: "Add",
+    fields: () => input("node", "Node", { required: true, hint: "A cluster member, as NAME@HOST." }),
+    submit: ({ node }) => post(`${resource}/replicas/add`, { node }),
+  });
+}
+
+/** @type {(resource: string) => Column<Api.Member>} */
+const memberActions = (resource) =>
+  actionsColumn(({ "Node Name": node, "Raft State": state }) => [
+    when(
+      state === "follower",
+      confirmButton("Make leader", `on ${node}`, "The leader hands over. Clients stay connected.", () =>
+        post(`${resource}/leader`, { node }),
+      ),
+    ),
+    confirmButton(
+      "Remove",
+      `the replica on ${node}`,
+      "Its data is deleted, and the queue may survive fewer failures.",
+      () => remove(`${resource}/replicas/delete`, { node }),
+      "danger",
+    ),
+  ]);
+
+/** @param {Api.Queue} queue */
+export async function replicasCard({ vhost, name }) {
+  const resource = path`queues/quorum/${vhost}/${name}`;
+  /** @type {Api.Member[]} */
+  const members = await get(`${resource}/status`);
+  const columns = [
+    textColumn("Node", "Node Name"),
+    stateColumn("Raft State"),
+    textColumn("Membership", "Membership"),
+    numberColumn("Term", "Term"),
+    numberColumn("Last index", "Last Log Index"),
+    numberColumn("Committed", "Commit Index"),
+    numberColumn("Applied", "Last Applied"),
+    ...(hasRole("administrator") ? [memberActions(resource)] : []),
+  ];
+  return card(
+    "Replicas",
+    table("replicas", members, columns),
+    when(
+      hasRole("administrator"),
+      button("Add replica", () => addReplica(resource)),
+    ),
+  );
+}

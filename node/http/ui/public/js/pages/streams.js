@@ -1,0 +1,107 @@
+// Streams, and the clients of the stream protocol.
+
+import { find, get, path, put, scoped } from "../api.js";
+import { NODE, numberColumn, stateColumn, textColumn, VHOST } from "../components/columns.js";
+import { openForm } from "../components/dialog.js";
+import { button, card, heading, link, notice, queueLink } from "../components/display.js";
+import { inline, input, nameField, vhostField } from "../components/fields.js";
+import { TableEditor } from "../components/table-editor.js";
+import { table } from "../components/table.js";
+import { bytes } from "../format.js";
+import { CONNECTION_COLUMNS } from "./connections.js";
+import { queueArguments } from "./queue-settings.js";
+import { addQueue } from "./queues.js";
+
+const MAX_STREAMS = 100;
+
+/** @type {Column<Api.Queue>[]} */
+const STREAM_COLUMNS = [
+  { title: "Name", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
+  VHOST,
+  NODE,
+  stateColumn(),
+  numberColumn("Messages", "messages"),
+  numberColumn("Size", "message_bytes", bytes),
+];
+
+/** @type {Column<Api.StreamClient>[]} */
+const CLIENT_COLUMNS = [
+  { title: "Stream", key: "queue.name", cell: ({ queue }) => queueLink(queue.vhost, queue.name) },
+  {
+    title: "Connection",
+    key: "connection_details.name",
+    cell: ({ connection_details: { name } }) => link(name, "connections", name),
+  },
+];
+const PUBLISHER_COLUMNS = [
+  ...CLIENT_COLUMNS,
+  textColumn("Reference", "reference"),
+  numberColumn("Published", "published"),
+  numberColumn("Confirmed", "confirmed"),
+  numberColumn("Failed", "errored"),
+];
+const CONSUMER_COLUMNS = [
+  ...CLIENT_COLUMNS,
+  stateColumn("activity_status"),
+  numberColumn("Consumed", "consumed"),
+  numberColumn("Offset", "offset"),
+  numberColumn("Lag", "offset_lag"),
+  numberColumn("Credits", "credits"),
+];
+
+function addSuperStream() {
+  const editor = new TableEditor("Arguments");
+  openForm({
+    title: "Add super stream",
+    verb: "Add",
+    fields: () => [
+      nameField(),
+      inline(vhostField(), input("partitions", "Partitions", { type: "number", value: 3, min: 1, required: true })),
+      editor.view(queueArguments("stream")),
+    ],
+    submit: ({ vhost, name, partitions }) =>
+      put(path`stream/super-streams/${vhost}/${name}`, { partitions: Number(partitions), arguments: editor.value() }),
+  });
+}
+
+async function streamsCard() {
+  // The API has no filter by type, but "stream" sorts last of the types.
+  const columns = ["type", ...STREAM_COLUMNS.map(({ key }) => key)].join();
+  /** @type {Api.Page<Api.Queue>} */
+  const { items } = await get(scoped("queues"), {
+    page: 1,
+    page_size: MAX_STREAMS,
+    sort: "type",
+    sort_reverse: true,
+    columns,
+  });
+  const streams = items.filter(({ type }) => type === "stream").sort((a, b) => a.name.localeCompare(b.name));
+  const all = streams.length === MAX_STREAMS ? link(`Showing ${MAX_STREAMS}; Queues has them all`, "queues") : null;
+  return card("Streams", table("streams", streams, STREAM_COLUMNS), all);
+}
+
+async function clientCards() {
+  /** @type {[Api.Connection[] | null, Api.StreamClient[] | null, Api.StreamClient[] | null]} */
+  const [connections, publishers, consumers] = await Promise.all([
+    find(scoped("stream/connections")),
+    find(scoped("stream/publishers")),
+    find(scoped("stream/consumers")),
+  ]);
+  if (!connections || !publishers || !consumers) return notice("", "The stream protocol is not enabled on this node.");
+  return [
+    card("Publishers", table("stream publishers", publishers, PUBLISHER_COLUMNS)),
+    card("Consumers", table("stream consumers", consumers, CONSUMER_COLUMNS)),
+    card("Connections", table("stream connections", connections, CONNECTION_COLUMNS)),
+  ];
+}
+
+/** @type {Page} */
+export const streamsPage = async () => [
+  heading(
+    "Streams",
+    "Replicated logs, and the clients of the stream protocol",
+    button("Add super stream", addSuperStream),
+    button("Add stream", () => addQueue("stream"), "primary"),
+  ),
+  await Promise.all([streamsCard(), clientCards()]),
+];
