@@ -1,0 +1,43 @@
+// Export and import of definitions. Files pass through unparsed, so 64-bit integers stay exact.
+
+import { path, request } from "../api.js";
+import { openForm } from "../components/dialog.js";
+import { note } from "../components/display.js";
+import { input, select } from "../components/fields.js";
+import { invalidateSession, session } from "../session.js";
+
+const scopeField = () => select("vhost", "Virtual host", [["", "The whole cluster"], ...session.vhosts], "");
+
+/** @param {string} vhost */
+const definitionsPath = (vhost) => (vhost ? path`definitions/${vhost}` : "definitions");
+
+export function exportDefinitions() {
+  openForm({
+    title: "Export definitions",
+    verb: "Download",
+    fields: () => [
+      scopeField(),
+      note("The file has no messages. It may contain password hashes and the credentials of shovels."),
+    ],
+    submit: async ({ vhost }) => {
+      const response = await request(definitionsPath(vhost));
+      const href = URL.createObjectURL(await response.blob());
+      Object.assign(document.createElement("a"), { href, download: "definitions.json" }).click();
+      URL.revokeObjectURL(href);
+    },
+  });
+}
+
+export function importDefinitions() {
+  const hint = "Users, permissions, policies and parameters of the same name are overwritten. Nothing is deleted.";
+  openForm({
+    title: "Import definitions",
+    verb: "Import",
+    fields: () => [scopeField(), input("file", "File", { type: "file", required: true, hint })],
+    submit: async ({ vhost }, form) => {
+      const body = new FormData(form);
+      body.delete("vhost");
+      await request(definitionsPath(vhost), { method: "POST", body }).finally(invalidateSession);
+    },
+  });
+}

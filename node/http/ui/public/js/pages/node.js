@@ -1,0 +1,115 @@
+// One node: resources, alarms and maintenance mode.
+
+import { get, path, post, remove } from "../api.js";
+import { numberColumn } from "../components/columns.js";
+import { confirmButton } from "../components/dialog.js";
+import {
+  badge,
+  bar,
+  bars,
+  card,
+  facts,
+  heading,
+  link,
+  note,
+  notice,
+  sideBySide,
+  stateBadge,
+  stats,
+  when,
+} from "../components/display.js";
+import { bytes, count, duration, UNKNOWN, words } from "../format.js";
+import { hasRole } from "../session.js";
+
+const MEMORY_WARNING_RATIO = 0.8;
+
+/** @param {Api.Node | Api.ClusterNode} node */
+export function nodeState(node) {
+  if (!node.running) return stateBadge("down");
+  return stateBadge(node.being_drained ? "maintenance" : "running");
+}
+
+/** @param {Api.Node} node */
+export const nodeWarnings = (node) => [
+  when(!node.running, notice("bad", `${node.name} is down or unreachable.`)),
+  when(node.mem_alarm, notice("bad", `${node.name} has a memory alarm. Publishers are blocked.`)),
+  when(node.disk_free_alarm, notice("bad", `${node.name} has a disk alarm. Publishers are blocked.`)),
+  when(node.partitions?.length, notice("bad", `${node.name} is partitioned from ${node.partitions?.join(", ")}.`)),
+];
+
+/** @param {Api.Node} node */
+function memoryUse({ mem_used: used, mem_limit: limit, mem_alarm: alarm }) {
+  if (used === undefined || limit === undefined) return UNKNOWN;
+  const tone = used > limit * MEMORY_WARNING_RATIO ? "warn" : "";
+  return [`${bytes(used)} of ${bytes(limit)}`, bar("Memory", used, limit, alarm ? "bad" : tone)];
+}
+
+/** @type {Column<Api.Node>[]} */
+export const NODE_COLUMNS = [
+  { title: "Name", key: "name", cell: ({ name }) => link(name, "nodes", name) },
+  {
+    title: "State",
+    cell: (node) => [nodeState(node), when(node.mem_alarm || node.disk_free_alarm, badge("alarm", "bad"))],
+  },
+  { title: "Memory", key: "mem_used", cell: memoryUse },
+  numberColumn("Free disk", "disk_free", bytes),
+  numberColumn("Open files", "fd_used"),
+  numberColumn("Tasks", "proc_used"),
+  numberColumn("Cores", "processors"),
+  numberColumn("Uptime", "uptime", duration),
+];
+
+/** @param {Api.Node | Api.ClusterNode} node */
+export function maintenanceButton({ name, running, being_drained }) {
+  if (!running || !hasRole("administrator")) return null;
+  const resource = path`nodes/${name}/maintenance`;
+  return being_drained
+    ? confirmButton("Revive", name, "The node accepts clients and may lead queues again.", () => remove(resource))
+    : confirmButton("Drain", name, "The node closes its client connections and hands its leaders to other nodes.", () =>
+        post(resource),
+      );
+}
+
+/** @param {Api.Node} node */
+function memoryCard(node) {
+  /** @type {[string, number][]} */
+  const categories = Object.entries(node.memory ?? {}).map(([name, size]) => [words(name), Number(size)]);
+  const used = categories.filter(([, size]) => size > 0).sort(([, a], [, b]) => b - a);
+  return card("Memory", bars(used, bytes));
+}
+
+/** @param {Api.Node} node */
+const processCard = (node) =>
+  card(
+    "Process",
+    facts({
+      "Process ID": node.os_pid,
+      Cores: node.processors,
+      Tasks: node.proc_used,
+      "Data directory": node.db_dir,
+      Configuration: node.config_files?.join(", "),
+      Logs: node.log_files?.join(", "),
+      Plugins: node.enabled_plugins?.join(", "),
+    }),
+  );
+
+/** @type {Page} */
+export const nodePage = async (name) => {
+  /** @type {[Api.Node, Api.Cluster]} */
+  const [node, cluster] = await Promise.all([get(path`nodes/${name}`, { memory: true }), get("cluster")]);
+  const groups = cluster.nodes.find((member) => member.name === name);
+  return [
+    heading(name, ["Node ", nodeState(node)], maintenanceButton(node)),
+    nodeWarnings(node),
+    when(node.running, [
+      stats({
+        Memory: [bytes(node.mem_used), note(`alarm above ${bytes(node.mem_limit)}`)],
+        "Free disk": [bytes(node.disk_free), note(`alarm below ${bytes(node.disk_free_limit)}`)],
+        "Open files": [count(node.fd_used), note(`of ${count(node.fd_total)}`)],
+        Leaders: [count(groups?.leaders), note(`of ${count(groups?.replicas)} replicas`)],
+        Uptime: duration(node.uptime),
+      }),
+      sideBySide(memoryCard(node), processCard(node)),
+    ]),
+  ];
+};

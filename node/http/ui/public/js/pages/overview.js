@@ -1,0 +1,72 @@
+// The whole cluster at a glance.
+
+import { get, put } from "../api.js";
+import { churnChart, depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { textColumn } from "../components/columns.js";
+import { openForm } from "../components/dialog.js";
+import { button, card, heading, link, note, sideBySide, stats, when } from "../components/display.js";
+import { input } from "../components/fields.js";
+import { table } from "../components/table.js";
+import { count } from "../format.js";
+import { hasRole, invalidateSession } from "../session.js";
+import { exportDefinitions, importDefinitions } from "./definitions.js";
+import { NODE_COLUMNS, nodeWarnings } from "./node.js";
+
+/** @param {string} current */
+function renameCluster(current) {
+  openForm({
+    title: "Rename cluster",
+    verb: "Rename",
+    fields: () => input("name", "Name", { value: current, required: true }),
+    submit: ({ name }) => put("cluster-name", { name }).then(invalidateSession),
+  });
+}
+
+/** One row for each protocol. @param {Api.Listener[]} listeners */
+function listenersCard(listeners) {
+  const protocols = [...new Set(listeners.map(({ protocol }) => protocol))].sort().map((protocol) => ({ protocol }));
+  /** @param {Api.Listener} listener */
+  const address = ({ node, ip_address: ip, port }) => note(`${ip.includes(":") ? `[${ip}]` : ip}:${port} on ${node}`);
+  return card(
+    "Listeners",
+    table("listeners", protocols, [
+      textColumn("Protocol", "protocol"),
+      { title: "Addresses", cell: (row) => listeners.filter(({ protocol }) => protocol === row.protocol).map(address) },
+    ]),
+  );
+}
+
+/** @type {Page} */
+export const overviewPage = async () => {
+  /** @type {[Api.Overview, Api.Node[]]} */
+  const [overview, nodes] = await Promise.all([
+    get("overview", samplesOf("lengths", "msg_rates")),
+    hasRole("monitoring") ? get("nodes") : [],
+  ]);
+  const totals = overview.object_totals;
+  return [
+    heading(
+      "Overview",
+      `All virtual hosts of ${overview.cluster_name} · ${overview.product_name} ${overview.product_version}`,
+      when(hasRole("administrator"), [
+        button("Rename cluster", () => renameCluster(overview.cluster_name)),
+        button("Export definitions", exportDefinitions),
+        button("Import definitions", importDefinitions),
+      ]),
+    ),
+    nodes.map(nodeWarnings),
+    stats({
+      Messages: count(overview.queue_totals.messages),
+      Queues: link(count(totals.queues), "queues"),
+      Exchanges: link(count(totals.exchanges), "exchanges"),
+      Connections: link(count(totals.connections), "connections"),
+      Channels: link(count(totals.channels), "channels"),
+      Consumers: count(totals.consumers),
+    }),
+    sideBySide(depthChart(overview.queue_totals), rateChart(overview.message_stats)),
+    when(hasRole("monitoring"), [
+      card("Nodes", table("nodes", nodes, NODE_COLUMNS)),
+      sideBySide(churnChart(overview.churn_rates), listenersCard(overview.listeners ?? [])),
+    ]),
+  ];
+};
