@@ -1,0 +1,58 @@
+// Limits of virtual hosts and users.
+
+import { get, path, put, scoped } from "../api.js";
+import { actionsColumn, numberColumn, textColumn } from "../components/columns.js";
+import { deleteButton, openForm } from "../components/dialog.js";
+import { button, card, heading } from "../components/display.js";
+import { inline, input, select, vhostField } from "../components/fields.js";
+import { table } from "../components/table.js";
+
+/** @typedef {{owner: "vhost" | "user", label: string, names: string[]}} Kind */
+
+/** @type {Kind[]} */
+const KINDS = [
+  { owner: "vhost", label: "Virtual host", names: ["max-connections", "max-queues"] },
+  { owner: "user", label: "User", names: ["max-connections", "max-channels"] },
+];
+
+/** @param {Kind} kind */
+function setLimit({ owner, label, names }) {
+  openForm({
+    title: `Set ${label.toLowerCase()} limit`,
+    verb: "Save",
+    fields: () =>
+      inline(
+        owner === "vhost" ? vhostField() : input("user", label, { required: true }),
+        select("limit", "Limit", names, names[0]),
+        input("value", "Value", { type: "number", min: 0, required: true }),
+      ),
+    submit: (values) => put(path`${owner}-limits/${values[owner]}/${values.limit}`, { value: Number(values.value) }),
+  });
+}
+
+/** @param {Kind} kind */
+async function limitsCard(kind) {
+  /** @type {Api.Limits[]} */
+  const limits = await get(kind.owner === "vhost" ? scoped("vhost-limits") : "user-limits");
+  const rows = limits.flatMap((entry) =>
+    Object.entries(entry.value).map(([name, value]) => ({ owner: entry[kind.owner] ?? "", name, value })),
+  );
+  /** @type {Column<(typeof rows)[number]>[]} */
+  const columns = [
+    textColumn(kind.label, "owner"),
+    textColumn("Limit", "name"),
+    numberColumn("Value", "value"),
+    actionsColumn(({ owner, name }) =>
+      deleteButton(`${name} of ${owner}`, "The limit is lifted.", path`${kind.owner}-limits/${owner}/${name}`),
+    ),
+  ];
+  const noun = `${kind.label.toLowerCase()} limit`;
+  return card(
+    `${kind.label}s`,
+    table(`${noun}s`, rows, columns),
+    button(`Set ${noun}`, () => setLimit(kind)),
+  );
+}
+
+/** @type {Page} */
+export const limitsPage = async () => [heading("Limits"), await Promise.all(KINDS.map(limitsCard))];

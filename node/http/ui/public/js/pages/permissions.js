@@ -1,0 +1,90 @@
+// Permissions and topic permissions, of a user or in a virtual host.
+
+import { get, path, put, remove } from "../api.js";
+import { actionsColumn } from "../components/columns.js";
+import { confirmButton, openForm } from "../components/dialog.js";
+import { button, card, code, link, note } from "../components/display.js";
+import { inline, input, vhostField } from "../components/fields.js";
+import { table } from "../components/table.js";
+
+/** @typedef {{title: string, collection: string, fields: [key: keyof Api.Permission, label: string][], effect: string}} Kind */
+
+/** @type {Kind["fields"]} */
+const ACCESS = [
+  ["write", "Write"],
+  ["read", "Read"],
+];
+
+/** @type {Kind[]} */
+const KINDS = [
+  {
+    title: "Permissions",
+    collection: "permissions",
+    fields: [["configure", "Configure"], ...ACCESS],
+    effect: "The user loses access to the virtual host.",
+  },
+  {
+    title: "Topic permissions",
+    collection: "topic-permissions",
+    fields: [["exchange", "Exchange"], ...ACCESS],
+    effect: "The user may use any routing key on this exchange.",
+  },
+];
+
+/** @type {(kind: Kind, known: Partial<Api.Permission>) => void} */
+const edit = (kind, known) => {
+  const initial = { exchange: "amq.topic", configure: ".*", write: ".*", read: ".*", ...known };
+  openForm({
+    title: `Set ${kind.title.toLowerCase()}`,
+    verb: "Save",
+    fields: () => [
+      inline(
+        input("user", "User", { value: known.user, required: true, readonly: Boolean(known.user) }),
+        vhostField(known.vhost),
+      ),
+      inline(kind.fields.map(([key, label]) => input(key, label, { value: initial[key] }))),
+      note("Patterns are regular expressions: .* allows everything, and an empty one nothing."),
+    ],
+    submit: ({ user, vhost, ...patterns }) => put(path`${kind.collection}/${vhost}/${user}`, patterns),
+  });
+};
+
+/** @type {(kind: Kind, permission: Api.Permission) => View} */
+const actions = (kind, permission) => {
+  const { user, vhost, exchange } = permission;
+  const resource =
+    path`${kind.collection}/${vhost}/${user}` + (exchange === undefined ? "" : path`/${exchange || "amq.default"}`);
+  return [
+    button("Edit", () => edit(kind, permission)),
+    confirmButton(
+      "Clear",
+      `${kind.title.toLowerCase()} of ${user} in ${vhost}`,
+      kind.effect,
+      () => remove(resource),
+      "danger",
+    ),
+  ];
+};
+
+/** @type {(kind: Kind) => Column<Api.Permission>[]} */
+const columns = (kind) => [
+  { title: "User", key: "user", cell: ({ user }) => link(user, "users", user) },
+  { title: "Virtual host", key: "vhost", cell: ({ vhost }) => link(vhost, "vhosts", vhost) },
+  ...kind.fields.map(([key, title]) => ({ title, key, cell: (/** @type {Api.Permission} */ row) => code(row[key]) })),
+  actionsColumn((permission) => actions(kind, permission)),
+];
+
+/** @type {(resource: string, owner: {user: string} | {vhost: string}) => Promise<View>} */
+export const permissionCards = (resource, owner) =>
+  Promise.all(
+    KINDS.map(async (kind) => {
+      /** @type {Api.Permission[]} */
+      const rows = await get(`${resource}/${kind.collection}`);
+      const noun = kind.title.toLowerCase();
+      return card(
+        kind.title,
+        table(noun, rows, columns(kind)),
+        button(`Set ${noun}`, () => edit(kind, owner)),
+      );
+    }),
+  );

@@ -1,0 +1,105 @@
+// Policies and operator policies.
+
+import { create, get, path, put, scoped } from "../api.js";
+import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../components/columns.js";
+import { deleteButton, openForm } from "../components/dialog.js";
+import { button, card, code, heading, when } from "../components/display.js";
+import { inline, input, nameField, select, vhostField } from "../components/fields.js";
+import { TableEditor } from "../components/table-editor.js";
+import { table } from "../components/table.js";
+import { hasRole } from "../session.js";
+import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
+
+/** @typedef {{title: string, noun: string, collection: string, writer: Role, targets: string[], keys: Record<string, string>}} Kind */
+
+const QUEUE_TARGETS = ["queues", "classic_queues", "quorum_queues", "streams"];
+
+/** @type {Kind[]} */
+const KINDS = [
+  {
+    title: "User policies",
+    noun: "policy",
+    collection: "policies",
+    writer: "policymaker",
+    targets: ["all", "exchanges", ...QUEUE_TARGETS],
+    keys: POLICY_KEYS,
+  },
+  {
+    title: "Operator policies",
+    noun: "operator policy",
+    collection: "operator-policies",
+    writer: "administrator",
+    targets: QUEUE_TARGETS,
+    keys: OPERATOR_POLICY_KEYS,
+  },
+];
+
+/** @type {(kind: Kind, policy?: Api.Policy) => void} */
+const edit = (kind, policy) => {
+  const editor = new TableEditor("Definition", policy?.definition);
+  const target = policy?.["apply-to"] ?? kind.targets[0];
+  openForm({
+    title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
+    verb: "Save",
+    fields: () => [
+      inline(nameField(policy?.name), vhostField(policy?.vhost)),
+      input("pattern", "Pattern", {
+        value: policy?.pattern,
+        required: !policy,
+        hint: "A regular expression that names must match.",
+      }),
+      inline(
+        select("applyTo", "Apply to", [...new Set([...kind.targets, target])], target),
+        input("priority", "Priority", { type: "number", value: policy?.priority ?? 0 }),
+      ),
+      editor.view(kind.keys),
+    ],
+    submit: ({ vhost, name, pattern, applyTo, priority }) =>
+      (policy ? put : create)(path`${kind.collection}/${vhost}/${name}`, {
+        pattern,
+        "apply-to": applyTo,
+        priority: Number(priority),
+        definition: editor.value(),
+      }),
+  });
+};
+
+/** @type {(kind: Kind) => Column<Api.Policy>[]} */
+const columns = (kind) => [
+  textColumn("Name", "name"),
+  VHOST,
+  { title: "Pattern", key: "pattern", cell: ({ pattern }) => code(pattern) },
+  textColumn("Applies to", "apply-to"),
+  pairsColumn("Definition", "definition"),
+  numberColumn("Priority", "priority"),
+  actionsColumn((policy) =>
+    when(hasRole(kind.writer), [
+      button("Edit", () => edit(kind, policy)),
+      deleteButton(
+        policy.name,
+        "The next matching policy, if any, applies at once.",
+        path`${kind.collection}/${policy.vhost}/${policy.name}`,
+      ),
+    ]),
+  ),
+];
+
+/** @param {Kind} kind */
+async function policiesCard(kind) {
+  /** @type {Api.Policy[]} */
+  const policies = await get(scoped(kind.collection));
+  return card(
+    kind.title,
+    table(kind.title.toLowerCase(), policies, columns(kind)),
+    when(
+      hasRole(kind.writer),
+      button(`Add ${kind.noun}`, () => edit(kind)),
+    ),
+  );
+}
+
+/** @type {Page} */
+export const policiesPage = async () => [
+  heading("Policies", "Of each kind, only the matching policy with the highest priority applies"),
+  await Promise.all(KINDS.map(policiesCard)),
+];

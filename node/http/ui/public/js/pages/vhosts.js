@@ -1,0 +1,118 @@
+// Virtual hosts.
+
+import { create, get, path, post, put, remove } from "../api.js";
+import { depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { numberColumn, rateColumn, textColumn } from "../components/columns.js";
+import { confirmButton, openForm } from "../components/dialog.js";
+import { badge, button, heading, link, note, notice, sideBySide, when } from "../components/display.js";
+import { checkbox, inline, input, nameField, select } from "../components/fields.js";
+import { pagedTable } from "../components/table.js";
+import { invalidateSession } from "../session.js";
+import { navigate } from "../state.js";
+import { permissionCards } from "./permissions.js";
+import { QUEUE_TYPES } from "./queue-settings.js";
+
+/** @param {Api.Vhost} vhost */
+const badges = (vhost) => [
+  vhost.tags?.map((tag) => badge(tag)),
+  when(vhost.protected_from_deletion, badge("protected", "good")),
+  when(vhost.tracing, badge("tracing", "warn")),
+];
+
+/** @type {Column<Api.Vhost>[]} */
+const COLUMNS = [
+  {
+    title: "Name",
+    key: "name",
+    needs: ["description"],
+    cell: ({ name, description }) => [link(name, "vhosts", name), note(description)],
+  },
+  { title: "Tags", needs: ["tags", "protected_from_deletion", "tracing"], cell: badges },
+  textColumn("Default queue type", "default_queue_type"),
+  numberColumn("Ready", "messages_ready"),
+  numberColumn("Unacked", "messages_unacknowledged"),
+  rateColumn("Publish", "publish"),
+  rateColumn("Deliver", "deliver_get"),
+];
+
+/** @param {Api.Vhost} [vhost] */
+function editVhost(vhost) {
+  openForm({
+    title: vhost ? "Edit virtual host" : "Add virtual host",
+    verb: "Save",
+    fields: () => [
+      nameField(vhost?.name),
+      input("description", "Description", { value: vhost?.description }),
+      inline(
+        input("tags", "Tags", { value: vhost?.tags?.join(", "), hint: "Comma-separated." }),
+        select("type", "Default queue type", [["", vhost ? "Unchanged" : "As configured"], ...QUEUE_TYPES], ""),
+      ),
+      checkbox("tracing", "Trace messages to amq.rabbitmq.trace", vhost?.tracing),
+    ],
+    submit: async ({ name, description, tags, type, tracing }) => {
+      await (vhost ? put : create)(path`vhosts/${name}`, {
+        description,
+        tags,
+        default_queue_type: type || vhost?.default_queue_type,
+        tracing: Boolean(tracing),
+      });
+      invalidateSession();
+    },
+  });
+}
+
+/** @param {string} name */
+function deleteVhost(name) {
+  openForm({
+    title: `Delete ${name}`,
+    verb: "Delete",
+    danger: true,
+    fields: () => [
+      notice("warn", "All its queues, messages, exchanges and policies are deleted."),
+      input("typed", "Type its name to confirm", { required: true }),
+    ],
+    submit: async ({ typed }) => {
+      if (typed !== name) throw new Error("The name does not match.");
+      await remove(path`vhosts/${name}`);
+      invalidateSession();
+      navigate("vhosts");
+    },
+  });
+}
+
+/** @param {Api.Vhost} vhost */
+function deletionButtons({ name, protected_from_deletion }) {
+  const resource = path`vhosts/${name}/deletion/protection`;
+  if (protected_from_deletion)
+    return confirmButton("Unprotect", name, "It can be deleted again.", () => remove(resource));
+  return [
+    confirmButton("Protect", name, "It cannot be deleted while it is protected.", () => post(resource)),
+    button("Delete", () => deleteVhost(name), "danger"),
+  ];
+}
+
+/** @type {Page} */
+export const vhostsPage = async () => [
+  heading("Virtual hosts", null, button("Add virtual host", editVhost, "primary")),
+  await pagedTable("virtual hosts", "vhosts", COLUMNS),
+];
+
+/** @type {Page} */
+export const vhostPage = async (name) => {
+  const resource = path`vhosts/${name}`;
+  /** @type {[Api.Vhost, View]} */
+  const [vhost, permissions] = await Promise.all([
+    get(resource, samplesOf("lengths", "msg_rates")),
+    permissionCards(resource, { vhost: name }),
+  ]);
+  return [
+    heading(
+      name,
+      [vhost.description || "Virtual host", " ", badges(vhost)],
+      button("Edit virtual host", () => editVhost(vhost)),
+      deletionButtons(vhost),
+    ),
+    sideBySide(depthChart(vhost), rateChart(vhost.message_stats)),
+    permissions,
+  ];
+};
