@@ -1,0 +1,125 @@
+// Finds pages and objects by name.
+
+import { get } from "./api.js";
+import { createDialog } from "./components/dialog.js";
+import { empty, note, notice, when } from "./components/display.js";
+import { valueOf } from "./components/fields.js";
+import { errorText } from "./format.js";
+import { allowedSections } from "./routes.js";
+import { href } from "./state.js";
+import { html, render } from "./vendor.js";
+
+/** @typedef {{name: string, kind: string, target: string}} Match */
+
+const MATCHES_PER_KIND = 6;
+const TYPING_DELAY_MS = 150;
+
+/** By section. @type {Record<string, string>} */
+const KINDS = {
+  queues: "Queue",
+  exchanges: "Exchange",
+  connections: "Connection",
+  vhosts: "Virtual host",
+  users: "User",
+};
+
+/** @type {(text: string) => Match[]} */
+const findPages = (text) =>
+  allowedSections()
+    .filter(({ title }) => title.toLowerCase().includes(text.toLowerCase()))
+    .map(({ title, path }) => ({ name: title, kind: "Page", target: href(path) }));
+
+/** @type {(collection: string, text: string) => Promise<Match[]>} */
+const findObjects = async (collection, text) => {
+  /** @type {Api.Page<Api.Named>} */
+  const { items } = await get(collection, {
+    page: 1,
+    page_size: MATCHES_PER_KIND,
+    name: text,
+    columns: "name,vhost",
+    disable_stats: true,
+  });
+  return items.map(({ name, vhost }) => ({
+    name,
+    kind: vhost ? `${KINDS[collection]} in ${vhost}` : KINDS[collection],
+    target: vhost && collection !== "connections" ? href(collection, vhost, name) : href(collection, name),
+  }));
+};
+
+class Search {
+  dialog = createDialog("Search");
+  #text = "";
+  #matches = findPages("");
+  #selected = 0;
+  /** @type {View} */
+  #status;
+
+  /** @param {Event} event */
+  async #typed(event) {
+    const text = (this.#text = valueOf(event));
+    this.#matches = findPages(text);
+    this.#selected = 0;
+    this.#status = when(text, empty("Searching…"));
+    this.draw();
+    await new Promise((resolve) => setTimeout(resolve, TYPING_DELAY_MS));
+    if (!text || text !== this.#text) return;
+    try {
+      const sections = allowedSections().filter(({ path }) => path in KINDS);
+      const found = await Promise.all(sections.map(({ path }) => findObjects(path, text)));
+      if (text !== this.#text) return;
+      this.#matches = [...findPages(text), ...found.flat()];
+      this.#status = when(!this.#matches.length, empty("Nothing has this name."));
+    } catch (error) {
+      this.#status = notice("bad", errorText(error));
+    }
+    this.draw();
+  }
+
+  /** @param {KeyboardEvent} event */
+  #pressed(event) {
+    const links = this.dialog.querySelectorAll("a");
+    const step = { ArrowDown: 1, ArrowUp: -1, Enter: 0 }[event.key];
+    if (step === undefined || !links.length) return;
+    event.preventDefault();
+    if (event.key === "Enter") return links[this.#selected].click();
+    this.#selected = (this.#selected + step + links.length) % links.length;
+    links[this.#selected].scrollIntoView({ block: "nearest" });
+    this.draw();
+  }
+
+  draw() {
+    const options = this.#matches.map(
+      ({ name, kind, target }, index) =>
+        html`<a
+          id="match-${index}"
+          class="row spread"
+          role="option"
+          aria-selected=${index === this.#selected}
+          href=${target}
+          >${name} ${note(kind)}</a
+        >`,
+    );
+    const view = html`<div class="stack">
+      <input
+        role="combobox"
+        aria-label="Search"
+        aria-expanded="true"
+        aria-controls="matches"
+        aria-activedescendant="match-${this.#selected}"
+        placeholder="A queue, exchange, connection or page"
+        @input=${this.#typed}
+        @keydown=${this.#pressed}
+      />
+      <div id="matches" class="results" role="listbox" @click=${() => this.dialog.close()}>${options}</div>
+      ${this.#status} ${note("↑ ↓ select · Enter opens · Esc closes · ? on any page lists the shortcuts")}
+    </div>`;
+    render(view, this.dialog, { host: this });
+  }
+}
+
+export function openSearch() {
+  const search = new Search();
+  search.dialog.setAttribute("closedby", "any");
+  search.draw();
+  search.dialog.showModal();
+}

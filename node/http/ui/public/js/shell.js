@@ -1,0 +1,53 @@
+// The navigation and the top bar.
+
+import { button, note, when } from "./components/display.js";
+import { picker } from "./components/fields.js";
+import { allowedSections, currentSection, GROUPS } from "./routes.js";
+import { openSearch } from "./search.js";
+import { logOut, session } from "./session.js";
+import { href, refresh, selectedVhost, selectVhost, setPreference, stored } from "./state.js";
+import { html } from "./vendor.js";
+
+const INTERVALS = Object.entries({ 0: "Paused", 5: "Every 5 s", 10: "Every 10 s", 30: "Every 30 s" });
+const THEMES = Object.entries({ system: "System theme", light: "Light", dark: "Dark" });
+
+/** Zero while paused. */
+export const refreshSeconds = () => Number(stored("refresh") ?? 5);
+
+function navigation() {
+  return Object.entries(GROUPS).map(([group, sections]) => {
+    const links = allowedSections(sections).map(
+      (section) =>
+        html`<a href=${href(section.path)} aria-current=${section === currentSection() ? "page" : "false"}
+          >${section.title}</a
+        >`,
+    );
+    return when(links.length, [note(group), links]);
+  });
+}
+
+function leave() {
+  logOut();
+  refresh();
+}
+
+/** @param {View} content */
+export const shell = (content) =>
+  html`<div class="shell">
+    <button class="skip" @click=${() => document.querySelector("main")?.focus()}>Skip to content</button>
+    <div class="sidebar">
+      <nav>
+        <div class="brand"><img src="favicon.svg" alt="" width="28" />Warren</div>
+        ${navigation()}
+      </nav>
+    </div>
+    <header class="topbar row">
+      <button class="search" @click=${openSearch}>Search <kbd>/</kbd></button>
+      ${picker("Show virtual host", [["", "All virtual hosts"], ...session.vhosts], selectedVhost(), selectVhost)}
+      ${picker("Refresh", INTERVALS, String(refreshSeconds()), (seconds) => setPreference("refresh", seconds))}
+      ${picker("Theme", THEMES, stored("theme") ?? "system", (theme) => setPreference("theme", theme))}
+      <span class="muted">${session.user?.name}</span>
+      ${button("Log out", leave)}
+    </header>
+    <main class="stack" tabindex="-1">${content}</main>
+  </div>`;
