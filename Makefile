@@ -14,7 +14,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-lint setup-jepsen build release install run migration-demo check test test-full lint bench jepsen jepsen-full
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install run migration-demo check test test-full lint bench jepsen jepsen-full
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -32,7 +32,7 @@ env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1'
 
 setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, linters)
-	@cluster-tests/setup.sh build clients jepsen lint
+	@cluster-tests/setup.sh build clients browser jepsen lint
 	@cluster-tests/rocksdb.sh "$(ROCKSDB_LIB_DIR)"
 
 setup-build:
@@ -41,6 +41,9 @@ setup-build:
 
 setup-clients: setup-build
 	@cluster-tests/setup.sh clients
+
+setup-browser:
+	@cluster-tests/setup.sh browser
 
 setup-jepsen:
 	@cluster-tests/setup.sh jepsen
@@ -77,13 +80,13 @@ migration-demo: setup-clients release ## migrate three local nodes from the lega
 check: lint ## lint, unit and property tests: starts no cluster
 	@cluster-tests/run-tests.sh --quick
 
-test: setup-clients setup-jepsen build ## every test, those with real clusters and clients included
+test: setup-clients setup-browser setup-jepsen build ## every test, those with real clusters and clients included
 	@cluster-tests/run-tests.sh
 
-test-full: setup-clients setup-jepsen build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
+test-full: setup-clients setup-browser setup-jepsen build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
 	@cluster-tests/test-full.sh $(SEED)
 
-lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, licences and sources of dependencies
+lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings

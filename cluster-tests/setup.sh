@@ -3,7 +3,8 @@
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
-#   setup.sh linters   shellcheck, and ruff and eslint under $WARREN_TOOLS
+#   setup.sh browser   Chromium, in which the web UI is tested
+#   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -45,6 +46,8 @@ has_libclang() {
 
 missing_for() {
   case $1 in
+    browser)
+      have "${CHROMIUM:-chromium}" || echo chromium ;;
     build)
       have cc || echo gcc
       have c++ || echo g++
@@ -125,6 +128,7 @@ clients() {
 linters() {
   python_env "$here/lint" "$tools/python"
   node_env "$here/lint" "$tools/node"
+  node_env "$here/../node/http/ui" "$tools/ui"
 }
 
 lint() {
@@ -137,13 +141,13 @@ lint() {
   CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,7p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,8p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
     build | clients | lint | linters) "$part" ;;
-    jepsen) ;; # packages alone
+    browser | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac
 done
