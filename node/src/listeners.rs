@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use warren_broker::Broker;
+use warren_broker::plugins::{Plugin, Plugins};
 use warren_management::Listening;
 use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions, TcpOptions};
 
@@ -37,6 +38,7 @@ struct Service {
 /// The client listeners of a node.
 pub struct ClientListeners {
     services: Vec<Service>,
+    plugins: tokio::sync::watch::Receiver<Plugins>,
     open: Mutex<Vec<(Listening, JoinHandle<()>)>>,
     /// One change at a time.
     turn: tokio::sync::Mutex<()>,
@@ -46,6 +48,7 @@ impl ClientListeners {
     /// The listeners of the configuration, none of them open.
     pub fn new(settings: &Settings, amqp091: warren_amqp091::Settings, broker: Arc<Broker>) -> Self {
         let listeners = &settings.listeners;
+        let plugins = broker.plugin_changes();
         let plain = ListenerOptions {
             tcp: TcpOptions {
                 backlog: listeners.backlog,
@@ -82,17 +85,24 @@ impl ClientListeners {
                 handler: amqp,
             });
         }
-        ClientListeners { services, open: Mutex::default(), turn: tokio::sync::Mutex::default() }
+        ClientListeners { services, plugins, open: Mutex::default(), turn: tokio::sync::Mutex::default() }
     }
 
     /// Opens them unless they are. All are bound before the first one serves.
     pub async fn open(&self) -> Result<(), ListenError> {
         let _turn = self.turn.lock().await;
-        if !self.open.lock().is_empty() {
-            return Ok(());
-        }
+        let plugins = *self.plugins.borrow();
+        self.open_missing(plugins)
+    }
+
+    /// Opens the listeners of the core and of `plugins` that are not open.
+    fn open_missing(&self, plugins: Plugins) -> Result<(), ListenError> {
+        let listening = self.listening();
+        let is_missing = |service: &&Service| {
+            is_enabled(service.protocol, plugins) && !listening.iter().any(|open| open.protocol == service.protocol)
+        };
         let mut bound = Vec::new();
-        for service in &self.services {
+        for service in self.services.iter().filter(is_missing) {
             for listen in &service.addresses {
                 let listener = bind(listen, &service.options)?;
                 let address =
@@ -124,6 +134,10 @@ impl ClientListeners {
     pub fn listening(&self) -> Vec<Listening> {
         self.open.lock().iter().map(|(listening, _)| listening.clone()).collect()
     }
+}
+
+fn is_enabled(protocol: &str, plugins: Plugins) -> bool {
+    Plugin::of_listener(protocol).is_none_or(|plugin| plugins.is_enabled(plugin))
 }
 
 fn bytes(limit: Option<u64>) -> Option<usize> {

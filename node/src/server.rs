@@ -471,6 +471,7 @@ impl Server {
         let queues_data = settings.queues_dir(node, &self.data.node);
         NodeConfig {
             name: node.to_string(),
+            plugins: settings.plugins,
             data: self.data.node.clone(),
             queues_data,
             peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),

@@ -29,6 +29,7 @@ pub mod metadata;
 pub mod node;
 pub mod operations;
 mod peer_calls;
+pub mod plugins;
 pub mod policy;
 pub mod publisher;
 pub mod queue;

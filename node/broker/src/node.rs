@@ -22,6 +22,7 @@ use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::limits::{Admission, ConnectionLimits};
 use crate::metadata::Metadata;
+use crate::plugins::Plugins;
 pub use crate::policy::LeaderLocator;
 use crate::queue::classic::ClassicHost;
 use crate::queue::exclusive::OwnQueues;
@@ -38,6 +39,7 @@ use crate::tasks::Tasks;
 /// The components of a running node. Frontends and management reach them through it; they do not know it.
 pub struct Broker {
     pub(crate) config: NodeConfig,
+    pub(crate) plugins: tokio::sync::watch::Sender<Plugins>,
     pub(crate) me: NodeId,
     pub(crate) incarnation: u64,
     pub(crate) sessions: Arc<Sessions>,
@@ -83,6 +85,21 @@ impl Broker {
     /// The configuration it was started with.
     pub fn config(&self) -> &NodeConfig {
         &self.config
+    }
+
+    /// The plugins that are enabled on this node.
+    pub fn plugins(&self) -> Plugins {
+        *self.plugins.borrow()
+    }
+
+    /// Follows [`Broker::plugins`].
+    pub fn plugin_changes(&self) -> tokio::sync::watch::Receiver<Plugins> {
+        self.plugins.subscribe()
+    }
+
+    /// Replaces the enabled plugins. Listeners are the caller's to open and close.
+    pub fn set_plugins(&self, plugins: Plugins) {
+        self.plugins.send_replace(plugins);
     }
 
     /// All nodes of the cluster, by name.

@@ -64,8 +64,8 @@ pub async fn status(state: &NodeState) -> Outcome {
         ("processes", json!({"used": null, "limit": null})),
         ("run_queue", 0.into()),
         ("net_ticktime", Value::Null),
-        ("active_plugins", json!([])),
-        ("enabled_plugin_file", Value::Null),
+        ("active_plugins", json!(state.broker().map(|broker| broker.plugins().names()).unwrap_or_default())),
+        ("enabled_plugin_file", state.configuration.plugin_source.file.display().to_string().into()),
     ]));
     Ok(Response::Value(status.into()))
 }

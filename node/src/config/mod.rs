@@ -13,6 +13,7 @@ mod listener_list;
 mod new_vhosts;
 mod node_name;
 mod pattern;
+pub mod plugins;
 pub mod problem;
 pub mod settings;
 mod syntax;
@@ -59,6 +60,8 @@ pub struct Configuration {
     pub recreate_flags: Option<Vec<String>>,
     /// The files that were read, in order.
     pub files: Vec<PathBuf>,
+    /// Where the enabled plugins are listed.
+    pub plugin_source: plugins::PluginSource,
     /// The settings.
     pub settings: Settings,
     /// What has no effect; to be logged once.
@@ -100,6 +103,8 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         own_seed(&mut settings, node, peer_port_given, &files, &mut warnings);
         tls.finish(&mut settings, node, &assignments, &mut problems, &mut warnings);
     }
+    let plugin_source = plugins::PluginSource::new(&directories(overrides, &files), environment, &assignments);
+    settings.plugins = plugin_source.load(settings.tls.clients.is_some(), &mut problems, &mut warnings);
     let data_dir = data_dir(overrides, environment);
     match node {
         Some(node) if problems.is_empty() => Ok(Configuration {
@@ -109,6 +114,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
             secret: environment.value("ERLANG_COOKIE"),
             recreate_flags: overrides.recreate_flags.clone(),
             files,
+            plugin_source,
             settings,
             warnings,
         }),
@@ -124,6 +130,12 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
         .or_else(|| environment.value("DATA_DIR").map(PathBuf::from))
         .or_else(|| environment.value("MNESIA_BASE").map(PathBuf::from))
         .unwrap_or_else(|| "/var/lib/warren".into())
+}
+
+/// Where files that accompany the main one are looked for.
+fn directories(overrides: &Overrides, files: &[PathBuf]) -> Vec<PathBuf> {
+    let system = ["/etc/warren", "/etc/rabbitmq"].iter().map(Path::new).filter(|_| overrides.config.is_none());
+    files.first().and_then(|main| main.parent()).into_iter().chain(system).map(Path::to_owned).collect()
 }
 
 /// The files to read, in order: the main one, then those of the conf.d folder by name.

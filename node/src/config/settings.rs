@@ -41,6 +41,8 @@ pub struct Settings {
     pub queues: Queues,
     /// The node's own peer and admin listener.
     pub peer: Peer,
+    /// The plugins that are enabled at boot.
+    pub plugins: warren_broker::plugins::Plugins,
     /// Logging.
     pub log: Log,
     /// Feature flags and deprecated features.
@@ -490,6 +492,7 @@ impl Default for Settings {
             },
             peer: Peer { ip: None, port: PEER_PORT },
             log: Log { console: output(true), file: output(false), dir: None, file_name: None, categories: Vec::new() },
+            plugins: Default::default(),
             flags: Flags::default(),
             alarms: Alarms {
                 memory: MemoryLimit::Relative(0.6),

@@ -378,7 +378,8 @@ fn the_reference_lists_exactly_the_keys_that_are_read() {
 
 #[test]
 fn setting_a_key_to_its_default_in_the_reference_changes_nothing() {
-    let settings = |text: &str| format!("{:?}", load_text(text, &[]).unwrap().settings);
+    let all_plugins = [("WARREN_ENABLED_PLUGINS", "ALL")];
+    let settings = |text: &str| format!("{:?}", load_text(text, &all_plugins).unwrap().settings);
     for (key, default) in reference().into_iter().filter(|(_, default)| default.starts_with('`')) {
         let line = format!("{} = {}", key.replace('*', "1"), default.trim_matches('`'));
         assert_eq!(settings(&line), settings(""), "{line}");

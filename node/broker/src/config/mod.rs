@@ -64,6 +64,8 @@ impl Default for Reconciliation {
 pub struct NodeConfig {
     /// `name@host`.
     pub name: String,
+    /// The plugins that are enabled at boot.
+    pub plugins: crate::plugins::Plugins,
     /// `<data_dir>/<node name>`; exists, and is locked by the caller.
     pub data: PathBuf,
     /// Where the databases of queue groups live; `data` if not moved (`raft.data_dir`).

@@ -194,6 +194,7 @@ impl Boot {
         let directories = vec![config.data.clone(), config.queues_data.clone()];
         let connections = Arc::new(Connections::default());
         let broker = Arc::new(Broker {
+            plugins: tokio::sync::watch::Sender::new(config.plugins),
             me,
             incarnation: identity.incarnation,
             sessions,

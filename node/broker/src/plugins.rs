@@ -1,0 +1,124 @@
+//! Built-in features that are switched on and off under the names of RabbitMQ's plugins.
+
+/// A feature that can be disabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plugin {
+    /// The HTTP API and the web UI.
+    Management,
+    /// The metrics endpoint.
+    Prometheus,
+    /// MQTT listeners.
+    Mqtt,
+    /// MQTT over WebSocket.
+    WebMqtt,
+    /// Stream protocol listeners. Stream queues work without them.
+    Stream,
+    /// Shovels.
+    Shovel,
+    /// Federation links.
+    Federation,
+    /// `amq.rabbitmq.event`.
+    EventExchange,
+}
+
+impl Plugin {
+    /// The plugin that owns the listeners of a protocol, named as in listings.
+    pub fn of_listener(protocol: &str) -> Option<Plugin> {
+        match protocol {
+            "http" | "https" => Some(Plugin::Management),
+            "http/prometheus" | "https/prometheus" => Some(Plugin::Prometheus),
+            "mqtt" | "mqtt/ssl" => Some(Plugin::Mqtt),
+            "http/web-mqtt" | "https/web-mqtt" => Some(Plugin::WebMqtt),
+            "stream" | "stream/ssl" => Some(Plugin::Stream),
+            _ => None,
+        }
+    }
+
+    /// Its name in `enabled_plugins`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Plugin::Management => "rabbitmq_management",
+            Plugin::Prometheus => "rabbitmq_prometheus",
+            Plugin::Mqtt => "rabbitmq_mqtt",
+            Plugin::WebMqtt => "rabbitmq_web_mqtt",
+            Plugin::Stream => "rabbitmq_stream",
+            Plugin::Shovel => "rabbitmq_shovel",
+            Plugin::Federation => "rabbitmq_federation",
+            Plugin::EventExchange => "rabbitmq_event_exchange",
+        }
+    }
+}
+
+/// Every plugin name that Warren provides, with its direct dependencies. Names that lead to no [`Plugin`] stand for
+/// features that are always available.
+const CATALOGUE: &[(&str, &[&str])] = &[
+    ("rabbitmq_amqp1_0", &[]),
+    ("rabbitmq_auth_backend_cache", &[]),
+    ("rabbitmq_auth_backend_http", &[]),
+    ("rabbitmq_auth_backend_oauth2", &[]),
+    ("rabbitmq_auth_mechanism_ssl", &[]),
+    ("rabbitmq_consistent_hash_exchange", &[]),
+    ("rabbitmq_event_exchange", &[]),
+    ("rabbitmq_exchange_federation", &["rabbitmq_federation"]),
+    ("rabbitmq_federation", &[]),
+    ("rabbitmq_federation_common", &[]),
+    ("rabbitmq_federation_management", &["rabbitmq_federation", "rabbitmq_management"]),
+    ("rabbitmq_federation_prometheus", &["rabbitmq_federation", "rabbitmq_prometheus"]),
+    ("rabbitmq_management", &["rabbitmq_management_agent"]),
+    ("rabbitmq_management_agent", &["rabbitmq_web_dispatch"]),
+    ("rabbitmq_mqtt", &[]),
+    ("rabbitmq_peer_discovery_common", &[]),
+    ("rabbitmq_peer_discovery_k8s", &["rabbitmq_peer_discovery_common"]),
+    ("rabbitmq_prometheus", &["rabbitmq_management_agent"]),
+    ("rabbitmq_queue_federation", &["rabbitmq_federation"]),
+    ("rabbitmq_random_exchange", &[]),
+    ("rabbitmq_shovel", &[]),
+    ("rabbitmq_shovel_management", &["rabbitmq_management", "rabbitmq_shovel"]),
+    ("rabbitmq_shovel_prometheus", &["rabbitmq_prometheus", "rabbitmq_shovel"]),
+    ("rabbitmq_stream", &[]),
+    ("rabbitmq_stream_management", &["rabbitmq_management", "rabbitmq_stream"]),
+    ("rabbitmq_web_dispatch", &[]),
+    ("rabbitmq_web_mqtt", &["rabbitmq_mqtt"]),
+];
+
+/// A set of plugins that includes their dependencies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Plugins([bool; CATALOGUE.len()]);
+
+impl Plugins {
+    /// All that Warren provides.
+    pub const ALL: Plugins = Plugins([true; CATALOGUE.len()]);
+
+    /// These plugins and their dependencies. Names outside [`Plugins::ALL`] are skipped.
+    pub fn resolve(names: impl IntoIterator<Item = impl AsRef<str>>) -> Plugins {
+        let mut plugins = Plugins::default();
+        names.into_iter().for_each(|name| plugins.insert(name.as_ref()));
+        plugins
+    }
+
+    /// Whether a feature is on.
+    pub fn is_enabled(&self, plugin: Plugin) -> bool {
+        self.contains(plugin.name())
+    }
+
+    /// Whether the set has a plugin of this name.
+    pub fn contains(&self, name: &str) -> bool {
+        position(name).is_some_and(|at| self.0[at])
+    }
+
+    /// The names, sorted.
+    pub fn names(&self) -> Vec<&'static str> {
+        CATALOGUE.iter().zip(self.0).filter(|(_, enabled)| *enabled).map(|((name, _), _)| *name).collect()
+    }
+
+    fn insert(&mut self, name: &str) {
+        if let Some(at) = position(name) {
+            self.0[at] = true;
+            CATALOGUE[at].1.iter().for_each(|dependency| self.insert(dependency));
+        }
+    }
+}
+
+fn position(name: &str) -> Option<usize> {
+    CATALOGUE.iter().position(|(known, _)| *known == name)
+}

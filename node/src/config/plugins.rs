@@ -1,0 +1,108 @@
+//! The `enabled_plugins` file, in RabbitMQ's syntax: `[name,name].`
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use warren_broker::plugins::{Plugin, Plugins};
+
+use super::environment::Environment;
+use super::syntax::Assignment;
+use super::{Origin, Problem};
+
+/// Enabled on a node that has no list.
+const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Federation];
+
+/// The first part of each plugin's configuration keys.
+const PREFIXES: [(&str, Plugin); 8] = [
+    ("management", Plugin::Management),
+    ("prometheus", Plugin::Prometheus),
+    ("mqtt", Plugin::Mqtt),
+    ("web_mqtt", Plugin::WebMqtt),
+    ("stream", Plugin::Stream),
+    ("shovel", Plugin::Shovel),
+    ("federation", Plugin::Federation),
+    ("event_exchange", Plugin::EventExchange),
+];
+
+/// Where a node's list of plugins comes from.
+#[derive(Clone, Debug)]
+pub struct PluginSource {
+    /// The `enabled_plugins` file, which need not exist.
+    pub file: PathBuf,
+    /// The value of `ENABLED_PLUGINS`, which overrides the file.
+    pub variable: Option<(String, Origin)>,
+    /// Plugins that have a key in the configuration.
+    configured: Vec<Plugin>,
+}
+
+impl PluginSource {
+    /// Uses the first of `directories` that has the file, unless the environment names one.
+    pub(super) fn new(directories: &[PathBuf], environment: &Environment<'_>, assignments: &[Assignment]) -> Self {
+        let mut candidates = directories.iter().map(|directory| directory.join("enabled_plugins"));
+        let file = environment
+            .value("ENABLED_PLUGINS_FILE")
+            .map(PathBuf::from)
+            .or_else(|| candidates.clone().find(|file| file.exists()))
+            .or_else(|| candidates.next())
+            .unwrap_or_default();
+        let is_set = |prefix: &str| assignments.iter().any(|assignment| assignment.key[0] == prefix);
+        PluginSource {
+            file: std::path::absolute(&file).unwrap_or(file),
+            variable: environment.given("ENABLED_PLUGINS"),
+            configured: PREFIXES.iter().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| *plugin).collect(),
+        }
+    }
+
+    /// The explicitly enabled names. Without a list: the defaults, and every plugin that is configured.
+    pub fn read(&self) -> Result<BTreeSet<String>, Problem> {
+        let names = match &self.variable {
+            Some((list, _)) if list == "ALL" => Ok(Plugins::ALL.names().into_iter().map(str::to_owned).collect()),
+            Some((list, _)) => list.split([',', ' ']).filter(|name| !name.is_empty()).map(atom).collect(),
+            None if matches!(self.file.try_exists(), Ok(false)) => {
+                Ok(DEFAULTS.iter().chain(&self.configured).map(|plugin| plugin.name().to_owned()).collect())
+            }
+            None => read_file(&self.file),
+        };
+        names.map_err(|why| self.problem(why))
+    }
+
+    /// Reads the list at boot, and reports what will not run.
+    pub(super) fn load(&self, has_tls: bool, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Plugins {
+        let names = self.read().map_err(|problem| problems.push(problem)).unwrap_or_default();
+        for name in names.iter().filter(|name| !Plugins::ALL.contains(name)) {
+            // Enabling the trust store is enough to make RabbitMQ demand client certificates.
+            let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
+            list.push(self.problem(format!("plugin {name} is not available in Warren")));
+        }
+        let plugins = Plugins::resolve(&names);
+        for plugin in self.configured.iter().filter(|plugin| !plugins.is_enabled(**plugin)) {
+            warnings.push(self.problem(format!("plugin {} is configured but not enabled", plugin.name())));
+        }
+        plugins
+    }
+
+    fn problem(&self, text: String) -> Problem {
+        let variable = self.variable.as_ref().map(|(_, origin)| origin.clone());
+        Problem::new(variable.unwrap_or_else(|| Origin::File(self.file.clone())), text)
+    }
+}
+
+fn read_file(file: &Path) -> Result<BTreeSet<String>, String> {
+    let text = super::read(file)?;
+    let lines: Vec<&str> = text.lines().filter_map(|line| line.split('%').next()).collect();
+    let term = lines.join(" ");
+    let list = match term.trim() {
+        "" => Some(""),
+        term => term.trim_end_matches(['.', ' ']).strip_prefix('[').and_then(|rest| rest.strip_suffix(']')),
+    };
+    let list = list.ok_or("expected a list such as `[rabbitmq_management,rabbitmq_mqtt].`")?;
+    list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(atom).collect()
+}
+
+fn atom(text: &str) -> Result<String, String> {
+    let name = text.trim_matches('\'');
+    match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        true => Ok(name.to_owned()),
+        false => Err(format!("`{text}` is not a plugin name")),
+    }
+}
