@@ -25,6 +25,18 @@ impl TopicPermissionView {
         }
     }
 
+    /// Whether an expression uses `{client_id}`.
+    pub fn names_client_id(&self) -> bool {
+        self.record.write.contains("{client_id}") || self.record.read.contains("{client_id}")
+    }
+
+    /// The permission as it applies to one MQTT client.
+    pub fn with_client_id(&self, client_id: &str) -> Self {
+        let compile = |text: &str| pattern(&text.replace("{client_id}", &regex::escape(client_id)), &self.record);
+        let (write, read) = (compile(&self.record.write), compile(&self.record.read));
+        TopicPermissionView { record: Arc::clone(&self.record), write, read }
+    }
+
     /// The expressions as they were set.
     pub fn record(&self) -> &Arc<Stored<TopicPermission>> {
         &self.record
