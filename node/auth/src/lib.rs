@@ -1,1 +1,24 @@
-//! External authentication backends.
+//! Authentication backends.
+//!
+//! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
+//! [`Login`] names the [`Authority`] that answers each later [`Question`]: the internal database, which belongs to the
+//! broker, a [`Token`], or an HTTP server. A backend that cannot be reached denies.
+
+mod blocking;
+mod cache;
+mod chain;
+mod error;
+mod fetch;
+mod http;
+mod oauth2;
+mod question;
+mod settings;
+mod tls;
+mod value;
+
+pub use chain::{Authority, Chain, Login};
+pub use error::{AuthError, SettingError};
+pub use http::HttpSession;
+pub use oauth2::Token;
+pub use question::{Client, Question, Resource, permission_name};
+pub use settings::ChainSettings;

@@ -48,6 +48,11 @@ impl TlsConnector {
     ///
     /// In TLS 1.3 a server's rejection of the client's certificate shows only at the first read.
     pub async fn connect(&self, socket: Socket, host: &str) -> Result<Socket, HandshakeError> {
-        socket.start_tls(ClientConnection::new(self.0.clone(), server_name(host)?)?.into()).await
+        socket.start_tls(self.session(host)?.into()).await
+    }
+
+    /// A session with `host` for a caller that does its own I/O.
+    pub fn session(&self, host: &str) -> Result<ClientConnection, HandshakeError> {
+        Ok(ClientConnection::new(self.0.clone(), server_name(host)?)?)
     }
 }

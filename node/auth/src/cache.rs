@@ -1,0 +1,69 @@
+//! Answers of the HTTP backend, kept for a fixed time.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use sha2::{Digest, Sha256};
+
+/// A digest of the request, so that no password is kept.
+pub type Key = [u8; 32];
+/// Bytes that an entry takes besides its answer.
+const ENTRY_OVERHEAD: usize = 128;
+
+pub fn key(url: &str, form: &str) -> Key {
+    Sha256::new().chain_update(url).chain_update([0]).chain_update(form).finalize().into()
+}
+
+pub struct Cache {
+    ttl: Duration,
+    max_bytes: usize,
+    bytes: usize,
+    answers: HashMap<Key, String>,
+    /// Oldest first, which is the order of expiry.
+    inserted: VecDeque<(Instant, Key)>,
+}
+
+impl Cache {
+    pub fn new(ttl: Duration, max_bytes: usize) -> Self {
+        Cache { ttl, max_bytes, bytes: 0, answers: HashMap::new(), inserted: VecDeque::new() }
+    }
+
+    pub fn get(&mut self, key: &Key, now: Instant) -> Option<String> {
+        self.evict(now);
+        self.answers.get(key).cloned()
+    }
+
+    pub fn insert(&mut self, key: Key, answer: &str, now: Instant) {
+        if self.get(&key, now).is_none() {
+            self.bytes += ENTRY_OVERHEAD + answer.len();
+            self.answers.insert(key, answer.to_owned());
+            self.inserted.push_back((now, key));
+            self.evict(now);
+        }
+    }
+
+    fn evict(&mut self, now: Instant) {
+        while let Some(&(at, key)) = self.inserted.front()
+            && (self.bytes > self.max_bytes || now.duration_since(at) >= self.ttl)
+        {
+            self.inserted.pop_front();
+            self.bytes -= self.answers.remove(&key).map_or(0, |answer| ENTRY_OVERHEAD + answer.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_leave_by_age_and_by_size() {
+        let (now, ttl) = (Instant::now(), Duration::from_secs(15));
+        let mut cache = Cache::new(ttl, 3 * ENTRY_OVERHEAD);
+        (1..=3).for_each(|n| cache.insert([n; 32], "allow", now));
+        assert_eq!(cache.get(&[1; 32], now), None);
+        assert_eq!(cache.get(&[2; 32], now + ttl / 2).as_deref(), Some("allow"));
+        assert_eq!(cache.get(&[2; 32], now + ttl), None);
+        assert_eq!(cache.bytes, 0);
+    }
+}

@@ -1,0 +1,129 @@
+//! The ordered list of backends.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::http::HttpBackend;
+use crate::oauth2::OAuth2;
+use crate::{AuthError, Client, HttpSession, Token};
+
+/// Looks a user up in the internal database, checks the password if there is one, and returns the tags.
+type InternalUsers<'a> = &'a (dyn Fn(&str, Option<&[u8]>) -> Option<Vec<String>> + Sync);
+
+#[derive(Clone)]
+pub(crate) enum Backend {
+    Internal,
+    OAuth2(Arc<OAuth2>),
+    Http(Arc<HttpBackend>),
+}
+
+impl fmt::Debug for Backend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Backend::Internal => "internal",
+            Backend::OAuth2(_) => "oauth2",
+            Backend::Http(_) => "http",
+        })
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub authn: Backend,
+    /// `None` if `authn` also authorises.
+    pub authz: Option<Backend>,
+}
+
+/// The backends of a node. By default, the internal database alone.
+#[derive(Clone, Debug)]
+pub struct Chain(pub(crate) Vec<Entry>);
+
+impl Default for Chain {
+    fn default() -> Self {
+        Chain(vec![Entry { authn: Backend::Internal, authz: None }])
+    }
+}
+
+/// Who decides what a user may do.
+pub enum Authority {
+    /// The permissions in the metadata.
+    Internal,
+    /// The scopes of [`Login::token`].
+    Scopes,
+    /// An HTTP server.
+    Http(Box<HttpSession>),
+    /// Nobody: everything is allowed. No backend returns this.
+    Unrestricted,
+}
+
+/// A user whom a backend has admitted.
+pub struct Login {
+    /// The name; a token's own, whatever the client claimed.
+    pub name: String,
+    /// The tags from both backends of the entry.
+    pub tags: Vec<String>,
+    /// The token that authenticated the user.
+    pub token: Option<Token>,
+    /// Who authorises.
+    pub authority: Authority,
+    /// Whether the login depends on a user in the internal database.
+    pub has_record: bool,
+}
+
+impl Chain {
+    /// Returns the first entry's login that succeeds, or every entry's reason. `password` is `None` for a client whose
+    /// certificate was verified.
+    pub async fn login(
+        &self,
+        name: &str,
+        password: Option<&[u8]>,
+        client: &Client,
+        users: InternalUsers<'_>,
+    ) -> Result<Login, Vec<AuthError>> {
+        let mut reasons = Vec::new();
+        for entry in &self.0 {
+            let login = match (entry.authn.login(name, password, client, users).await, &entry.authz) {
+                (Ok(login), Some(authz)) => authz.authorise(login, client, users).await,
+                (login, _) => login,
+            };
+            match login {
+                Ok(login) => return Ok(login),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        Err(reasons)
+    }
+}
+
+impl Backend {
+    async fn login(
+        &self,
+        name: &str,
+        password: Option<&[u8]>,
+        client: &Client,
+        users: InternalUsers<'_>,
+    ) -> Result<Login, AuthError> {
+        let (tags, token, authority) = match self {
+            Backend::Internal => (users(name, password).ok_or(AuthError::Credentials)?, None, Authority::Internal),
+            Backend::OAuth2(backend) => {
+                let token = backend.login(password.unwrap_or_default()).await?;
+                (token.tags().to_vec(), Some(token), Authority::Scopes)
+            }
+            Backend::Http(backend) => {
+                let tags = backend.login(name, password, client).await?;
+                let session = HttpSession::new(Arc::clone(backend), name, &tags);
+                (tags, None, Authority::Http(Box::new(session)))
+            }
+        };
+        let name = token.as_ref().map_or(name, Token::user).to_owned();
+        Ok(Login { name, tags, token, authority, has_record: matches!(self, Backend::Internal) })
+    }
+
+    /// Takes over a user whom another backend has authenticated.
+    async fn authorise(&self, mut login: Login, client: &Client, users: InternalUsers<'_>) -> Result<Login, AuthError> {
+        let own = self.login(&login.name, None, client, users).await?;
+        login.tags.retain(|tag| !own.tags.contains(tag));
+        login.tags.extend(own.tags);
+        Ok(Login { authority: own.authority, has_record: login.has_record || own.has_record, ..login })
+    }
+}

@@ -1,0 +1,49 @@
+//! Why a client or a setting is refused. No message contains a password or a token.
+
+/// A backend did not admit a client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AuthError {
+    /// The user is unknown or the password is wrong.
+    #[error("invalid credentials")]
+    Credentials,
+    /// The HTTP server said no, perhaps with a reason.
+    #[error("the HTTP backend answered '{}'", .0.escape_debug())]
+    Denied(String),
+    /// The token is not acceptable.
+    #[error("invalid token: {0}")]
+    Token(&'static str),
+    /// A server gave no usable answer.
+    #[error("no usable answer from {url}: {reason}")]
+    Unavailable {
+        /// Without credentials and query.
+        url: String,
+        /// What went wrong.
+        reason: String,
+    },
+    /// Too many requests wait for servers already.
+    #[error("too many requests are waiting for the backend")]
+    Overloaded,
+}
+
+/// A setting of a backend cannot take effect.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingError {
+    /// The backend has no such key.
+    #[error("unknown key")]
+    UnknownKey,
+    /// The value has the wrong form.
+    #[error("expected {0}")]
+    Expected(&'static str),
+    /// A required key is not set.
+    #[error("{0} must be set")]
+    Missing(String),
+    /// A feature or a combination is not available.
+    #[error("{0} is not supported")]
+    Unsupported(&'static str),
+    /// A file cannot be read.
+    #[error(transparent)]
+    File(#[from] std::io::Error),
+    /// The TLS options cannot be used.
+    #[error(transparent)]
+    Tls(#[from] warren_net::TlsError),
+}

@@ -1,0 +1,59 @@
+//! The backends' HTTP client. It follows no redirect and uses no proxy: credentials go to the configured host only.
+
+use std::time::Duration;
+
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{Connector, TcpConnector};
+use url::Url;
+use warren_net::{TlsConnector, TlsOptions};
+
+use crate::tls::{BUFFER, Https};
+use crate::{AuthError, SettingError};
+
+/// Half of the default handshake timeout, so that the next backend in the chain still has time.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of a response. Key sets with certificate chains reach some tens of kilobytes.
+const MAX_RESPONSE: u64 = 1 << 20;
+const IDLE_CONNECTIONS: usize = 16;
+
+pub struct Fetcher(ureq::Agent);
+
+impl Fetcher {
+    pub fn new(tls: Option<&TlsOptions>, connect: Duration, request: Duration) -> Result<Self, SettingError> {
+        let config = ureq::Agent::config_builder()
+            .timeout_connect(Some(connect))
+            .timeout_global(Some(request))
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .proxy(None)
+            .user_agent("warren")
+            .input_buffer_size(BUFFER)
+            .output_buffer_size(BUFFER)
+            .max_idle_connections(IDLE_CONNECTIONS)
+            .max_idle_connections_per_host(IDLE_CONNECTIONS);
+        let connector = ().chain(TcpConnector::default()).chain(Https(tls.map(TlsConnector::new).transpose()?));
+        Ok(Fetcher(ureq::Agent::with_parts(config.build(), connector, DefaultResolver::default())))
+    }
+
+    /// POSTs the form if there is one, else GETs. Blocks the thread.
+    pub fn fetch(&self, url: &Url, form: Option<&str>) -> Result<String, AuthError> {
+        let send = || match form {
+            Some(form) => self.0.post(url.as_str()).content_type("application/x-www-form-urlencoded").send(form),
+            None => self.0.get(url.as_str()).call(),
+        };
+        let response = match send() {
+            // The server may have closed a pooled connection just now.
+            Err(ureq::Error::Io(_)) => send(),
+            response => response,
+        };
+        let mut response = response.map_err(|error| unavailable(url, error))?;
+        if !response.status().is_success() {
+            return Err(unavailable(url, response.status()));
+        }
+        response.body_mut().with_config().limit(MAX_RESPONSE).read_to_string().map_err(|error| unavailable(url, error))
+    }
+}
+
+pub fn unavailable(url: &Url, reason: impl ToString) -> AuthError {
+    AuthError::Unavailable { url: url.origin().ascii_serialization() + url.path(), reason: reason.to_string() }
+}

@@ -1,0 +1,216 @@
+//! The `http` backend, which asks a server, and the `cache` backend in front of it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use url::{Url, form_urlencoded};
+use warren_net::{Applied, TlsOptions};
+
+use crate::blocking::{self, LoginPool};
+use crate::cache::{self, Cache};
+use crate::fetch::{Fetcher, TIMEOUT, unavailable};
+use crate::{AuthError, Client, Question, SettingError, permission_name, tls, value};
+
+const NODE_CACHE_BYTES: usize = 16 << 20;
+/// A connection remembers what it was allowed, or it would ask for every message.
+const SESSION_CACHE_BYTES: usize = 32 << 10;
+const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
+/// Bytes of an answer: a word, and tags or a reason.
+const MAX_ANSWER: usize = 4096;
+
+#[derive(Clone, Copy, Default)]
+enum Method {
+    #[default]
+    Get,
+    Post,
+}
+
+/// `auth_http.*`.
+#[derive(Default)]
+pub struct HttpSettings {
+    method: Method,
+    paths: BTreeMap<String, Url>,
+    connection_timeout: Option<Duration>,
+    request_timeout: Option<Duration>,
+    tls: TlsOptions,
+}
+
+/// What the `cache` backend keeps.
+#[derive(Clone, Copy)]
+pub struct Caching {
+    pub ttl: Duration,
+    pub refusals: bool,
+}
+
+impl Default for Caching {
+    fn default() -> Self {
+        Caching { ttl: Duration::from_secs(15), refusals: false }
+    }
+}
+
+impl HttpSettings {
+    pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
+        match *key {
+            ["http_method"] if text == "get" => self.method = Method::Get,
+            ["http_method"] if text == "post" => self.method = Method::Post,
+            ["http_method"] => return Err(SettingError::Expected("get or post")),
+            [path @ ("user_path" | "vhost_path" | "resource_path" | "topic_path")] => {
+                self.paths.insert(path.to_owned(), value::url(text)?);
+            }
+            ["connection_timeout"] => self.connection_timeout = Some(value::milliseconds(text)?),
+            ["request_timeout"] => self.request_timeout = Some(value::milliseconds(text)?),
+            ["ssl_options"] if text == "none" => self.tls = TlsOptions::default(),
+            ["ssl_options", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
+            _ => return Err(SettingError::UnknownKey),
+        }
+        Ok(Applied::Yes)
+    }
+
+    pub fn require(&self, path: &str) -> Result<(), SettingError> {
+        self.paths.get(path).map(drop).ok_or_else(|| SettingError::Missing(format!("auth_http.{path}")))
+    }
+
+    pub fn build(&self, caching: Option<Caching>) -> Result<HttpBackend, SettingError> {
+        self.require("user_path")?;
+        let tls = self.paths.values().any(|url| url.scheme() == "https").then_some(&self.tls);
+        let timeout = self.request_timeout.unwrap_or(TIMEOUT);
+        Ok(HttpBackend {
+            method: self.method,
+            paths: self.paths.clone(),
+            fetcher: Fetcher::new(tls, self.connection_timeout.unwrap_or(timeout), timeout)?,
+            cache: caching.map(|caching| (caching, Mutex::new(Cache::new(caching.ttl, NODE_CACHE_BYTES)))),
+            logins: LoginPool::default(),
+        })
+    }
+}
+
+pub struct HttpBackend {
+    method: Method,
+    paths: BTreeMap<String, Url>,
+    fetcher: Fetcher,
+    cache: Option<(Caching, Mutex<Cache>)>,
+    logins: LoginPool,
+}
+
+impl HttpBackend {
+    /// Returns the user's tags. Without a password, the user was authenticated in another way.
+    pub async fn login(
+        self: &Arc<Self>,
+        name: &str,
+        password: Option<&[u8]>,
+        client: &Client,
+    ) -> Result<Vec<String>, AuthError> {
+        // Many servers cannot tell an empty password from none.
+        if password.is_some_and(<[u8]>::is_empty) {
+            return Err(AuthError::Credentials);
+        }
+        let mut fields = vec![("username", name)];
+        fields.extend(client.vhost.as_deref().map(|vhost| ("vhost", vhost)));
+        fields.extend(client.client_id.as_deref().map(|id| ("client_id", id)));
+        let (backend, mut form) = (Arc::clone(self), encode(&fields));
+        if let Some(password) = password {
+            form.extend(["&password="].into_iter().chain(form_urlencoded::byte_serialize(password)));
+        }
+        let answer = match self.cached("user_path", &form) {
+            Some(answer) => answer,
+            None => self.logins.run(move || backend.ask("user_path", &form)).await?,
+        };
+        if !starts_with_word(&answer, "allow") {
+            return Err(AuthError::Denied(answer));
+        }
+        Ok(answer.split_whitespace().skip(1).map(str::to_lowercase).collect())
+    }
+
+    fn cached(&self, path: &str, form: &str) -> Option<String> {
+        self.cache.as_ref()?.1.lock().get(&cache::key(path, form), Instant::now())
+    }
+
+    /// Returns an answer that starts with `allow` or `deny`. Failures are never cached.
+    fn ask(&self, path: &str, form: &str) -> Result<String, AuthError> {
+        let unset = || AuthError::Unavailable { url: format!("auth_http.{path}"), reason: "it is not set".to_owned() };
+        let url = self.paths.get(path).ok_or_else(unset)?;
+        let answer = blocking::wait(|| match self.method {
+            Method::Post => self.fetcher.fetch(url, Some(form)),
+            Method::Get => self.fetcher.fetch(&with_query(url, form), None),
+        })?;
+        let allowed = starts_with_word(&answer, "allow");
+        if answer.len() > MAX_ANSWER || !(allowed || starts_with_word(&answer, "deny")) {
+            return Err(unavailable(url, "the body is neither allow nor deny"));
+        }
+        if let Some((_, cache)) = self.cache.as_ref().filter(|(caching, _)| allowed || caching.refusals) {
+            cache.lock().insert(cache::key(path, form), &answer, Instant::now());
+        }
+        Ok(answer)
+    }
+}
+
+/// Asks the HTTP backend on behalf of one login.
+pub struct HttpSession {
+    backend: Arc<HttpBackend>,
+    user: String,
+    tags: String,
+    allowed: Mutex<Cache>,
+}
+
+impl HttpSession {
+    pub(crate) fn new(backend: Arc<HttpBackend>, user: &str, tags: &[String]) -> Self {
+        let allowed = Mutex::new(Cache::new(SESSION_CACHE_TTL, SESSION_CACHE_BYTES));
+        HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
+    }
+
+    /// Whether the server allows it. Blocks the calling task, and no other, unless the answer is cached.
+    pub fn allows(&self, client: &Client, vhost: &str, question: Question<'_>) -> bool {
+        let (path, form) = self.request(client, vhost, question);
+        let key = cache::key(path, &form);
+        if self.allowed.lock().get(&key, Instant::now()).is_some() {
+            return true;
+        }
+        let answer = self.backend.cached(path, &form).map_or_else(|| self.backend.ask(path, &form), Ok);
+        let allowed = answer
+            .inspect_err(|error| tracing::warn!(user = self.user, %error, "authorisation backend failed"))
+            .is_ok_and(|answer| starts_with_word(&answer, "allow"));
+        if allowed {
+            self.allowed.lock().insert(key, "", Instant::now());
+        }
+        allowed
+    }
+
+    fn request(&self, client: &Client, vhost: &str, question: Question<'_>) -> (&'static str, String) {
+        let (user, ip) = (self.user.as_str(), client.ip.to_string());
+        let mut fields = vec![("username", user), ("vhost", vhost), ("tags", self.tags.as_str())];
+        let (path, client_id) = match question {
+            Question::Vhost => {
+                fields.push(("ip", &ip));
+                ("vhost_path", "client_id")
+            }
+            Question::Resource(permission, resource) => {
+                let permission = permission_name(permission);
+                fields.extend([("resource", resource.kind()), ("name", resource.name()), ("permission", permission)]);
+                ("resource_path", "client_id")
+            }
+            Question::Topic { permission, exchange, key } => {
+                fields.extend([("resource", "topic"), ("name", exchange), ("permission", permission_name(permission))]);
+                fields.extend([("routing_key", key), ("variable_map.username", user), ("variable_map.vhost", vhost)]);
+                ("topic_path", "variable_map.client_id")
+            }
+        };
+        fields.extend(client.client_id.as_deref().map(|id| (client_id, id)));
+        (path, encode(&fields))
+    }
+}
+
+fn encode(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+fn with_query(url: &Url, form: &str) -> Url {
+    let mut extended = url.clone();
+    extended.set_query(Some(&url.query().map_or_else(|| form.to_owned(), |query| format!("{query}&{form}"))));
+    extended
+}
+
+fn starts_with_word(answer: &str, word: &str) -> bool {
+    answer.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(word))
+}

@@ -1,0 +1,111 @@
+//! A provider's published signing keys (RFC 7517), downloaded on demand.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use parking_lot::{Mutex, RwLock};
+use serde_json::Value;
+use url::Url;
+
+use crate::fetch::{Fetcher, unavailable};
+use crate::{AuthError, blocking, value};
+
+/// Age at which the set is downloaded again, so that a withdrawn key stops working.
+const REFRESH_AFTER: Duration = Duration::from_secs(300);
+/// Age up to which the set bridges an outage of the provider.
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+/// Pause between downloads. Anyone can ask for one by naming an unknown key.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+pub const UNKNOWN_KEY: AuthError = AuthError::Token("its signing key is unknown");
+
+pub struct SigningKey {
+    pub id: Option<String>,
+    pub key: DecodingKey,
+    /// The only algorithm that the key is for.
+    pub algorithm: Option<Algorithm>,
+}
+
+impl SigningKey {
+    /// `None` for encryption keys and for types that are not supported.
+    pub fn from_jwk(json: &Value) -> Option<SigningKey> {
+        let jwk: Jwk = serde_json::from_value(json.clone()).ok().filter(|_| json["use"] != "enc")?;
+        let algorithm = json["alg"].as_str().map(str::parse).transpose().ok()?;
+        Some(SigningKey { key: DecodingKey::from_jwk(&jwk).ok()?, id: jwk.common.key_id, algorithm })
+    }
+
+    /// Reads a public key or a certificate in PEM format, or a JWK.
+    pub fn from_file(content: &[u8]) -> Option<SigningKey> {
+        let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
+        match readers.iter().find_map(|read| read(content).ok()) {
+            Some(key) => Some(SigningKey { id: None, key, algorithm: None }),
+            None => SigningKey::from_jwk(&serde_json::from_slice(content).ok()?),
+        }
+    }
+}
+
+pub enum Location {
+    Jwks(Url),
+    /// An OpenID Connect discovery document.
+    Discovery(Url),
+}
+
+pub struct KeySet {
+    location: Location,
+    fetcher: Fetcher,
+    keys: RwLock<(Instant, Vec<Arc<SigningKey>>)>,
+    /// Locked during a download.
+    last_download: Mutex<Option<(Instant, Result<(), AuthError>)>>,
+}
+
+impl KeySet {
+    pub fn new(location: Location, fetcher: Fetcher) -> Self {
+        KeySet { location, fetcher, keys: RwLock::new((Instant::now(), Vec::new())), last_download: Mutex::new(None) }
+    }
+
+    pub fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
+        // While one login waits for the provider, the others use what there is.
+        let max_age = if self.last_download.is_locked() { MAX_AGE } else { REFRESH_AFTER };
+        if let Some(key) = self.cached(id, max_age) {
+            return Ok(key);
+        }
+        let refreshed = blocking::wait(|| self.refresh());
+        self.cached(id, MAX_AGE).ok_or(refreshed.err().unwrap_or(UNKNOWN_KEY))
+    }
+
+    fn cached(&self, id: Option<&str>, max_age: Duration) -> Option<Arc<SigningKey>> {
+        let (downloaded, keys) = &*self.keys.read();
+        let key = keys.iter().find(|key| key.id.as_deref() == id || id.is_none() && keys.len() == 1);
+        key.filter(|_| downloaded.elapsed() < max_age).cloned()
+    }
+
+    fn refresh(&self) -> Result<(), AuthError> {
+        let mut last = self.last_download.lock();
+        if let Some((_, outcome)) = last.as_ref().filter(|(at, _)| at.elapsed() < MIN_INTERVAL) {
+            return outcome.clone();
+        }
+        let outcome = self.download().map(|keys| *self.keys.write() = (Instant::now(), keys));
+        *last = Some((Instant::now(), outcome.clone()));
+        outcome.inspect_err(|error| tracing::warn!(%error, "failed to download signing keys"))
+    }
+
+    fn download(&self) -> Result<Vec<Arc<SigningKey>>, AuthError> {
+        let url = match &self.location {
+            Location::Jwks(url) => url.clone(),
+            Location::Discovery(url) => value::secure_url(self.json(url)?["jwks_uri"].as_str().unwrap_or_default())
+                .ok()
+                .filter(|jwks| jwks.scheme() == url.scheme())
+                .ok_or_else(|| unavailable(url, "jwks_uri is missing, or its scheme is not the issuer's"))?,
+        };
+        let set = self.json(&url)?;
+        let keys = set["keys"].as_array().ok_or_else(|| unavailable(&url, "the body is not a key set"))?;
+        // Anyone could sign with a shared secret that is published.
+        let is_public = |key: &SigningKey| key.key.family() != AlgorithmFamily::Hmac;
+        Ok(keys.iter().filter_map(SigningKey::from_jwk).filter(is_public).map(Arc::new).collect())
+    }
+
+    fn json(&self, url: &Url) -> Result<Value, AuthError> {
+        serde_json::from_str(&self.fetcher.fetch(url, None)?).map_err(|error| unavailable(url, error))
+    }
+}

@@ -1,0 +1,120 @@
+//! An identity provider: its settings, and the check of its signatures.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jsonwebtoken::{Algorithm, Validation};
+use serde_json::Value;
+use warren_net::{Applied, TlsOptions};
+
+use super::MALFORMED;
+use super::keys::{KeySet, Location, SigningKey, UNKNOWN_KEY};
+use crate::fetch::{Fetcher, TIMEOUT};
+use crate::{AuthError, SettingError, tls, value};
+
+#[derive(Clone, Default)]
+pub struct ProviderSettings {
+    /// As it was written, which is how tokens name it.
+    issuer: Option<String>,
+    verify_issuer: bool,
+    discovery_path: Option<String>,
+    discovery_params: BTreeMap<String, String>,
+    jwks_uri: Option<url::Url>,
+    keys: BTreeMap<String, Arc<SigningKey>>,
+    default_key: Option<String>,
+    algorithms: BTreeMap<String, Algorithm>,
+    tls: TlsOptions,
+}
+
+impl ProviderSettings {
+    pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
+        match *key {
+            ["issuer"] => self.issuer = Some(value::secure_url(text).map(|_| text.to_owned())?),
+            ["verify_issuer"] => self.verify_issuer = value::boolean(text)?,
+            ["discovery_endpoint_path"] => self.discovery_path = Some(text.to_owned()),
+            ["discovery_endpoint_params", name] => {
+                self.discovery_params.insert(name.to_owned(), text.to_owned());
+            }
+            ["jwks_uri" | "jwks_url"] => self.jwks_uri = Some(value::secure_url(text)?),
+            ["signing_keys", id] => {
+                let key = SigningKey::from_file(&std::fs::read(text)?);
+                let key = key.ok_or(SettingError::Expected("a file with a PEM public key or a JWK"))?;
+                self.keys.insert(id.to_owned(), Arc::new(key));
+            }
+            ["default_key"] => self.default_key = Some(text.to_owned()),
+            ["algorithms", index] => {
+                let algorithm = text.parse().map_err(|_| SettingError::Expected("an algorithm such as RS256"))?;
+                self.algorithms.insert(index.to_owned(), algorithm);
+            }
+            ["https", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
+            ["token_endpoint" | "authorization_endpoint" | "end_session_endpoint"] => {
+                return Ok(Applied::NoEffect("the node verifies tokens and never requests one"));
+            }
+            _ => return Err(SettingError::UnknownKey),
+        }
+        Ok(Applied::Yes)
+    }
+
+    /// `prefix` is that of this provider's keys.
+    pub fn build(&self, prefix: &str) -> Result<Provider, SettingError> {
+        if self.verify_issuer && self.issuer.is_none() {
+            return Err(SettingError::Missing(format!("{prefix}.issuer")));
+        }
+        let location = match (&self.jwks_uri, &self.issuer) {
+            (Some(url), _) => Location::Jwks(url.clone()),
+            (None, Some(issuer)) => Location::Discovery(self.discovery_url(issuer)?),
+            (None, None) if self.keys.is_empty() => {
+                return Err(SettingError::Missing(format!("{prefix}.issuer, jwks_uri or signing_keys")));
+            }
+            (None, None) => return Ok(Provider { settings: self.clone(), published: None }),
+        };
+        let (Location::Jwks(url) | Location::Discovery(url)) = &location;
+        let fetcher = Fetcher::new((url.scheme() == "https").then_some(&self.tls), TIMEOUT, TIMEOUT)?;
+        Ok(Provider { settings: self.clone(), published: Some(KeySet::new(location, fetcher)) })
+    }
+
+    fn discovery_url(&self, issuer: &str) -> Result<url::Url, SettingError> {
+        let path = self.discovery_path.as_deref().unwrap_or(".well-known/openid-configuration");
+        let mut url = value::url(&format!("{}/{}", issuer.trim_end_matches('/'), path.trim_start_matches('/')))?;
+        for (name, value) in &self.discovery_params {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        Ok(url)
+    }
+}
+
+pub struct Provider {
+    settings: ProviderSettings,
+    published: Option<KeySet>,
+}
+
+impl Provider {
+    /// Returns the claims of a token that this provider signed. The caller checks audience and lifetime.
+    pub fn verify(&self, token: &[u8]) -> Result<Value, AuthError> {
+        let ProviderSettings { algorithms, default_key, issuer, verify_issuer, .. } = &self.settings;
+        let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
+        if !algorithms.is_empty() && !algorithms.values().any(|algorithm| *algorithm == header.alg) {
+            return Err(AuthError::Token("its algorithm is not permitted"));
+        }
+        let key = self.key(header.kid.as_deref().or(default_key.as_deref()))?;
+        if key.key.family() != header.alg.family() || key.algorithm.is_some_and(|only| only != header.alg) {
+            return Err(AuthError::Token("its algorithm is not that of its key"));
+        }
+        let mut validation = Validation::new(header.alg);
+        validation.required_spec_claims.clear();
+        (validation.validate_exp, validation.validate_aud) = (false, false);
+        let decoded = jsonwebtoken::decode::<Value>(token, &key.key, &validation);
+        let claims = decoded.map_err(|_| AuthError::Token("its signature does not verify"))?.claims;
+        if *verify_issuer && claims["iss"].as_str() != issuer.as_deref() {
+            return Err(AuthError::Token("it is from another issuer"));
+        }
+        Ok(claims)
+    }
+
+    fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
+        match self.settings.keys.get(id.unwrap_or("default")) {
+            Some(key) => Ok(Arc::clone(key)),
+            None => self.published.as_ref().ok_or(UNKNOWN_KEY)?.key(id),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Builds the chain from the keys under `auth_backends`, `auth_cache`, `auth_http` and `auth_oauth2`.
+
+use std::sync::Arc;
+
+use warren_net::Applied;
+
+use crate::chain::{Backend, Entry};
+use crate::http::{Caching, HttpSettings};
+use crate::oauth2::OAuth2Settings;
+use crate::value::{self, List};
+use crate::{Chain, SettingError};
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Kind {
+    #[default]
+    Internal,
+    OAuth2,
+    Http,
+    Cache,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Roles {
+    authn: Kind,
+    authz: Option<Kind>,
+}
+
+impl Roles {
+    fn set(&mut self, role: &[&str], text: &str) -> Result<(), SettingError> {
+        let kind = match text.strip_prefix("rabbit_auth_backend_").unwrap_or(text) {
+            "internal" => Kind::Internal,
+            "oauth2" | "oauth" => Kind::OAuth2,
+            "http" => Kind::Http,
+            "cache" => Kind::Cache,
+            _ => return Err(SettingError::Expected("one of internal, oauth2, http, cache")),
+        };
+        match role {
+            [] | ["authn"] => self.authn = kind,
+            ["authz"] => self.authz = Some(kind),
+            _ => return Err(SettingError::UnknownKey),
+        }
+        Ok(())
+    }
+
+    fn authz(self) -> Kind {
+        self.authz.unwrap_or(self.authn)
+    }
+
+    fn has(self, kind: Kind) -> bool {
+        self.authn == kind || self.authz() == kind
+    }
+}
+
+/// The keys that have been read.
+#[derive(Default)]
+pub struct ChainSettings {
+    entries: List<Roles>,
+    cached: Roles,
+    caching: Caching,
+    http: HttpSettings,
+    oauth2: OAuth2Settings,
+}
+
+impl ChainSettings {
+    /// The first parts of the keys, in the order in which they must be set: each decides whether later ones are used.
+    pub const SECTIONS: [&str; 4] = ["auth_backends", "auth_cache", "auth_http", "auth_oauth2"];
+
+    /// Sets a key, given as its parts. Keys of a backend that is not in the chain are not checked.
+    pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
+        match key {
+            ["auth_backends", index, role @ ..] => {
+                self.entries.entry(value::position(index)).or_default().set(role, text).map(|()| Applied::Yes)
+            }
+            ["auth_cache", key @ ..] if self.uses(Kind::Cache) => self.set_cache(key, text),
+            ["auth_http", key @ ..] if self.uses(Kind::Http) => self.http.set(key, text),
+            ["auth_oauth2", key @ ..] if self.uses(Kind::OAuth2) => self.oauth2.set(key, text),
+            _ => Ok(Applied::NoEffect("auth_backends does not name this backend")),
+        }
+    }
+
+    fn set_cache(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
+        match key {
+            ["cached_backend", role @ ..] => self.cached.set(role, text)?,
+            ["cache_ttl"] => self.caching.ttl = value::milliseconds(text)?,
+            ["cache_refusals"] => self.caching.refusals = value::boolean(text)?,
+            ["cache_module"] => return Ok(Applied::NoEffect("there is one cache implementation")),
+            _ => return Err(SettingError::UnknownKey),
+        }
+        Ok(Applied::Yes)
+    }
+
+    fn uses(&self, kind: Kind) -> bool {
+        self.entries.values().any(|roles| roles.has(kind) || roles.has(Kind::Cache) && self.cached.has(kind))
+    }
+
+    /// Checks that the keys are complete, and loads certificates. Contacts no server.
+    pub fn build(&self) -> Result<Chain, SettingError> {
+        if self.entries.is_empty() {
+            return Ok(Chain::default());
+        }
+        self.entries.values().map(|roles| self.entry(*roles)).collect::<Result<_, _>>().map(Chain)
+    }
+
+    fn entry(&self, roles: Roles) -> Result<Entry, SettingError> {
+        let behind_cache = |kind, cached| if kind == Kind::Cache { (cached, true) } else { (kind, false) };
+        let authn = behind_cache(roles.authn, self.cached.authn);
+        let authz = behind_cache(roles.authz(), self.cached.authz());
+        if authz.0 == Kind::OAuth2 && authn != authz {
+            return Err(SettingError::Unsupported("oauth2 as authz of another backend"));
+        }
+        if authz.0 == Kind::Http {
+            self.http.require("vhost_path")?;
+            self.http.require("resource_path")?;
+        }
+        Ok(Entry { authn: self.backend(authn)?, authz: (authn != authz).then(|| self.backend(authz)).transpose()? })
+    }
+
+    /// Only the HTTP backend gains from a cache: the others answer from memory.
+    fn backend(&self, (kind, cached): (Kind, bool)) -> Result<Backend, SettingError> {
+        match kind {
+            Kind::Internal => Ok(Backend::Internal),
+            Kind::OAuth2 => Ok(Backend::OAuth2(Arc::new(self.oauth2.build()?))),
+            Kind::Http => Ok(Backend::Http(Arc::new(self.http.build(cached.then_some(self.caching))?))),
+            Kind::Cache => Err(SettingError::Unsupported("cache as auth_cache.cached_backend")),
+        }
+    }
+}
