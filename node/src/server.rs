@@ -528,6 +528,7 @@ impl Server {
             default_user_tags: settings.defaults.tags.clone(),
             default_permissions: settings.defaults.permissions.clone(),
             vhost_defaults: settings.defaults.new_vhosts.clone(),
+            auth_backends: settings.auth.backends.clone(),
             loopback_users: settings.auth.loopback_users.clone(),
             shards: 0,
             max_connections: count(settings.limits.max_connections),

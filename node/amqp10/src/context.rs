@@ -1,7 +1,7 @@
 //! What the sessions of a connection share.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 
 use warren_broker::access::{Permission, Resource};
 use warren_broker::{Broker, BrokerError, Connection, EventSender, operations};
@@ -20,11 +20,13 @@ pub struct Context {
     pub max_frame_size: u32,
     /// Bytes of messages whose last frame has not arrived.
     pub partial_bytes: AtomicUsize,
+    /// Why a new token was refused. The connection then closes.
+    pub refused_token: OnceLock<BrokerError>,
 }
 
 impl Context {
     pub fn check(&self, permission: Permission, resource: Resource<'_>) -> Result<(), Fault> {
-        self.broker.check(&self.caller.user.name, &self.caller.vhost, permission, resource).map_err(|e| self.fault(e))
+        self.broker.check(&self.caller.user, &self.caller.vhost, permission, resource).map_err(|e| self.fault(e))
     }
 
     pub fn fault(&self, error: BrokerError) -> Fault {

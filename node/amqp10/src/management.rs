@@ -67,8 +67,13 @@ async fn respond(cx: &Context, properties: &Properties<'_>, body: Value<'_>) -> 
     let method = properties.subject.as_str().ok_or_else(|| bad("'subject' must be the method"))?;
     if target == "/auth/tokens" {
         return match (method, body) {
-            // Users of the internal database do not expire, and their permissions are always current.
-            ("PUT", Value::Binary(_)) => Ok(Response::NO_CONTENT),
+            ("PUT", Value::Binary(token)) => {
+                // Clients expect a refusal as a closed connection, not as a status.
+                if let Err(error) = cx.broker.update_secret(&cx.caller.user, token, &cx.caller.vhost) {
+                    cx.refused_token.get_or_init(|| error);
+                }
+                Ok(Response::NO_CONTENT)
+            }
             ("PUT", _) => Err(bad("the token must be binary")),
             _ => Err(ApiError::MethodNotAllowed(&["PUT"])),
         };

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
 use warren_proto::message::Format;
 
-use crate::access::{Permission, Resource, check_topics};
+use crate::access::{Permission, Principal, Resource, check_topics};
 use crate::direct_reply::ReplyAddress;
 use crate::error::{BrokerError, no_exchange};
 use crate::node::Broker;
@@ -23,7 +23,7 @@ const IMPERSONATOR: &str = "impersonator";
 /// One user publishing in one virtual host. Changes to bindings, permissions and tags apply to the next publish.
 pub struct Publisher {
     broker: Arc<Broker>,
-    user: Arc<str>,
+    user: Arc<Principal>,
     vhost: Arc<str>,
     /// Exchanges that the user may write to as of `generation`, oldest first.
     writable: SmallVec<[String; 2]>,
@@ -32,7 +32,7 @@ pub struct Publisher {
 
 impl Publisher {
     /// A publisher for an authenticated user.
-    pub fn new(broker: Arc<Broker>, user: Arc<str>, vhost: Arc<str>) -> Self {
+    pub fn new(broker: Arc<Broker>, user: Arc<Principal>, vhost: Arc<str>) -> Self {
         Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0 }
     }
 
@@ -47,7 +47,7 @@ impl Publisher {
         headers: Option<&dyn HeaderLookup>,
     ) -> Result<Route, BrokerError> {
         let view = self.broker.metadata().projections().peek();
-        let mut route = Route { generation: view.generation(), ..Route::default() };
+        let mut route = Route { generation: view.generation() + self.user.revision(), ..Route::default() };
         self.check_write(exchange, route.generation)?;
         let missing = || no_exchange(&self.vhost, exchange);
         let vhost = view.vhost(&self.vhost).ok_or_else(missing)?;
@@ -74,7 +74,7 @@ impl Publisher {
     /// Whether an identical publish may use `route` again without being checked.
     #[inline]
     pub fn may_reuse(&self, route: &Route) -> bool {
-        route.repeatable && route.generation == self.broker.metadata().projections().generation()
+        route.repeatable && route.generation == self.broker.metadata().projections().generation() + self.user.revision()
     }
 
     /// The newest message format that every node reads.
@@ -86,15 +86,12 @@ impl Publisher {
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an
     /// impersonator.
     pub fn check_user_id(&self, claimed: &str) -> Result<(), BrokerError> {
-        let impersonates = || {
-            self.broker.metadata().user(&self.user).is_some_and(|user| user.tags.iter().any(|tag| tag == IMPERSONATOR))
-        };
-        if claimed == &*self.user || impersonates() {
+        if claimed == &*self.user.name || self.user.has_current_tag(self.broker.metadata(), IMPERSONATOR) {
             return Ok(());
         }
         Err(BrokerError::PreconditionFailed(format!(
             "user_id property set to '{claimed}' but authenticated user was '{}'",
-            self.user
+            self.user.name
         )))
     }
 

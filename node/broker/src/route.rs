@@ -11,7 +11,7 @@ pub struct Route {
     pub queues: Routed,
     /// The direct reply addresses, each once.
     pub replies: Vec<ReplyAddress>,
-    /// The metadata generation that routed and authorised it.
+    /// The metadata generation plus the revision of the user's token, so a change of either outdates the route.
     pub generation: u64,
     /// Whether equal keys and headers get the same route; not so through a random exchange.
     pub repeatable: bool,

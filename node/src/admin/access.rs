@@ -1,6 +1,7 @@
 //! Arguments of the commands for users, permissions and virtual hosts.
 
 use warren_broker::Broker;
+use warren_broker::access::Client;
 use warren_broker::operations::admin::{Password, VhostChange};
 use warren_broker::operations::rules;
 use warren_management::vhosts::{self, Reconciled};
@@ -52,10 +53,10 @@ pub fn topic_permission(request: &Request) -> Result<TopicPermission> {
 }
 
 /// The command line counts as a loopback client.
-pub fn authenticate(broker: &Broker, request: &Request) -> Outcome {
+pub async fn authenticate(broker: &Broker, request: &Request) -> Outcome {
     let name = request.text("user")?;
     let refused = |error| Error::new(Code::AccessRefused, format!("failed to authenticate user \"{name}\"\n{error}"));
-    broker.authenticate(name, request.text("password")?.as_bytes(), true).map_err(refused)?;
+    broker.authenticate(name, request.text("password")?.as_bytes(), Client::local()).await.map_err(refused)?;
     done()
 }
 

@@ -113,7 +113,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "change_password" => reply(broker.set_password(OPERATOR, arg("user")?, access::password(request)?).await),
         "clear_password" => reply(broker.set_password(OPERATOR, arg("user")?, Password::None).await),
         "delete_user" => reply(management::access::delete_user(broker, OPERATOR, arg("user")?).await),
-        "authenticate_user" => access::authenticate(broker, request),
+        "authenticate_user" => access::authenticate(broker, request).await,
         "set_user_tags" => reply(broker.set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
         "set_permissions" => reply(broker.set_permissions(OPERATOR, access::permission(request)?).await),
         "clear_permissions" => reply(broker.clear_permissions(OPERATOR, vhost, arg("user")?).await),

@@ -244,9 +244,10 @@ pub const KEYS: &[(&str, Apply)] = &[
         put(&mut d.mechanisms, key, mechanism);
         Ok(())
     }),
-    ("auth_backends.*", |_, _, v| internal_only(v)),
-    ("auth_backends.*.authn", |_, _, v| internal_only(v)),
-    ("auth_backends.*.authz", |_, _, v| internal_only(v)),
+    ("auth_backends.*", super::auth::deferred),
+    ("auth_backends.*.authn", super::auth::deferred),
+    ("auth_backends.*.authz", super::auth::deferred),
+    ("auth_oauth2|auth_http|auth_cache.**", super::auth::deferred),
     ("cluster_name", |d, _, v| {
         d.settings.cluster.name = Some(v.to_owned());
         Ok(())
@@ -518,10 +519,6 @@ fn max_connections(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), Stri
 
 fn metadata_timeout(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
     set(&mut draft.settings.metadata.timeout, value::milliseconds(text))
-}
-
-fn internal_only(text: &str) -> Result<(), String> {
-    value::word(text, &[("internal", ()), ("rabbit_auth_backend_internal", ())])
 }
 
 /// The names of older RabbitMQ versions spread leaders, so they mean `balanced` here.

@@ -4,6 +4,7 @@
 //! accepted with one warning; an unknown key is an error.
 
 pub mod amqp10;
+mod auth;
 mod encrypted;
 pub mod environment;
 mod identity;
@@ -105,6 +106,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     }
     let plugin_source = plugins::PluginSource::new(&directories(overrides, &files), environment, &assignments);
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), &mut problems, &mut warnings);
+    settings.auth.backends = auth::chain(&assignments, &mut problems, &mut warnings);
     let data_dir = data_dir(overrides, environment);
     match node {
         Some(node) if problems.is_empty() => Ok(Configuration {

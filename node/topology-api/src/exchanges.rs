@@ -36,7 +36,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 }
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.check_any(&caller.user.name, &caller.vhost, Resource::Exchange(name))?;
+    broker.check_any(&caller.user, &caller.vhost, Resource::Exchange(name))?;
     let metadata = broker.metadata();
     let exchange = metadata.find(|| metadata.exchange(&caller.vhost, name)).await;
     let exchange = exchange.ok_or_else(|| no_exchange(&caller.vhost, name))?;

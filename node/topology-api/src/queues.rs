@@ -50,7 +50,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 }
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.check_any(&caller.user.name, &caller.vhost, Resource::Queue(name))?;
+    broker.check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
     if ReplyAddress::decode(name.as_bytes()).is_some_and(|address| address.is_alive(broker.router())) {
         return Ok(Response::ok(describe_reply_address(caller, name)));
     }

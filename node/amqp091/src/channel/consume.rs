@@ -64,7 +64,7 @@ impl Channel {
     /// Cancels the consumers whose queues the user may no longer read. A client that does not understand `basic.cancel`
     /// gets a channel error instead.
     pub fn revoke_consumers(&mut self, context: &Context, egress: &mut Egress) -> Result<(), ProtocolError> {
-        let (user, vhost) = (&context.caller.user.name, &context.caller.vhost);
+        let (user, vhost) = (&context.caller.user, &context.caller.vhost);
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
             let error = context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
             Some((ShortStr::from_bytes(tag.clone()).ok()?, error))

@@ -99,7 +99,7 @@ impl Channel {
             assembly: Assembly::default(),
             prefetch: 0,
             last_queue: None,
-            publisher: Publisher::new(Arc::clone(broker), Arc::clone(&caller.user.name), Arc::clone(&caller.vhost)),
+            publisher: Publisher::new(Arc::clone(broker), Arc::clone(&caller.user), Arc::clone(&caller.vhost)),
             cache: PublishCache::default(),
             replies: None,
             wait: None,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tracing::{debug, info, warn};
+use warren_broker::access::Principal;
 use warren_broker::limits::Admission;
 use warren_broker::{Broker, identity};
-use warren_metastore::records::{Stored, User};
 use warren_proto::amqp091::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FrameKind,
     Method, ProtocolError, ReplyCode, Tuning,
@@ -25,7 +25,7 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(3);
 /// A client that may use a virtual host.
 pub struct Opened {
     /// Its user.
-    pub user: Arc<Stored<User>>,
+    pub user: Arc<Principal>,
     /// The virtual host.
     pub vhost: String,
     /// SASL mechanism used.
@@ -130,7 +130,7 @@ async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -
         other => return Err(out_of_turn(&other)),
     };
     let vhost = open.virtual_host.to_string();
-    let admission = admit(broker, settings, &user.name, &vhost).await.map_err(|e| e.in_method(ConnectionOpen::IDS))?;
+    let admission = admit(broker, settings, &user, &vhost).await.map_err(|e| e.in_method(ConnectionOpen::IDS))?;
     link.send(0, &ConnectionOpenOk::default().into());
     link.flush().await?;
     Ok(Opened { user, vhost, mechanism, tuning, client, admission })
@@ -189,7 +189,12 @@ async fn refuse(link: &mut Link, error: &ProtocolError) -> Result<(), LinkError>
 }
 
 /// The checks of `connection.open`, in order: the node's limit, the virtual host, its limit and the user's.
-async fn admit(broker: &Arc<Broker>, settings: &Settings, user: &str, vhost: &str) -> Result<Admission, ProtocolError> {
+async fn admit(
+    broker: &Arc<Broker>,
+    settings: &Settings,
+    user: &Principal,
+    vhost: &str,
+) -> Result<Admission, ProtocolError> {
     if let Some(limit) = settings.max_connections
         && broker.connections().len() >= limit
     {
@@ -197,7 +202,7 @@ async fn admit(broker: &Arc<Broker>, settings: &Settings, user: &str, vhost: &st
         return Err(ProtocolError::new(ReplyCode::NotAllowed, text));
     }
     broker.check_vhost_access(user, vhost).map_err(|error| from_broker(error).on_connection())?;
-    broker.admit_connection(user, vhost).await.map_err(|error| from_broker(error).on_connection())
+    broker.admit_connection(&user.name, vhost).await.map_err(|error| from_broker(error).on_connection())
 }
 
 fn start(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tracing::warn;
+use warren_broker::access::{Client, Principal};
 use warren_broker::{Broker, BrokerError};
-use warren_metastore::records::{Stored, User};
 use warren_net::Socket;
 use warren_proto::amqp091::{ConnectionStartOk, Credentials, ProtocolError, ReplyCode};
 
@@ -54,10 +54,10 @@ pub(super) async fn login(
     offered: &[Mechanism],
     start_ok: &ConnectionStartOk,
     client: &ClientProperties,
-) -> Result<(Mechanism, Arc<Stored<User>>), Failed> {
+) -> Result<(Mechanism, Arc<Principal>), Failed> {
     let (peer, name) = (socket.peer_addr(), start_ok.mechanism.as_str());
     if let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) {
-        match authenticate(broker, settings, socket, mechanism, &start_ok.response) {
+        match authenticate(broker, settings, socket, mechanism, &start_ok.response).await {
             Some((_, Ok(user))) => return Ok((mechanism, user)),
             Some((user, Err(error))) => {
                 warn!(%peer, user, mechanism = name, error = error.to_string(), "login refused");
@@ -78,17 +78,17 @@ pub(super) async fn login(
 }
 
 /// The name that a client claimed, and the result of checking it.
-type Attempt = (String, Result<Arc<Stored<User>>, BrokerError>);
+type Attempt = (String, Result<Arc<Principal>, BrokerError>);
 
 /// `None` if the response is malformed.
-fn authenticate(
+async fn authenticate(
     broker: &Broker,
     settings: &Settings,
     socket: &Socket,
     mechanism: Mechanism,
     response: &[u8],
 ) -> Option<Attempt> {
-    let loopback = socket.is_loopback();
+    let client = Client::of(socket);
     let Credentials { user, password } = match mechanism {
         Mechanism::Plain => Credentials::from_plain(response)?,
         Mechanism::AmqPlain => Credentials::from_amqplain(response)?,
@@ -98,11 +98,11 @@ fn authenticate(
         }
         Mechanism::External => {
             let certificate = socket.peer_certificate()?;
-            let result = broker.authenticate_certificate(&certificate, settings.login_from, loopback);
+            let result = broker.authenticate_certificate(&certificate, settings.login_from, client).await;
             return Some((certificate.subject(), result));
         }
     };
-    Some((user.to_owned(), broker.authenticate(user, password, loopback)))
+    Some((user.to_owned(), broker.authenticate(user, password, client).await))
 }
 
 #[cfg(test)]

@@ -17,11 +17,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
+use warren_broker::access::Watch;
 use warren_broker::alarms::Resources;
 use warren_broker::{Broker, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
 use warren_proto::amqp091::{
-    ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, ConnectionUpdateSecretOk, Frame, FrameKind, FrameSink,
-    Frames, Method, ProtocolError, ReplyCode, Scope, method_ids,
+    ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames, Method,
+    ProtocolError, ReplyCode, Scope, method_ids,
 };
 use warren_proto::ids::SessionRef;
 
@@ -78,7 +79,7 @@ pub struct Running {
     link: Link,
     context: Arc<Context>,
     registered: Arc<Connection>,
-    access: access::Checked,
+    access: Watch,
     events: EventReceiver,
     sender: EventSender,
     channels: FxHashMap<u16, Slot>,
@@ -161,7 +162,7 @@ impl Running {
                 cancel_notify: client.consumer_cancel_notify,
             }),
             registered,
-            access: access::Checked::default(),
+            access: Watch::default(),
             events,
             sender,
             channels: FxHashMap::default(),
@@ -264,7 +265,8 @@ impl Running {
             (false, false) => IDLE,
         };
         let next = Instant::now() + pause;
-        let due = self.link.heartbeat.deadline().map_or(next, |beat| beat.min(next));
+        let due =
+            [self.link.heartbeat.deadline(), self.access.deadline()].into_iter().flatten().fold(next, Instant::min);
         if armed.is_some_and(|at| at <= due) {
             return armed;
         }
@@ -416,11 +418,7 @@ impl Running {
                 self.end_batch()?;
                 Err(End::ClosedByClient)
             }
-            // Users of the internal database do not expire, and their permissions are always current.
-            Method::ConnectionUpdateSecret(_) => {
-                self.link.send(0, &ConnectionUpdateSecretOk::default().into());
-                Ok(())
-            }
+            Method::ConnectionUpdateSecret(update) => self.update_secret(&update),
             // Answers a close that is not ours any more.
             Method::ConnectionCloseOk(_) => Ok(()),
             other => {

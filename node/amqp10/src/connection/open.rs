@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use warren_broker::access::Principal;
 use warren_broker::limits::Admission;
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_proto::amqp10::{
@@ -66,7 +67,7 @@ async fn negotiate(
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
-    let admission = admit(&login.user.name, vhost, broker, settings).await?;
+    let admission = admit(&login.user, vhost, broker, settings).await?;
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
     if frame_max < MIN_MAX_FRAME_SIZE {
         let text = format!("max-frame-size {frame_max} is below the minimum of {MIN_MAX_FRAME_SIZE}");
@@ -97,7 +98,7 @@ async fn negotiate(
     Ok(Opened { login, info, idle_timeout, admission })
 }
 
-async fn admit(user: &str, vhost: &str, broker: &Broker, settings: &Settings) -> Result<Admission, Fault> {
+async fn admit(user: &Principal, vhost: &str, broker: &Broker, settings: &Settings) -> Result<Admission, Fault> {
     // Older nodes can neither read these messages nor take credit.
     broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     if let Some(limit) = settings.max_connections.filter(|limit| broker.connections().len() >= *limit) {
@@ -107,7 +108,10 @@ async fn admit(user: &str, vhost: &str, broker: &Broker, settings: &Settings) ->
         ));
     }
     broker.check_vhost_access(user, vhost).map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
-    broker.admit_connection(user, vhost).await.map_err(|error| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error))
+    broker
+        .admit_connection(&user.name, vhost)
+        .await
+        .map_err(|error| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error))
 }
 
 fn write_open(out: &mut BytesMut, channel_max: Option<u16>, broker: &Broker, settings: &Settings) {

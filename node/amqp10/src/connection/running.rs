@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
+use warren_broker::access::{Revoked, Watch};
 use warren_broker::queue_rpc::registry::Sessions;
-use warren_broker::{Broker, CloseReason, EventReceiver, Hold, SessionEvent, operations};
-use warren_metastore::projections::PermissionView;
+use warren_broker::{Broker, EventReceiver, Hold, SessionEvent, operations};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
 use warren_proto::amqp091::FrameSink as _;
 use warren_proto::ids::SessionRef;
@@ -53,9 +53,7 @@ pub struct Running {
     pub(super) alarm: bool,
     events: EventReceiver,
     idle_timeout: Option<Duration>,
-    /// The metadata that access was last checked against.
-    generation: u64,
-    permission: Option<Arc<PermissionView>>,
+    access: Watch,
     /// Time to the next tick; zero if something has happened since the last.
     pause: Duration,
 }
@@ -77,6 +75,7 @@ impl Running {
             connection,
             events: sender,
             partial_bytes: 0.into(),
+            refused_token: Default::default(),
         };
         Running {
             transport,
@@ -87,8 +86,7 @@ impl Running {
             alarm: false,
             events,
             idle_timeout,
-            generation: 0,
-            permission: None,
+            access: Watch::default(),
             pause: Duration::ZERO,
         }
     }
@@ -218,22 +216,17 @@ impl Running {
         !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size
     }
 
-    /// Applies changes of the user, the virtual host and the permissions. One atomic load if there are none.
+    /// Applies changes of the token, the user, the virtual host and the permissions.
     fn check_access(&mut self) -> Result<(), End> {
-        let projections = self.cx.broker.metadata().projections();
-        if projections.generation() == self.generation {
-            return Ok(());
+        if let Some(error) = self.cx.refused_token.get().cloned() {
+            self.flush()?;
+            return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, error).into());
         }
-        let (view, user, vhost) = (projections.load(), &self.cx.caller.user.name, &self.cx.caller.vhost);
-        if view.user(user).is_none() {
-            return Err(self.forced(CloseReason::Operator(format!("user '{user}' is deleted"))));
-        }
-        if view.vhost(vhost).is_none() {
-            return Err(self.forced(CloseReason::VhostDeleted(vhost.to_string())));
-        }
-        let permission = view.permission(vhost, user).cloned();
-        let changed = permission.as_ref().map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
-        (self.generation, self.permission) = (view.generation(), permission);
+        let changed = match self.access.poll(&self.cx.broker, &self.cx.caller.user, &self.cx.caller.vhost) {
+            Ok(changed) => changed,
+            Err(why @ Revoked::Expired) => return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, why).into()),
+            Err(Revoked::Closed(reason)) => return Err(self.forced(reason)),
+        };
         if changed {
             self.with_all(|session, io| session.check_links(changed, io));
         }
@@ -250,7 +243,8 @@ impl Running {
     }
 
     fn next_tick(&self) -> Instant {
-        self.deadlines().into_iter().flatten().fold(Instant::now() + self.pause.max(TICK), Instant::min)
+        let expiry = self.access.deadline().map(Instant::from_std);
+        self.deadlines().into_iter().flatten().chain(expiry).fold(Instant::now() + self.pause.max(TICK), Instant::min)
     }
 
     fn tick(&mut self) -> Result<(), End> {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
+use warren_broker::access::{Client, Principal};
 use warren_broker::{Broker, BrokerError};
-use warren_metastore::records::{Stored, User};
 use warren_net::Socket;
 use warren_proto::amqp10::{
     Decode, Encoded, FrameKind, SASL_HEADER, SaslInit, SaslMechanisms, SaslOutcome, Value, write_sasl_frame,
@@ -16,7 +16,7 @@ use super::transport::{HANDSHAKE_FRAME_SIZE, Transport};
 use crate::settings::{Mechanism, Settings};
 
 pub struct Login {
-    pub user: Arc<Stored<User>>,
+    pub user: Arc<Principal>,
     pub mechanism: &'static str,
 }
 
@@ -31,7 +31,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
 
     let frame = transport.read_frame(FrameKind::Sasl, HANDSHAKE_FRAME_SIZE).await?;
     let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
-    let login = login(&offered, &init, &transport.socket, broker);
+    let login = login(&offered, &init, &transport.socket, broker).await;
     if let Err(error) = &login {
         let peer = transport.socket.peer_addr();
         tracing::warn!(%peer, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
@@ -43,7 +43,12 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     login.map_err(|_| End::Closed)
 }
 
-fn login(offered: &[&Mechanism], init: &SaslInit<'_>, socket: &Socket, broker: &Broker) -> Result<Login, BrokerError> {
+async fn login(
+    offered: &[&Mechanism],
+    init: &SaslInit<'_>,
+    socket: &Socket,
+    broker: &Broker,
+) -> Result<Login, BrokerError> {
     let refused = |text: &str| BrokerError::AccessRefused(text.to_owned());
     let mechanism = offered.iter().find(|mechanism| mechanism.name() == init.mechanism.0);
     let mechanism = mechanism.ok_or_else(|| refused("the mechanism is not offered"))?;
@@ -52,14 +57,14 @@ fn login(offered: &[&Mechanism], init: &SaslInit<'_>, socket: &Socket, broker: &
             let credentials = plain(init.initial_response.unwrap_or_default().0);
             let (user, password) =
                 credentials.ok_or_else(|| refused("malformed response, or authzid names another user"))?;
-            broker.authenticate(user, password, socket.is_loopback())?
+            broker.authenticate(user, password, Client::of(socket)).await?
         }
         Mechanism::Anonymous { user, password } => {
-            broker.authenticate(user, password.as_bytes(), socket.is_loopback())?
+            broker.authenticate(user, password.as_bytes(), Client::of(socket)).await?
         }
         Mechanism::External(from) => {
             let certificate = socket.peer_certificate().ok_or_else(|| refused("no client certificate"))?;
-            broker.authenticate_certificate(&certificate, *from, socket.is_loopback())?
+            broker.authenticate_certificate(&certificate, *from, Client::of(socket)).await?
         }
     };
     Ok(Login { user, mechanism: mechanism.name() })

@@ -71,12 +71,15 @@ impl Session {
 
     fn check_link(&self, link: &Link, permissions_changed: bool) -> Result<(), Fault> {
         let broker = &self.cx.broker;
+        let refreshed = permissions_changed && self.cx.caller.user.revision() > 0;
         match link {
             Link::Incoming(link) => match &link.destination {
                 // A client that deletes the queue gets its response first: some raise an error at the detach.
                 Destination::Queue(queue) if self.operations == 0 && !broker.metadata().has_queue(queue.group) => {
                     Err(deleted(queue))
                 }
+                Destination::Queue(_) if refreshed => self.cx.check_exchange(""),
+                Destination::Exchange { name, .. } if refreshed => self.cx.check_exchange(name),
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {

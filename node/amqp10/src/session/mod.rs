@@ -120,7 +120,7 @@ impl Session {
         Session {
             cx: Arc::clone(cx),
             channel,
-            publisher: Publisher::new(Arc::clone(&cx.broker), cx.caller.user.name.clone(), cx.caller.vhost.clone()),
+            publisher: Publisher::new(Arc::clone(&cx.broker), cx.caller.user.clone(), cx.caller.vhost.clone()),
             listing: cx.connection.open_channel(channel, queues.id()),
             queues,
             windows,

@@ -142,6 +142,8 @@ pub struct NodeConfig {
     pub default_permissions: [String; 3],
     /// What new virtual hosts get.
     pub vhost_defaults: VhostDefaults,
+    /// Who authenticates and authorises clients.
+    pub auth_backends: warren_auth::Chain,
     /// Users who may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// Raft shards for queue groups; 0 = one per core, at most 8.

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use warren_metastore::records::{Stored, User};
-
+use crate::access::Principal;
 use crate::metadata::Metadata;
 
 const ADMINISTRATOR: &str = "administrator";
@@ -16,7 +15,7 @@ pub enum Actor {
     /// Whoever has the admin socket or the cluster secret: the command line, a peer, the node itself. May do anything.
     Operator,
     /// An authenticated user, limited by tags and permissions.
-    User(Arc<Stored<User>>),
+    User(Arc<Principal>),
 }
 
 /// The actor may not do this.
@@ -42,15 +41,15 @@ impl Actor {
 
     /// Also admits policymakers who have permissions in the virtual host.
     pub fn require_policymaker(&self, metadata: &Metadata, vhost: &str) -> Result<(), Denied> {
-        self.policymaker_in(vhost, |user| metadata.projections().peek().permission(vhost, user).is_some())
+        self.policymaker_in(vhost, |user| user.may_enter(metadata, vhost))
     }
 
-    fn policymaker_in(&self, vhost: &str, has_access: impl Fn(&str) -> bool) -> Result<(), Denied> {
+    fn policymaker_in(&self, vhost: &str, has_access: impl Fn(&Principal) -> bool) -> Result<(), Denied> {
         match self {
             Actor::Operator => Ok(()),
             Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
             Actor::User(user) if !user.has_tag(POLICYMAKER) => Err(Denied::Tag(POLICYMAKER)),
-            Actor::User(user) if has_access(&user.name) => Ok(()),
+            Actor::User(user) if has_access(user) => Ok(()),
             Actor::User(_) => Err(Denied::Vhost(vhost.to_owned())),
         }
     }
@@ -67,17 +66,12 @@ impl fmt::Display for Actor {
 
 #[cfg(test)]
 mod tests {
-    use warren_metastore::machine::{Machine, Meta};
-    use warren_proto::ids::Reference;
+    use warren_metastore::records::User;
 
     use super::*;
 
     fn tagged(tag: &str) -> Actor {
-        let mut machine = Machine::default();
-        let meta = Meta { reference: Reference::new(1, 0), ts_ms: 0, version: *Machine::VERSIONS.start() };
-        let user = User::with_password("ada", b"secret", [1; 4], vec![tag.to_owned()]);
-        machine.apply(meta, &user.create().to_bytes(None)).reply.unwrap();
-        Actor::User(Arc::new(User::get(&machine.tree(), "ada").unwrap().unwrap()))
+        Actor::User(Principal::internal(&User::with_password("ada", b"secret", [1; 4], vec![tag.to_owned()])))
     }
 
     #[test]
@@ -92,7 +86,7 @@ mod tests {
     fn a_policymaker_is_confined_to_policies_of_its_vhosts() {
         let actor = tagged(POLICYMAKER);
         assert_eq!(actor.require_administrator(), Err(Denied::Tag(ADMINISTRATOR)));
-        assert_eq!(actor.policymaker_in("shop", |user| user == "ada"), Ok(()));
+        assert_eq!(actor.policymaker_in("shop", |user| &*user.name == "ada"), Ok(()));
         assert_eq!(actor.policymaker_in("shop", |_| false), Err(Denied::Vhost("shop".to_owned())));
         assert_eq!(tagged("monitoring").policymaker_in("shop", |_| true), Err(Denied::Tag(POLICYMAKER)));
     }

@@ -84,12 +84,12 @@ impl Broker {
         if spec.source.is_empty() {
             return Err(default());
         }
-        self.check(&cx.user.name, &cx.vhost, Permission::Write, destination)?;
-        self.check(&cx.user.name, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source))?;
+        self.check(&cx.user, &cx.vhost, Permission::Write, destination)?;
+        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source))?;
         if let Some(vhost) = self.metadata.projections().peek().vhost(&cx.vhost)
             && let Some(source) = vhost.exchange(&spec.source)
         {
-            check_topics(vhost, &cx.user.name, source.record(), Permission::Read, &[&spec.key])?;
+            check_topics(vhost, &cx.user, source.record(), Permission::Read, &[&spec.key])?;
         }
         if spec.kind == DestinationKind::Queue
             && let Some(queue) = self.metadata.queue(&cx.vhost, &spec.destination)

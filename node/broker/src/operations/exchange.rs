@@ -53,7 +53,7 @@ impl Broker {
             return Err(BrokerError::AccessRefused("operation not permitted on the default exchange".into()));
         }
         if spec.passive {
-            self.check_any(&cx.user.name, &cx.vhost, Resource::Exchange(&name))?;
+            self.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name))?;
             if self.metadata.has_majority() {
                 self.finish_deletes_behind(&cx.vhost, &name).await?;
             }
@@ -65,7 +65,7 @@ impl Broker {
         if kind.balancing().is_some() {
             self.flags.require_warren_0_2(&format!("exchange type '{}'", spec.kind))?;
         }
-        self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         let wanted = Exchange {
             vhost: cx.vhost.clone(),
@@ -86,8 +86,8 @@ impl Broker {
             return Err(BrokerError::AccessRefused(format!("exchange name '{name}' contains reserved prefix 'amq.*'")));
         }
         if let Some(alternate) = alternate {
-            self.check(&cx.user.name, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
-            self.check(&cx.user.name, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
+            self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
+            self.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
         }
         self.check_exchange_limit(&name)?;
         let reply = match self.metadata.write(wanted.create_or_get()).await {
@@ -114,7 +114,7 @@ impl Broker {
                 cx.vhost
             )));
         }
-        self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
         match self.metadata.write(Exchange::delete(&cx.vhost, &name, mode)).await {
             Ok(_) => Ok(()),

@@ -20,9 +20,9 @@ pub mod vhost;
 
 use std::sync::Arc;
 
-use warren_metastore::records::{Stored, User};
 use warren_metastore::tree::MetaError;
 
+use crate::access::Principal;
 use crate::error::BrokerError;
 use crate::metadata::WriteError;
 
@@ -35,7 +35,7 @@ pub use queue::{QueueDeclared, QueueSpec};
 #[derive(Debug, Clone)]
 pub struct Context {
     /// The user.
-    pub user: Arc<Stored<User>>,
+    pub user: Arc<Principal>,
     /// The virtual host.
     pub vhost: Arc<str>,
     /// The connection, owner of the exclusive queues that it declares.

@@ -108,7 +108,7 @@ impl Broker {
                 spec.name
             )));
         }
-        self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
         for _ in 0..DECLARE_ATTEMPTS {
             let declared = match self.metadata.queue_target(&cx.vhost, &spec.name) {
                 Some(existing) => self.redeclare(cx, &existing, kind, &spec).await?,
@@ -225,8 +225,8 @@ impl Broker {
         let Some(exchange) = spec.arguments.get("x-dead-letter-exchange").and_then(FieldValue::as_str) else {
             return Ok(());
         };
-        self.check(&cx.user.name, &cx.vhost, Permission::Read, Resource::Queue(&spec.name))?;
-        self.check(&cx.user.name, &cx.vhost, Permission::Write, Resource::Exchange(exchange))
+        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange))
     }
 
     /// The record of a new queue, with the nodes that it is to live on.
@@ -334,7 +334,7 @@ impl Broker {
 
     /// Finds a queue for `basic.consume`, `basic.get` and the like; checks existence, permission and exclusivity.
     pub async fn queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
-        self.check(&cx.user.name, &cx.vhost, Permission::Read, Resource::Queue(name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name))?;
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
         let queue = queue.ok_or_else(|| no_queue(&cx.vhost, name))?;
         self.check_exclusive(cx, &queue)?;
@@ -361,7 +361,7 @@ impl Broker {
         if_empty: bool,
     ) -> Result<u64, BrokerError> {
         let name = clean_name(name);
-        self.check(&cx.user.name, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
+        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {

@@ -1,47 +1,38 @@
 //! Applies changes of the user, the virtual host and the permissions to an open connection.
 
-use std::sync::Arc;
-
-use warren_broker::CloseReason;
-use warren_metastore::projections::PermissionView;
+use warren_broker::access::Revoked;
+use warren_proto::amqp091::{ConnectionUpdateSecret, ConnectionUpdateSecretOk, ProtocolError, ReplyCode};
 
 use super::close::forced;
 use super::{End, Running, Slot};
-
-/// The metadata that a connection was last checked against.
-#[derive(Default)]
-pub struct Checked {
-    generation: u64,
-    permission: Option<Arc<PermissionView>>,
-}
+use crate::errors::from_broker;
 
 impl Running {
-    /// Closes the connection if its user or virtual host is deleted, and cancels consumers that may no longer read.
-    /// Costs one atomic load while the metadata is unchanged.
+    /// Closes the connection if its token has expired or its user or virtual host is deleted, and cancels consumers that
+    /// may no longer read.
     pub(super) fn check_access(&mut self) -> Result<(), End> {
-        let projections = self.context.broker.metadata().projections();
-        if projections.generation() == self.access.generation {
-            return Ok(());
-        }
-        let view = projections.load();
-        let (user, vhost) = (&self.context.caller.user.name, &self.context.caller.vhost);
-        // The deleting node asks for these closes too, but cannot reach a node that is cut off.
-        if view.user(user).is_none() {
-            return Err(forced(&CloseReason::Operator(format!("user '{user}' is deleted"))).into());
-        }
-        if view.vhost(vhost).is_none() {
-            return Err(forced(&CloseReason::VhostDeleted(vhost.to_string())).into());
-        }
-        let permission = view.permission(vhost, user).cloned();
-        let unchanged = permission.as_ref().map(Arc::as_ptr) == self.access.permission.as_ref().map(Arc::as_ptr);
-        self.access = Checked { generation: view.generation(), permission };
-        if unchanged {
+        let caller = &self.context.caller;
+        let changed = self.access.poll(&self.context.broker, &caller.user, &caller.vhost).map_err(|why| match why {
+            Revoked::Expired => ProtocolError::new(ReplyCode::ConnectionForced, why.to_string()),
+            Revoked::Closed(reason) => forced(&reason),
+        })?;
+        if !changed {
             return Ok(());
         }
         for number in self.channels.keys().copied().collect::<Vec<_>>() {
             self.revoke(number)?;
         }
         self.end_batch()
+    }
+
+    /// Runs `connection.update-secret`.
+    pub(super) fn update_secret(&mut self, update: &ConnectionUpdateSecret) -> Result<(), End> {
+        self.end_batch()?;
+        let caller = &self.context.caller;
+        let updated = self.context.broker.update_secret(&caller.user, &update.new_secret, &caller.vhost);
+        updated.map_err(|error| from_broker(error).in_method(ConnectionUpdateSecret::IDS))?;
+        self.link.send(0, &ConnectionUpdateSecretOk::default().into());
+        self.check_access()
     }
 
     /// Cancels a channel's consumers that have lost their read permission.

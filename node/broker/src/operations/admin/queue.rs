@@ -73,7 +73,7 @@ impl Broker {
     ) -> Result<Arc<QueueTarget>, AdminError> {
         match actor {
             Actor::Operator => {}
-            Actor::User(user) => self.check(&user.name, vhost, permission, Resource::Queue(name))?,
+            Actor::User(user) => self.check(user, vhost, permission, Resource::Queue(name))?,
         }
         let queue = self.existing_queue(vhost, name)?;
         if queue.record().exclusive_owner.is_some() {

@@ -26,7 +26,7 @@ const OWNER_POLL: Duration = Duration::from_millis(20);
 
 impl Broker {
     pub(super) async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        self.check_any(&cx.user.name, &cx.vhost, Resource::Queue(&spec.name))?;
+        self.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name))?;
         let missing = || no_queue(&cx.vhost, &spec.name);
         let target =
             self.metadata.find(|| self.metadata.queue_target(&cx.vhost, &spec.name)).await.ok_or_else(missing)?;

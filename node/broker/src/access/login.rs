@@ -1,0 +1,73 @@
+//! Authentication through the chain of backends.
+
+use std::sync::Arc;
+
+use warren_auth::{Authority, Client, Question};
+use warren_net::{Certificate, LoginFrom};
+
+use super::{Principal, vhost_refused};
+use crate::error::BrokerError;
+use crate::node::Broker;
+
+impl Broker {
+    /// Checks a password or a token. The error is for the log, not for the client.
+    pub async fn authenticate(
+        &self,
+        name: &str,
+        password: &[u8],
+        client: Client,
+    ) -> Result<Arc<Principal>, BrokerError> {
+        self.login(name, Some(password), client).await
+    }
+
+    /// Finds the user that a verified client certificate names.
+    pub async fn authenticate_certificate(
+        &self,
+        certificate: &Certificate,
+        from: LoginFrom,
+        client: Client,
+    ) -> Result<Arc<Principal>, BrokerError> {
+        let Some(name) = certificate.login_name(from) else {
+            return Err(BrokerError::AccessRefused("the certificate lacks the name for ssl_cert_login_from".into()));
+        };
+        self.login(&name, None, client).await
+    }
+
+    async fn login(&self, name: &str, password: Option<&[u8]>, client: Client) -> Result<Arc<Principal>, BrokerError> {
+        let users = |name: &str, password: Option<&[u8]>| self.internal_tags(name, password);
+        // Boxed, so that a connection's task does not carry its size for life.
+        let login = Box::pin(self.config.auth_backends.login(name, password, &client, &users)).await;
+        let login = login.map_err(|reasons| {
+            let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
+            let what = if password.is_some() { "-" } else { "does not exist:" };
+            BrokerError::AccessRefused(format!("user '{name}' {what} {}", reasons.join("; ")))
+        })?;
+        if !client.loopback && self.config.loopback_users.contains(&login.name) {
+            return Err(BrokerError::AccessRefused(format!("user '{}' can only connect via localhost", login.name)));
+        }
+        Ok(Principal::new(login, client))
+    }
+
+    /// Takes as long for a user that does not exist.
+    fn internal_tags(&self, name: &str, password: Option<&[u8]>) -> Option<Vec<String>> {
+        let user = self.metadata.user(name);
+        let record = user.as_ref().map_or(&self.stranger, |user| &user.record);
+        let matches = password.is_none_or(|password| record.verify(password));
+        user.filter(|_| matches).map(|user| user.tags.clone())
+    }
+
+    /// Replaces the token of a connection to `vhost`; without effect if it logged in by other means. Fails with
+    /// `NotAllowed`, and the caller then closes the connection.
+    pub fn update_secret(&self, user: &Principal, secret: &[u8], vhost: &str) -> Result<(), BrokerError> {
+        let Some(current) = user.token.load_full() else { return Ok(()) };
+        let token = current.refresh(secret).map_err(|error| {
+            tracing::warn!(user = &*user.name, %error, "token refresh refused");
+            BrokerError::NotAllowed("New secret was refused by one of the backends".to_owned())
+        })?;
+        if matches!(user.authority, Authority::Scopes) && !token.allows(vhost, Question::Vhost) {
+            return Err(vhost_refused(user, vhost));
+        }
+        user.replace_token(token);
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! Tells an open connection when its rights have changed or ended.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use warren_auth::Authority;
+use warren_metastore::projections::PermissionView;
+
+use super::Principal;
+use crate::node::Broker;
+use crate::session::registry::CloseReason;
+
+/// Why a connection may not stay open.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Revoked {
+    /// Its token has expired.
+    #[error("credential expired")]
+    Expired,
+    /// Its user or virtual host is deleted.
+    #[error("the user or the virtual host is deleted")]
+    Closed(CloseReason),
+}
+
+/// What a connection was last checked against.
+#[derive(Default)]
+pub struct Watch {
+    generation: u64,
+    revision: Option<u64>,
+    permission: Option<Arc<PermissionView>>,
+    deadline: Option<Instant>,
+}
+
+impl Watch {
+    /// Returns whether permissions may have changed since the last call. Costs two atomic loads while nothing has.
+    pub fn poll(&mut self, broker: &Broker, user: &Principal, vhost: &str) -> Result<bool, Revoked> {
+        let revision = user.revision();
+        let refreshed = self.revision.replace(revision) != Some(revision);
+        if refreshed {
+            self.deadline = user.time_left().map(|left| Instant::now() + left);
+        }
+        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(Revoked::Expired);
+        }
+        let projections = broker.metadata().projections();
+        if projections.generation() == self.generation {
+            return Ok(refreshed);
+        }
+        let view = projections.load();
+        // The deleting node asks for these closes too, but cannot reach a node that is cut off.
+        if user.has_record && view.user(&user.name).is_none() {
+            return Err(Revoked::Closed(CloseReason::Operator(format!("user '{}' is deleted", user.name))));
+        }
+        if view.vhost(vhost).is_none() {
+            return Err(Revoked::Closed(CloseReason::VhostDeleted(vhost.to_owned())));
+        }
+        let permission = view.permission(vhost, &user.name).filter(|_| matches!(user.authority, Authority::Internal));
+        let changed = permission.map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
+        (self.generation, self.permission) = (view.generation(), permission.cloned());
+        Ok(refreshed || changed)
+    }
+
+    /// When the token expires, as of the last [`poll`](Self::poll).
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+}

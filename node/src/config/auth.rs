@@ -1,0 +1,35 @@
+//! The authentication backends. Their keys are read together, because `auth_backends` decides which of them count.
+
+use warren_auth::{Chain, ChainSettings};
+use warren_net::Applied;
+
+use super::keys::Draft;
+use super::syntax::Assignment;
+use super::{Origin, Problem, warn_once};
+
+/// Leaves a key to [`chain`].
+pub(super) fn deferred(_: &mut Draft, _: &[&str], _: &str) -> Result<(), String> {
+    Ok(())
+}
+
+/// Builds the chain. The result is meaningless if a problem was added.
+pub(super) fn chain(assignments: &[Assignment], problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Chain {
+    let (mut settings, earlier_problems) = (ChainSettings::default(), problems.len());
+    for section in ChainSettings::SECTIONS {
+        for line in assignments.iter().filter(|line| line.key.first().is_some_and(|first| first == section)) {
+            let key: Vec<&str> = line.key.iter().map(String::as_str).collect();
+            match settings.set(&key, &line.value) {
+                Ok(Applied::Yes) => {}
+                Ok(Applied::NoEffect(reason)) => warn_once(warnings, line, &format!("has no effect: {reason}")),
+                Err(error) => problems.push(Problem::new(line.origin.clone(), format!("{}: {error}", line.name()))),
+            }
+        }
+    }
+    settings.build().unwrap_or_else(|error| {
+        // A key with a bad value would be reported again as missing.
+        if problems.len() == earlier_problems {
+            problems.push(Problem::new(Origin::File("configuration".into()), format!("auth_backends: {error}")));
+        }
+        Chain::default()
+    })
+}
