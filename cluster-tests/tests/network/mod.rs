@@ -1,5 +1,6 @@
 //! TLS, the PROXY protocol and the descriptor limit.
 
+mod auth_backends;
 mod client_tls;
 mod listeners;
 mod peer_tls;

@@ -1,0 +1,142 @@
+"""OAuth 2.0 tokens from a provider with discovery, over both versions of AMQP. `openssl` signs them."""
+
+import base64
+import hmac
+import json
+import subprocess
+import time
+
+import pika
+import rabbitmq_amqp_python_client as client
+from amqp10.raw import AMQP, SASL, Pair, Raw
+from auth_server import Server, arguments, confirming, failure, login, refused
+from proton import symbol
+from scenario import Scenario, collect, eventually, run
+
+EVERYTHING = "mq.configure:*/* mq.read:*/* mq.write:*/*"
+
+
+def b64(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+class Provider:
+    def __init__(self, s: Scenario) -> None:
+        self.directory, self.issuer, self.published = s.options.pki, f"https://127.0.0.1:{s.options.listen}", "old"
+        self.moduli = {}
+        for key in ["old", "new"]:
+            self.openssl(f"genrsa -out {key} 2048")
+            self.moduli[key] = bytes.fromhex(self.openssl(f"rsa -in {key} -noout -modulus").decode().split("=")[1])
+
+    def openssl(self, words: str, data: bytes = b"") -> bytes:
+        return subprocess.check_output(["openssl", *words.split()], input=data, cwd=self.directory)
+
+    def answer(self, path: str, _fields: dict[str, str]) -> tuple[int, str]:
+        key = {"kty": "RSA", "kid": self.published, "e": "AQAB", "n": b64(self.moduli[self.published])}
+        documents = {
+            "/.well-known/openid-configuration": {"issuer": self.issuer, "jwks_uri": f"{self.issuer}/keys"},
+            "/keys": {"keys": [{"kty": "future"}, key]},
+        }
+        return (200, json.dumps(documents[path])) if path in documents else (200, "deny")
+
+    def token(self, key: str = "old", kid: str = "", alg: str = "RS256", **claims: object) -> str:
+        claims = {"iss": self.issuer, "sub": "app", "aud": ["x", "mq"], "exp": 1e15, "scope": EVERYTHING, **claims}
+        parts = [{"alg": alg, "kid": kid or key}, {name: value for name, value in claims.items() if value is not None}]
+        signed = ".".join(b64(json.dumps(part).encode()) for part in parts).encode()
+        signatures = {
+            "RS256": self.openssl(f"dgst -sha256 -sign {key}", signed),
+            "HS256": hmac.digest(self.moduli[key], signed, "sha256"),
+            "none": b"",
+        }
+        return f"{signed.decode()}.{b64(signatures[alg])}"
+
+
+def bad_tokens(s: Scenario, p: Provider) -> None:
+    for claims in [
+        *[{"exp": exp} for exp in [time.time() - 1, -1, "never", None]],
+        *[{name: value} for name in ["aud", "iss"] for value in ["other", None]],
+        *[{"alg": "none"}, {"alg": "HS256"}, {"key": "new"}, {"key": "new", "kid": "old"}],
+        *[{"nbf": time.time() + 3600}, {"sub": None}],
+    ]:
+        refused(s, str(claims), 403, login, s, p.token(**claims))
+    for text in ["", "a.b.c", p.token()[:-9]]:
+        refused(s, "a malformed token", 403, login, s, text)
+    refused(s, "an internal user's name alone", 530, login, s, p.token(sub="guest", scope="mq.read:other/*"))
+
+
+def scopes(s: Scenario, p: Provider) -> None:
+    narrow = login(s, p.token(scope="mq.configure:%2F/{sub}-* mq.write:*/amq.topic/eu.*"), "ignored")
+    wide = confirming(login(s, p.token(scope=f"{EVERYTHING} mq.tag:impersonator")))
+    wide.queue_declare("q", durable=True)
+    narrow.channel().queue_declare("app-1")
+    refused(s, "what only the user's other token grants", 403, narrow.channel().queue_delete, "q")
+    confirming(narrow).basic_publish("amq.topic", "eu.1", b"", pika.BasicProperties(user_id="app"))
+    refused(s, "a routing key", 403, confirming(narrow).basic_publish, "amq.topic", "us.1", b"")
+    foreign = ("amq.topic", "eu.1", b"", pika.BasicProperties(user_id="other"))
+    wide.basic_publish(*foreign)
+    refused(s, "impersonation without the tag", 406, confirming(narrow).basic_publish, *foreign)
+
+
+def update_secret(s: Scenario, p: Provider) -> None:
+    connection, cancelled = login(s, p.token()), []
+    channel = confirming(connection)
+    channel.add_on_cancel_callback(cancelled.append)
+    channel.basic_consume("q", print)
+    channel.basic_publish("amq.direct", "k", b"")
+    connection.update_secret(p.token(scope="mq.configure:*/*"), "fewer scopes")
+    collect(connection, cancelled, 1, 30)
+    s.check("the consumer is cancelled", cancelled)
+    refused(s, "a repeated publish", 403, channel.basic_publish, "amq.direct", "k", b"")
+    for token in [p.token(sub="other"), p.token(exp=1), p.token(scope="mq.read:other/*")]:
+        refused(s, "a new token", 530, login(s, p.token()).update_secret, token, "refresh")
+
+
+def open_amqp10(s: Scenario, token: str) -> Raw:
+    raw = Raw(s.ports[0])
+    raw.output += SASL
+    raw.send("init", mechanism=symbol("PLAIN"), response=b"\0\0" + token.encode())
+    raw.output += AMQP
+    raw.send("open", container="raw")
+    raw.expect_open()
+    raw.begin()
+    return raw
+
+
+def put_token(s: Scenario, p: Provider) -> None:
+    for claims, ends in [({"sub": "x"}, "close"), ({"scope": "mq.write:*/*"}, "end"), ({"scope": "mq.read:*/*"}, "end")]:
+        raw = open_amqp10(s, p.token())
+        raw.receiver("/queues/q")
+        raw.sender("/queues/q")
+        s.equal("the token is taken", Pair(raw)("PUT", "/auth/tokens", p.token(**claims).encode()), 204)
+        s.equal(f"{claims} brings {ends}", raw.condition(ends), "unauthorized-access")
+
+
+def expiry(s: Scenario, p: Provider) -> None:
+    lasting, brief = p.token(), p.token(exp=time.time() + 6)
+    idle, idle10, renewed = login(s, brief), open_amqp10(s, brief), login(s, brief)
+    environment = client.Environment(f"amqp://127.0.0.1:{s.ports[0]}", oauth2_options=client.OAuth2Options(brief))
+    renewed10 = environment.connection()
+    renewed10.dial()
+    renewed10.refresh_token(lasting)
+    renewed.update_secret(lasting, "refresh")
+    refused(s, "an idle connection after expiry", 320, idle.sleep, 30)
+    s.equal("also over AMQP 1.0", idle10.condition("close"), "unauthorized-access")
+    renewed.channel().queue_declare("later", durable=True)
+    s.equal("refreshed connections live on", renewed10.management().queue_info("later").name, "later")
+    environment.close()
+
+
+def body(s: Scenario) -> None:
+    p = Provider(s)
+    refused(s, "a token while the provider is down", 403, login, s, p.token())
+    with Server(s, p.answer):
+        s.check("and admits it afterwards", eventually(lambda: not failure(login, s, p.token()), 30, 0.3))
+        for case in [bad_tokens, scopes, update_secret, put_token, expiry]:
+            case(s, p)
+        p.published = "new"
+        s.check("a new key is found", eventually(lambda: not failure(login, s, p.token("new")), 30, 0.3))
+        refused(s, "a withdrawn key", 403, login, s, p.token("old"))
+    s.check("known keys bridge an outage", login(s, p.token("new")).is_open)
+
+
+run("auth_oauth2.py", body, arguments)

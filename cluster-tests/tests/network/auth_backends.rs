@@ -1,0 +1,76 @@
+//! The chain of authentication backends. The client programs play the identity provider and the HTTP backend.
+
+use warren_cluster_tests::{Claim, Program, Setup};
+
+use super::TIMEOUT;
+use super::pki::Pki;
+
+#[test]
+fn tokens_and_an_http_server_decide_who_may_do_what() {
+    let (pki, claim) = (Pki::new(), Claim::new());
+    let server = format!("https://127.0.0.1:{}", claim.amqp(0));
+    let paths = ["user", "vhost", "resource", "topic"].map(|path| format!("auth_http.{path}_path = {server}/{path}\n"));
+    let cluster = Setup::new()
+        .line("auth_backends.1 = oauth2\nauth_backends.2 = cache\nauth_backends.10 = internal")
+        .line("auth_failure_delay = 10")
+        .line("auth_oauth2.resource_server_id = mq\nauth_oauth2.verify_issuer = true")
+        .line(&format!("auth_oauth2.issuer = {server}"))
+        .line(&pki.options("auth_oauth2.https", "client"))
+        .line("auth_cache.cached_backend = http\nauth_cache.cache_ttl = 600000")
+        .line("auth_http.http_method = post\nauth_http.request_timeout = 60000")
+        .line(&paths.concat())
+        .line(&pki.options("auth_http.ssl_options", "client"))
+        .start(1);
+    for program in ["auth_oauth2.py", "auth_http.py"] {
+        let program = Program::python(program).arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
+        program.arg("--listen", claim.amqp(0)).pass();
+    }
+    let log = cluster[0].log();
+    for reason in ["it has expired", "its audience is not", "no usable answer from https://127.0.0.1"] {
+        assert!(log.contains(reason), "{reason}");
+    }
+    assert!(!["eyJ", "s3cret", "panicked"].iter().any(|text| log.contains(text)), "{log}");
+}
+
+#[test]
+fn amqplib_logs_in_with_a_token_signed_by_a_configured_key() {
+    let pki = Pki::new();
+    let cluster = Setup::new()
+        .line("auth_backends.1 = rabbit_auth_backend_oauth2\nauth_oauth2.scope_prefix = ''")
+        .line("auth_oauth2.resource_servers.1.id = mq\nauth_oauth2.resource_servers.1.oauth_provider_id = own")
+        .line(&format!("auth_oauth2.oauth_providers.own.signing_keys.k = {}", pki.path("client.pem")))
+        .line("auth_oauth2.oauth_providers.own.default_key = k")
+        .start(1);
+    Program::node("oauth2.js").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+}
+
+#[test]
+fn one_backend_authenticates_and_another_authorises() {
+    let (pki, claim) = (Pki::new(), Claim::new());
+    let cluster = Setup::new()
+        .line("auth_backends.1.authn = http\nauth_backends.1.authz = internal\ndefault_permissions.configure = ^own")
+        .line(&format!("auth_http.user_path = https://127.0.0.1:{}/user?realm=r", claim.amqp(0)))
+        .line(&pki.options("auth_http.ssl_options", "client"))
+        .line("auth_http.request_timeout = 2000")
+        .start(1);
+    let program = Program::python("auth_split.py").arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
+    program.arg("--listen", claim.amqp(0)).pass();
+    assert!(!cluster[0].log().contains("s3cret"));
+}
+
+#[test]
+fn a_chain_that_cannot_work_stops_the_start() {
+    for (lines, expected) in [
+        ("ldap", "one of internal, oauth2, http, cache"),
+        ("http", "auth_http.vhost_path must be set"),
+        ("oauth2", "auth_oauth2.resource_server_id must be set"),
+        ("oauth2\nauth_oauth2.resource_server_id = mq", "issuer, jwks_uri or signing_keys must be set"),
+        ("oauth2\nauth_oauth2.jwks_uri = http://provider.invalid", "expected an https URL"),
+        ("oauth2\nauth_oauth2.verify_audience = true", "auth_oauth2.verify_audience: unknown key"),
+        ("internal\nauth_backends.2.authz = oauth2", "oauth2 as authz"),
+    ] {
+        let mut cluster = Setup::new().line(&format!("auth_backends.1 = {lines}")).lay_out(1);
+        let (status, output) = cluster[0].refused_start(TIMEOUT);
+        assert!(status == Some(78) && output.contains(expected), "{lines}: {output}");
+    }
+}
