@@ -11,6 +11,7 @@ pub mod export;
 pub mod legacy;
 pub mod machine;
 pub mod migration;
+pub mod pcre;
 pub mod projections;
 pub mod records;
 pub mod subscription;

@@ -38,7 +38,7 @@ pub enum ResourcePattern {
 }
 
 impl ResourcePattern {
-    /// Compiles an expression.
+    /// Compiles an expression in PCRE syntax.
     pub fn new(expression: &str) -> Self {
         if expression.is_empty() || expression.len() > MAX_PATTERN {
             return ResourcePattern::Nothing;
@@ -46,6 +46,7 @@ impl ResourcePattern {
         if matches!(expression, ".*" | "^.*" | "^.*$" | ".*$") {
             return ResourcePattern::Everything;
         }
+        let expression = &crate::pcre::translate(expression);
         if let Ok(linear) = regex::RegexBuilder::new(expression).size_limit(MAX_COMPILED).build() {
             return ResourcePattern::Linear(Box::new(linear));
         }
@@ -67,7 +68,7 @@ impl ResourcePattern {
         if expression.is_empty() || !matches!(ResourcePattern::new(expression), ResourcePattern::Nothing) {
             return None;
         }
-        match fancy_regex::Regex::new(expression) {
+        match fancy_regex::Regex::new(&crate::pcre::translate(expression)) {
             Err(error) => Some(error.to_string()),
             Ok(_) => Some("too large".to_owned()),
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use regex::Regex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use warren_broker::Broker;
@@ -48,8 +47,8 @@ pub async fn rebalance(
         Some(leader) => {
             let request = Request::default()
                 .with("type", "quorum")
-                .with("vhost-pattern", selector.vhosts.as_ref().map(Regex::as_str))
-                .with("queue-pattern", selector.names.as_ref().map(Regex::as_str));
+                .with("vhost-pattern", selector.vhosts.as_deref())
+                .with("queue-pattern", selector.names.as_deref());
             peers::forward(broker, leader, "rebalance", request, timeout, progress).await
         }
         None => Err(Error::new(Code::Timeout, "the metadata store has no leader")),

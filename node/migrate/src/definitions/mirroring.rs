@@ -34,7 +34,9 @@ impl Policies {
         let mut policies: HashMap<_, Vec<_>> = HashMap::new();
         for (key, body) in definitions {
             let Some(body) = policy_path(key).and_then(|path| body.pointer(path)) else { continue };
-            let Some(Ok(pattern)) = body["pattern"].as_str().map(Regex::new) else {
+            let Some(Ok(pattern)) =
+                body["pattern"].as_str().map(|pattern| Regex::new(&warren_metastore::pcre::translate(pattern)))
+            else {
                 report
                     .warn(format!("{key}: its pattern is not supported, so its queues were not checked for mirroring"));
                 continue;
