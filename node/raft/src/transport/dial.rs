@@ -119,7 +119,8 @@ pub(super) fn not_connected(error: &(dyn std::error::Error + 'static)) -> DialEr
 
 /// The admin socket: whoever may open it is trusted.
 pub(crate) async fn unix(path: &Path) -> Result<Dialed, DialError> {
-    let path = path.to_str().ok_or_else(|| DialError::Unreachable("the socket's path is not UTF-8".into()))?;
+    let short = super::socket_path::SocketPath::new(path).map_err(|error| DialError::Unreachable(error.to_string()))?;
+    let path = short.path.to_str().ok_or_else(|| DialError::Unreachable("the socket's path is not UTF-8".into()))?;
     Ok(Dialed { client: connect(format!("unix://{path}"), QUIET_KEEPALIVE).await?, listener: None, tls: false })
 }
 

@@ -16,6 +16,7 @@ mod listener;
 mod liveness;
 mod secret;
 mod serve;
+mod socket_path;
 #[cfg(feature = "test-service")]
 mod tested;
 mod threads;

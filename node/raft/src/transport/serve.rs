@@ -146,7 +146,7 @@ fn bind_unix(path: &Path) -> io::Result<UnixListener> {
             Err(e) => return Err(e),
         }
     }
-    let listener = std::os::unix::net::UnixListener::bind(&early)?;
+    let listener = std::os::unix::net::UnixListener::bind(&super::socket_path::SocketPath::new(&early)?.path)?;
     std::fs::set_permissions(&early, std::fs::Permissions::from_mode(0o600))?;
     std::fs::rename(&early, path)?;
     listener.set_nonblocking(true)?;
