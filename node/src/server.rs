@@ -340,13 +340,14 @@ impl Server {
         result
     }
 
-    /// The nodes that a blank node finds by DNS, if it is to. What cannot be looked up is tried again, so that a node never
+    /// The nodes that a blank node finds by DNS or as pods. What cannot be looked up is tried again, so that a node never
     /// forms a cluster of its own since its resolver did not answer.
     async fn discover(&self, state: &NodeState) -> Result<Vec<Peer>, Refused> {
         let cluster = &self.configuration.settings.cluster;
-        let Some(hostname) = cluster.dns.as_ref().filter(|_| state.identity.cluster.is_none()) else {
+        if state.identity.cluster.is_some() {
             return Ok(Vec::new());
-        };
+        }
+        let Some(hostname) = &cluster.dns else { return Ok(cluster.pods.iter().map(peer).collect()) };
         let own = state.own();
         let mut failed = 0_u64;
         loop {
@@ -463,11 +464,7 @@ impl Server {
 
     fn node_config(&self) -> NodeConfig {
         let Configuration { node, settings, .. } = &self.configuration;
-        let peers = settings
-            .cluster
-            .seeds
-            .iter()
-            .map(|seed| Peer { name: seed.node.to_string(), address: address(seed.node.host(), seed.port) });
+        let peers = settings.cluster.seeds.iter().map(peer);
         let queues_data = settings.queues_dir(node, &self.data.node);
         NodeConfig {
             name: node.to_string(),
@@ -479,6 +476,7 @@ impl Server {
             secret: Bytes::copy_from_slice(self.secret.as_bytes()),
             peer_tls: settings.tls.peers.clone(),
             peers: peers.collect(),
+            discovery: settings.discovery(),
             cluster_name: settings.cluster.name.clone(),
             cluster_tags: settings.cluster.tags.clone(),
             node_tags: settings.cluster.node_tags.clone(),
@@ -542,6 +540,10 @@ impl Server {
             faults: self.faults,
         }
     }
+}
+
+fn peer(seed: &config::settings::Seed) -> Peer {
+    Peer { name: seed.node.to_string(), address: address(seed.node.host(), seed.port) }
 }
 
 /// A limit as a number of things in memory.

@@ -66,7 +66,7 @@ pub async fn discover_peers(state: &NodeState) -> Outcome {
             let failed = |error| Error::new(Code::Unavailable, format!("peer discovery failed: {error}"));
             found.map_err(failed)?.into_iter().map(|peer| peer.name).collect()
         }
-        None => settings.cluster.seeds.iter().map(|seed| seed.node.to_string()).collect(),
+        None => settings.cluster.seeds.iter().chain(&settings.cluster.pods).map(|seed| seed.node.to_string()).collect(),
     };
     let text = match names.is_empty() {
         true => "No peers discovered".to_owned(),

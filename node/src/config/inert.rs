@@ -65,7 +65,7 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("cluster_formation.registration.enabled", boolean, Why::NotYet),
     ("cluster_formation.node_cleanup.**", any, Why::NotYet),
     ("cluster_formation.randomized_startup_delay_range.**", any, Why::NoMeaning),
-    ("cluster_formation.k8s.**", any, Why::NotYet),
+    ("cluster_formation.k8s.**", any, Why::NoMeaning),
     ("cluster_formation.etcd.**", any, Why::NotYet),
     ("cluster_formation.consul.**", any, Why::NotYet),
     ("cluster_formation.aws.**", any, Why::NotYet),

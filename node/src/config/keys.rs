@@ -2,6 +2,7 @@
 
 use warren_broker::legacy_store::PartitionHandling;
 
+use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
 use super::new_vhosts::NewVhosts;
 use super::settings::{
@@ -29,8 +30,10 @@ pub struct Draft {
     pub no_effect: Option<&'static str>,
     /// Seeds by their key.
     pub seeds: Vec<(String, Seed)>,
-    /// Whether nodes are found by DNS rather than listed.
-    pub by_dns: bool,
+    /// How nodes are found.
+    pub discovery: Backend,
+    /// `cluster_formation.k8s`.
+    pub kubernetes: Kubernetes,
     /// `cluster_formation.dns.hostname`.
     pub dns_hostname: Option<String>,
     /// Mechanisms by their key.
@@ -260,16 +263,10 @@ pub const KEYS: &[(&str, Apply)] = &[
         tag(&mut d.settings.cluster.node_tags, key, v);
         Ok(())
     }),
-    ("cluster_formation.peer_discovery_backend", |d, _, v| {
-        let backends = [
-            ("classic_config", false),
-            ("classic", false),
-            ("config", false),
-            ("rabbit_peer_discovery_classic_config", false),
-            ("dns", true),
-            ("rabbit_peer_discovery_dns", true),
-        ];
-        set(&mut d.by_dns, value::word(v, &backends))
+    ("cluster_formation.peer_discovery_backend", |d, _, v| set(&mut d.discovery, Backend::parse(v))),
+    ("cluster_formation.k8s.seed_node", |d, _, v| set(&mut d.kubernetes.seed, seed(v, &d.host).map(Some))),
+    ("cluster_formation.k8s.ordinal_start", |d, _, v| {
+        set(&mut d.kubernetes.ordinal_start, value::integer(v, 0..=u32::MAX.into()))
     }),
     ("cluster_formation.dns.hostname", |d, _, v| {
         if v.is_empty() {

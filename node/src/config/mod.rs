@@ -5,6 +5,7 @@
 
 pub mod amqp10;
 mod auth;
+mod discovery;
 mod encrypted;
 pub mod environment;
 mod identity;
@@ -95,12 +96,16 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         let name = assignment.name();
         peer_port_given |= name == "peer.port" || name == "distribution.listener.port_range.min";
     }
+    let kubernetes = (draft.discovery == discovery::Backend::Kubernetes).then(|| draft.kubernetes.clone());
     let ports_in_files = draft.listeners.is_set();
     let tls = std::mem::take(&mut draft.tls);
     let mut settings = finish(draft, &mut problems, &mut warnings);
     let from_environment = identity::apply_environment(&mut settings, ports_in_files, environment, &mut problems);
     peer_port_given |= from_environment;
     if let Some(node) = &node {
+        if let Some(kubernetes) = kubernetes {
+            kubernetes.finish(&mut settings, node, environment, &mut problems, &mut warnings);
+        }
         own_seed(&mut settings, node, peer_port_given, &files, &mut warnings);
         tls.finish(&mut settings, node, &assignments, &mut problems, &mut warnings);
     }
@@ -275,7 +280,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
     let mut settings = draft.settings;
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
     settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
-    if draft.by_dns {
+    if draft.discovery == discovery::Backend::Dns {
         match draft.dns_hostname {
             Some(hostname) => settings.cluster.dns = Some(hostname),
             None => {
@@ -283,7 +288,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
                 problems.push(Problem::new(Origin::File("configuration".into()), text.to_owned()));
             }
         }
-    } else {
+    } else if draft.discovery == discovery::Backend::ClassicConfig {
         settings.cluster.seeds = ordered(draft.seeds);
     }
     if !draft.mechanisms.is_empty() {

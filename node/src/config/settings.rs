@@ -224,6 +224,8 @@ pub struct Seed {
 pub struct Cluster {
     /// The nodes of `classic_config`, in the order of their keys.
     pub seeds: Vec<Seed>,
+    /// The nodes that `k8s` discovery asks, the seed first.
+    pub pods: Vec<Seed>,
     /// The host name behind whose addresses the nodes are, where they are found by DNS.
     pub dns: Option<String>,
     /// Attempts to join a cluster that is there before giving up; `None`: for ever.
@@ -463,6 +465,7 @@ impl Default for Settings {
             },
             cluster: Cluster {
                 seeds: Vec::new(),
+                pods: Vec::new(),
                 dns: None,
                 retry_limit: Some(30),
                 retry_interval: Duration::from_secs(1),

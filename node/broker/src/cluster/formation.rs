@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
+use super::discovery::Candidates;
 use super::identity_file::{Cluster, Founder, NodeIdentity, not_zero, random_u64};
 use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
@@ -118,15 +119,16 @@ const ROUNDS_A_WORD: u32 = 10;
 pub async fn find_cluster(
     identity: &NodeIdentity,
     me: &Peer,
-    peers: &[Peer],
+    mut candidates: Candidates<'_>,
     pause: Duration,
     forced: &Forced,
     transport: &Transport,
     flags: &FeatureFlags,
 ) -> Result<Membership, FlagsError> {
-    let others: Vec<&Peer> = peers.iter().filter(|p| p.name != me.name).collect();
     let (mut round, mut refused) = (0_u32, 0_u32);
     loop {
+        let peers = candidates.peers.clone();
+        let others: Vec<&Peer> = peers.iter().filter(|p| p.name != me.name).collect();
         let hellos = ask_all(&others, transport).await;
         let member = hellos.iter().find_map(|hello| Some((hello, hello.cluster.as_ref()?)));
         if let Some((hello, cluster)) = member {
@@ -141,7 +143,10 @@ pub async fn find_cluster(
                 Err(reason) => Err(reason),
             };
             match joined {
-                Ok(()) => return Ok(Membership::Joined(Cluster { uid, ..cluster.clone() })),
+                Ok(()) => {
+                    candidates.finish(me, &hellos, transport);
+                    return Ok(Membership::Joined(Cluster { uid, ..cluster.clone() }));
+                }
                 Err(reason) => {
                     flags.abandon_join();
                     say_refused(refused, &reason);
@@ -150,22 +155,23 @@ pub async fn find_cluster(
             refused += 1;
         } else if let Some(why) = flags.incompatibility() {
             return Err(FlagsError::Incompatible(why));
-        } else if hellos.len() == others.len() && others.iter().all(|p| me.name < p.name) {
+        } else if let Some(cofounders) = candidates.cofounders(me, &hellos) {
             let begin: Vec<BTreeSet<String>> = hellos.iter().map(|hello| hello.begins_with.clone()).collect();
             flags.found(forced, &begin)?;
-            let cluster = found(identity, me, &others, &hellos);
+            let cluster = found(identity, me, &others, cofounders);
+            candidates.finish(me, &hellos, transport);
             return Ok(Membership::Founder(Cluster {
                 formed_on_legacy_store: forced.selects_legacy_store(),
                 ..cluster
             }));
         } else if round.is_multiple_of(ROUNDS_A_WORD) {
-            let missing: Vec<&str> =
-                others.iter().filter(|p| !hellos.iter().any(|h| h.name == p.name)).map(|p| p.name.as_str()).collect();
+            let missing = candidates.missing(me, &hellos);
             tracing::info!(?missing, "waiting for the other nodes to form the cluster");
         }
         round += 1;
         // Nodes that are started together find each other at once.
         tokio::time::sleep(if round < QUICK_ROUNDS { pause.min(QUICK_PAUSE) } else { pause }).await;
+        candidates.refresh(me, transport).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod contacts;
+pub mod discovery;
 pub mod dns;
 pub mod formation;
 pub(crate) mod hello;

@@ -80,6 +80,8 @@ pub struct NodeConfig {
     pub peer_tls: Option<warren_net::PeerTls>,
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.
     pub peers: Vec<Peer>,
+    /// How they were found.
+    pub discovery: crate::cluster::discovery::Discovery,
     /// Name of the cluster, if configured.
     pub cluster_name: Option<String>,
     /// What the cluster is called besides (`cluster_tags`).

@@ -10,6 +10,7 @@ use warren_raft::log_store::{Member, StoreError};
 use warren_raft::runtime::Host;
 
 use super::{Boot, StartError};
+use crate::cluster::discovery::Candidates;
 use crate::cluster::formation::{self, Membership, Peer};
 use crate::cluster::identity_file::{Cluster, NodeIdentity};
 use crate::cluster::{LocalMember, known_peers, voters};
@@ -80,7 +81,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         None => match formation::find_cluster(
             identity,
             own,
-            &config.peers,
+            Candidates { discovery: &config.discovery, peers: &mut config.peers },
             config.discovery_pause,
             &config.flags.forced,
             transport,

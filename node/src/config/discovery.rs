@@ -1,0 +1,113 @@
+//! Peer discovery backends. `k8s` derives the peers from the node's own name in a StatefulSet, and calls no API.
+
+use warren_broker::cluster::discovery::Discovery;
+
+use super::environment::Environment;
+use super::settings::{NodeName, Seed, Settings};
+use super::{Origin, Problem, value};
+
+/// Pods that are asked for their cluster at least, so that a seed with a new volume rejoins it.
+const MIN_PODS: u64 = 3;
+
+/// `cluster_formation.peer_discovery_backend`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Backend {
+    /// A list in the configuration.
+    #[default]
+    ClassicConfig,
+    /// The addresses of a host name.
+    Dns,
+    /// The pods of a StatefulSet.
+    Kubernetes,
+}
+
+impl Backend {
+    /// Parses a short name or that of RabbitMQ's module.
+    pub fn parse(text: &str) -> Result<Backend, String> {
+        let backends = [
+            ("classic_config", Backend::ClassicConfig),
+            ("classic", Backend::ClassicConfig),
+            ("config", Backend::ClassicConfig),
+            ("dns", Backend::Dns),
+            ("k8s", Backend::Kubernetes),
+            ("kubernetes", Backend::Kubernetes),
+        ];
+        value::word(text.strip_prefix("rabbit_peer_discovery_").unwrap_or(text), &backends)
+    }
+}
+
+/// `cluster_formation.k8s.*`.
+#[derive(Clone, Debug, Default)]
+pub struct Kubernetes {
+    /// The node that forms the cluster, if it is not the first pod.
+    pub seed: Option<Seed>,
+    /// The ordinal of the first pod.
+    pub ordinal_start: u64,
+}
+
+impl Kubernetes {
+    /// Lists the pods in `settings`.
+    pub(super) fn finish(
+        self,
+        settings: &mut Settings,
+        node: &NodeName,
+        environment: &Environment<'_>,
+        problems: &mut Vec<Problem>,
+        warnings: &mut Vec<Problem>,
+    ) {
+        let size = settings.cluster.target_size_hint;
+        let siblings = (self.ordinal_start..self.ordinal_start + size.max(MIN_PODS))
+            .filter_map(|ordinal| sibling(node, ordinal))
+            .filter(|node| self.seed.as_ref().is_none_or(|seed| seed.node != *node))
+            .map(|node| Seed { node, port: settings.peer.port });
+        settings.cluster.pods = self.seed.iter().cloned().chain(siblings).collect();
+        if settings.cluster.pods.is_empty() {
+            let text = format!(
+                "k8s peer discovery finds no peers: `{node}` is not a StatefulSet's name such as \
+                 `rabbit@warren-0.warren`, and cluster_formation.k8s.seed_node is not set"
+            );
+            // Each pod would form a cluster of its own. Elsewhere, somebody is trying out a chart's file.
+            let expects_peers = size > 1 || environment.raw("KUBERNETES_SERVICE_HOST").is_some();
+            let list = if expects_peers { problems } else { warnings };
+            list.push(Problem::new(Origin::File("configuration".into()), text));
+        }
+    }
+}
+
+/// The node of another pod in the same StatefulSet.
+fn sibling(node: &NodeName, ordinal: u64) -> Option<NodeName> {
+    let name = node.as_str();
+    let (pod, domain) = name.split_at(name.find('.').unwrap_or(name.len()));
+    let (set, _) = pod.rsplit_once('-').filter(|(_, own)| own.parse::<u64>().is_ok())?;
+    NodeName::parse(&format!("{set}-{ordinal}{domain}"), "").ok()
+}
+
+impl Settings {
+    /// How a blank node treats the peers that it finds.
+    pub fn discovery(&self) -> Discovery {
+        match (&self.cluster.dns, self.cluster.pods.first()) {
+            (Some(hostname), _) => Discovery::Dns {
+                hostname: hostname.clone(),
+                port: self.peer.port,
+                target_size: usize::try_from(self.cluster.target_size_hint).unwrap_or(usize::MAX),
+            },
+            (None, Some(seed)) => Discovery::Seed(seed.node.to_string()),
+            (None, None) => Discovery::Static,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_ordinal_of_the_pod_changes() {
+        let first = |name: &str| sibling(&NodeName::parse(name, "").unwrap(), 0).map(|node| node.to_string());
+        assert_eq!(first("r-1@mq-2-server-11.nodes.ns-3").as_deref(), Some("r-1@mq-2-server-0.nodes.ns-3"));
+        assert_eq!(first("r@mq-2").as_deref(), Some("r@mq-0"));
+        for name in ["r-1@host", "r@10.0.0.1", "r@mq.ns-3", "r@mq-7d9f-x2"] {
+            assert_eq!(first(name), None, "{name}");
+        }
+    }
+}
