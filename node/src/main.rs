@@ -17,6 +17,7 @@ mod boot_definitions;
 mod cli;
 mod config;
 mod data_dir;
+mod encoding;
 mod exit;
 mod listeners;
 mod logging;
