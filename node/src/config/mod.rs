@@ -8,6 +8,7 @@ mod auth;
 mod discovery;
 mod encrypted;
 pub mod environment;
+mod files;
 mod identity;
 mod inert;
 pub mod keys;
@@ -20,17 +21,16 @@ pub mod problem;
 pub mod settings;
 mod syntax;
 pub mod tls;
+mod unread_files;
 pub mod value;
 
 use std::path::{Path, PathBuf};
 
 use environment::Environment;
+use files::Files;
 use keys::Draft;
 pub use problem::{Origin, Problem};
 use settings::{DiskLimit, MemoryLimit, NodeName, Settings};
-
-/// Largest configuration file that is read.
-const MAX_FILE: u64 = 8 << 20;
 
 /// What the command line says, before files and environment.
 #[derive(Clone, Debug, Default)]
@@ -73,23 +73,15 @@ pub struct Configuration {
 /// Reads files and environment. On failure, every problem that was found.
 pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Configuration, Vec<Problem>> {
     let mut problems = Vec::new();
-    let files = files(overrides, environment, &mut problems);
-    let mut assignments = Vec::new();
-    for file in &files {
-        match read(file) {
-            Ok(text) => {
-                let variable = |name: &str| environment.raw(name);
-                assignments.extend(syntax::parse(&text, file, &variable, &mut problems));
-            }
-            Err(reason) => problems.push(Problem::new(Origin::File(file.clone()), reason)),
-        }
-    }
+    let Files { paths: files, mut assignments, directories, rabbitmq, .. } =
+        Files::load(Path::new("/etc"), overrides, environment, &mut problems);
     let long = overrides.long_names || environment.flag("USE_LONGNAME");
     let host = environment::host_name(long);
     let node = identity::node_name(overrides, environment, &host, long, &mut problems);
     encrypted::decrypt(&mut assignments, &mut problems);
     let mut draft = Draft { host, ..Draft::default() };
     let mut warnings = Vec::new();
+    unread_files::check(rabbitmq.as_deref(), environment, &mut problems, &mut warnings);
     let mut peer_port_given = false;
     for assignment in &assignments {
         apply(&mut draft, assignment, &mut problems, &mut warnings);
@@ -109,7 +101,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         own_seed(&mut settings, node, peer_port_given, &files, &mut warnings);
         tls.finish(&mut settings, node, &assignments, &mut problems, &mut warnings);
     }
-    let plugin_source = plugins::PluginSource::new(&directories(overrides, &files), environment, &assignments);
+    let plugin_source = plugins::PluginSource::new(&directories, environment, &assignments);
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), &mut problems, &mut warnings);
     settings.auth.backends = auth::chain(&assignments, &mut problems, &mut warnings);
     let data_dir = data_dir(overrides, environment);
@@ -137,81 +129,6 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
         .or_else(|| environment.value("DATA_DIR").map(PathBuf::from))
         .or_else(|| environment.value("MNESIA_BASE").map(PathBuf::from))
         .unwrap_or_else(|| "/var/lib/warren".into())
-}
-
-/// Where files that accompany the main one are looked for.
-fn directories(overrides: &Overrides, files: &[PathBuf]) -> Vec<PathBuf> {
-    let system = ["/etc/warren", "/etc/rabbitmq"].iter().map(Path::new).filter(|_| overrides.config.is_none());
-    files.first().and_then(|main| main.parent()).into_iter().chain(system).map(Path::to_owned).collect()
-}
-
-/// The files to read, in order: the main one, then those of the conf.d folder by name.
-fn files(overrides: &Overrides, environment: &Environment<'_>, problems: &mut Vec<Problem>) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    let given = overrides
-        .config
-        .clone()
-        .map(|path| (path.clone(), Origin::File(path)))
-        .or_else(|| environment.get("CONFIG_FILE").map(|(path, origin)| (path.into(), origin)));
-    match given {
-        Some((path, origin)) => match existing(&path) {
-            Some(path) => files.push(path),
-            None => problems.push(Problem::new(origin, format!("there is no file `{}`", path.display()))),
-        },
-        None => {
-            let defaults = ["/etc/warren/warren.conf", "/etc/rabbitmq/rabbitmq.conf"];
-            files.extend(defaults.iter().map(PathBuf::from).find(|path| path.is_file()));
-        }
-    }
-    // A file named on the command line is the whole configuration unless a folder is named too: the system's conf.d
-    // must not leak into a node that was started with its own file.
-    let folder = match environment.get("CONFIG_FILES") {
-        Some((path, _)) => Some(PathBuf::from(path.trim_end_matches("/*.conf"))),
-        None if overrides.config.is_none() => Some(PathBuf::from("/etc/warren/conf.d")),
-        None => None,
-    };
-    if let Some(folder) = folder {
-        match folder_files(&folder) {
-            Ok(more) => files.extend(more),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => problems.push(Problem::new(Origin::File(folder), error.to_string())),
-        }
-    }
-    files
-}
-
-/// RabbitMQ lets the extension be left out.
-fn existing(path: &Path) -> Option<PathBuf> {
-    if path.is_file() {
-        return Some(path.to_owned());
-    }
-    let mut with = path.as_os_str().to_owned();
-    with.push(".conf");
-    Some(PathBuf::from(with)).filter(|path| path.is_file())
-}
-
-fn folder_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "conf") && path.is_file() {
-            found.push(path);
-        }
-    }
-    found.sort();
-    Ok(found)
-}
-
-fn read(file: &Path) -> Result<String, String> {
-    let size = std::fs::metadata(file).map_err(|error| error.to_string())?.len();
-    if size > MAX_FILE {
-        return Err(format!("larger than {MAX_FILE} bytes"));
-    }
-    if file.extension().is_some_and(|extension| extension == "config") {
-        return Err("Erlang terms are not read: write the same settings as `key = value` in a .conf file".to_owned());
-    }
-    let text = std::fs::read(file).map_err(|error| error.to_string())?;
-    String::from_utf8(text).map_err(|_| "is not UTF-8 text".to_owned())
 }
 
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {

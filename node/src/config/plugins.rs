@@ -58,7 +58,7 @@ impl PluginSource {
         let names = match &self.variable {
             Some((list, _)) if list == "ALL" => Ok(Plugins::ALL.names().into_iter().map(str::to_owned).collect()),
             Some((list, _)) => list.split([',', ' ']).filter(|name| !name.is_empty()).map(atom).collect(),
-            None if matches!(self.file.try_exists(), Ok(false)) => {
+            None if !super::files::may_exist(&self.file) => {
                 Ok(DEFAULTS.iter().chain(&self.configured).map(|plugin| plugin.name().to_owned()).collect())
             }
             None => read_file(&self.file),
@@ -88,9 +88,7 @@ impl PluginSource {
 }
 
 fn read_file(file: &Path) -> Result<BTreeSet<String>, String> {
-    let text = super::read(file)?;
-    let lines: Vec<&str> = text.lines().filter_map(|line| line.split('%').next()).collect();
-    let term = lines.join(" ");
+    let term = super::files::read_terms(file)?;
     let list = match term.trim() {
         "" => Some(""),
         term => term.trim_end_matches(['.', ' ']).strip_prefix('[').and_then(|rest| rest.strip_suffix(']')),

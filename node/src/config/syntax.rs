@@ -1,8 +1,6 @@
 //! The `key = value` syntax of rabbitmq.conf: comments, single quotes, escaped dots, `$(NAME)` from the environment.
 
-use std::path::Path;
-
-use super::problem::{Origin, Problem};
+use super::problem::Origin;
 
 /// Longest line that is read; longer ones are an error rather than a surprise in memory.
 const MAX_LINE: usize = 64 * 1024;
@@ -25,40 +23,40 @@ impl Assignment {
     }
 }
 
-/// Splits `text` into assignments. Lines that cannot be understood go to `problems`; the rest is still returned, so
-/// that one run reports everything.
-pub fn parse(
-    text: &str,
-    file: &Path,
-    variable: &dyn Fn(&str) -> Option<String>,
-    problems: &mut Vec<Problem>,
-) -> Vec<Assignment> {
-    let mut assignments = Vec::new();
-    for (index, line) in text.lines().enumerate() {
-        let origin = Origin::line(file, index + 1);
-        match parse_line(line, variable) {
-            Ok(Some((key, value))) => assignments.push(Assignment { key, value, origin }),
-            Ok(None) => {}
-            Err(reason) => problems.push(Problem::new(origin, reason)),
-        }
-    }
-    assignments
+/// What a line says.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Line {
+    /// Nothing, or a comment.
+    Blank,
+    /// The parts of a key, and its value.
+    Setting(Vec<String>, String),
+    /// A path or pattern of files to read in its place.
+    Include(String),
 }
 
-type Line = Option<(Vec<String>, String)>;
+/// Gives the value of `$(NAME)`.
+type Substitute<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
-fn parse_line(line: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Line, String> {
+/// Parses one line.
+pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, String> {
     if line.len() > MAX_LINE {
         return Err(format!("line is longer than {MAX_LINE} bytes"));
     }
     let line = line.trim_start_matches('\u{feff}').trim();
     if line.is_empty() || line.starts_with('#') {
-        return Ok(None);
+        return Ok(Line::Blank);
+    }
+    if let Some(("include", pattern)) = line.split_once([' ', '\t']) {
+        return parse_value(pattern.trim(), substitute).map(Line::Include);
     }
     let Some((key, value)) = line.split_once('=') else {
         return Err(format!("expected `key = value`, found `{line}`"));
     };
-    Ok(Some((parse_key(key.trim())?, parse_value(value.trim(), variable)?)))
+    let value = parse_value(value.trim(), substitute)?;
+    if [key, &value].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+        return Err("is not UTF-8 text".to_owned());
+    }
+    Ok(Line::Setting(parse_key(key.trim())?, value))
 }
 
 /// Splits a key at its dots; `\.` is a dot inside a part.
@@ -92,51 +90,39 @@ fn last(parts: &mut Vec<String>) -> &mut String {
     &mut parts[end]
 }
 
-/// Unquotes a value, drops its comment, and fills in `$(NAME)`. What comes from the environment is taken as it is: a
-/// `#` or quote in a password means itself.
-fn parse_value(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
-    let mut value = String::new();
-    // Bytes up to here are protected from trimming: they were quoted or came from the environment.
-    let mut kept = 0;
-    let mut quoted = false;
-    let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        if c == '$' && rest[1..].starts_with('(') {
-            let Some(end) = rest.find(')') else {
-                return Err("`$(` without `)`".to_owned());
-            };
-            let name = &rest[2..end];
-            let Some(found) = variable(name) else {
-                return Err(format!("environment variable `{name}` is not set"));
-            };
-            value.push_str(&found);
-            kept = value.len();
-            rest = &rest[end + 1..];
-            continue;
+/// Unquotes a value, drops its comment, and fills in `$(NAME)`. What is filled in is taken as it is: a `#` or quote in
+/// a password means itself.
+fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, String> {
+    let text = unquote(text)?;
+    let (mut value, mut rest) = (String::new(), text.as_str());
+    while let Some((before, after)) = rest.split_once("$(")
+        && let Some((name, after)) = after.split_once(')')
+    {
+        match before.strip_suffix('\\') {
+            Some(before) => value.extend([before, "$(", name, ")"]),
+            None => value.extend([before, &substitute(name.trim())?]),
         }
-        rest = &rest[c.len_utf8()..];
-        match c {
-            '\'' => {
-                quoted = !quoted;
-                kept = value.len();
-            }
-            '#' if !quoted => break,
-            '\\' if !quoted && rest.starts_with(['#', '\'', '$', '\\']) => {
-                value.push_str(&rest[..1]);
-                rest = &rest[1..];
-            }
-            c => value.push(c),
+        if value.len() > MAX_LINE {
+            return Err(format!("value is longer than {MAX_LINE} bytes"));
         }
+        rest = after;
     }
-    if quoted {
-        return Err("a single quote is not closed".to_owned());
+    Ok(value + rest)
+}
+
+/// Quotes count only around a whole value.
+fn unquote(text: &str) -> Result<String, String> {
+    if let Some((quoted, rest)) = text.strip_prefix('\'').and_then(|text| text.split_once('\'')) {
+        return match rest.trim_start().chars().next() {
+            None | Some('#') => Ok(quoted.to_owned()),
+            Some(_) => Err("text follows the closing quote".to_owned()),
+        };
     }
-    let end = kept.max(value.trim_end().len());
-    value.truncate(end);
-    if value.is_empty() && !text.starts_with('\'') && !text.starts_with('$') {
-        return Err("value is missing".to_owned());
+    let comment = text.match_indices('#').map(|(at, _)| at).find(|at| !text[..*at].ends_with('\\'));
+    match text[..comment.unwrap_or(text.len())].trim_end() {
+        "" => Err("value is missing".to_owned()),
+        value => Ok(value.replace("\\#", "#")),
     }
-    Ok(value)
 }
 
 #[cfg(test)]
@@ -144,8 +130,11 @@ mod tests {
     use super::*;
 
     fn one(line: &str) -> Result<(Vec<String>, String), String> {
-        let variable = |name: &str| (name == "SEED").then(|| "w#1 ".to_owned());
-        parse_line(line, &variable).map(|found| found.unwrap_or_default())
+        let variable = |name: &str| if name == "SEED" { Ok("w#1 ".to_owned()) } else { Err(name.to_owned()) };
+        match parse_line(line, &variable)? {
+            Line::Setting(key, value) => Ok((key, value)),
+            Line::Blank | Line::Include(_) => Ok(Default::default()),
+        }
     }
 
     fn value(line: &str) -> String {
@@ -179,7 +168,7 @@ mod tests {
     fn the_environment_is_filled_in_literally() {
         assert_eq!(value("k = x$(SEED)"), "xw#1 ");
         assert!(one("k = $(UNSET)").unwrap_err().contains("UNSET"));
-        assert!(one("k = $(SEED").is_err());
+        assert_eq!(value(r"k = \$(SEED)"), "$(SEED)");
     }
 
     #[test]
@@ -187,16 +176,13 @@ mod tests {
         assert!(one("heartbeat").is_err());
         assert!(one("heartbeat =").is_err());
         assert_eq!(value("k = ''"), "");
-        assert!(one("k = 'open").is_err());
+        assert!(one("k = 'a'b").is_err());
     }
 
     #[test]
-    fn every_bad_line_is_reported_with_its_number() {
-        let mut problems = Vec::new();
-        let found = parse("ok = 1\nbad\n\nworse =\n", Path::new("w.conf"), &|_| None, &mut problems);
-        assert_eq!(found.len(), 1);
-        let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        assert!(lines[0].starts_with("w.conf:2: "), "{lines:?}");
-        assert!(lines[1].starts_with("w.conf:4: "), "{lines:?}");
+    fn an_unquoted_value_is_taken_as_typed() {
+        for text in ["rock'n'roll", "it's", "'open", r"^a\\b\.c\$", "a$(b", "\"quoted\""] {
+            assert_eq!(value(&format!("k = {text} # note")), text);
+        }
     }
 }
