@@ -19,6 +19,7 @@ mod config;
 mod data_dir;
 mod encoding;
 mod exit;
+mod first_boot;
 mod listeners;
 mod logging;
 mod memory;

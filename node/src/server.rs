@@ -37,6 +37,7 @@ use crate::config::settings::{Mechanism, QueueType, Settings};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::exit::Exit;
+use crate::first_boot;
 use crate::listeners::{ClientListeners, ListenError, any_address};
 use crate::logging::{self, LogFile};
 use crate::memory;
@@ -290,6 +291,9 @@ impl Server {
         if state.app == App::Stopped {
             return self.serve_operators(&state, node_config, &mut signals, &mut hangup).await;
         }
+        if state.identity.cluster.is_none() {
+            first_boot::check(&self.configuration).map_err(|error| Refused::new(Exit::Config, error.to_string()))?;
+        }
         for contact in contacts(&node_config.data) {
             if !node_config.peers.iter().any(|peer| peer.name == contact.name) {
                 node_config.peers.push(contact);
@@ -398,6 +402,9 @@ impl Server {
         hangup: &mut Signal,
     ) -> Result<Transition, Refused> {
         let settings = &self.configuration.settings;
+        first_boot::complete(&self.configuration).map_err(|error| {
+            Refused::new(exit_of(&error), format!("failed to mark the node as initialized: {error}"))
+        })?;
         let amqp091 = amqp091_settings(settings, broker);
         let listeners = Arc::new(ClientListeners::new(settings, amqp091, Arc::clone(broker)));
         listeners.open().await?;
@@ -523,6 +530,7 @@ impl Server {
             default_vhost: settings.defaults.vhost.clone(),
             default_user: settings.defaults.user.clone(),
             default_pass: settings.defaults.pass.clone(),
+            passwords: settings.passwords.clone(),
             default_user_tags: settings.defaults.tags.clone(),
             default_permissions: settings.defaults.permissions.clone(),
             vhost_defaults: settings.defaults.new_vhosts.clone(),

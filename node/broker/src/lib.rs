@@ -44,6 +44,7 @@ mod tasks;
 pub mod test_service;
 
 pub use capabilities::Capabilities;
+pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Limits, NodeConfig};
 pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, Traffic};
 pub use error::BrokerError;

@@ -42,6 +42,8 @@ pub struct Draft {
     pub loopback: Option<Vec<String>>,
     /// What new virtual hosts get.
     pub new_vhosts: NewVhosts,
+    /// `credential_validator`.
+    pub validator: super::passwords::Validator,
     /// Tags of the default user; `None`: the default list.
     pub tags: Option<Vec<String>>,
     /// `anonymous_login_user`, which may be `none`.
@@ -197,6 +199,8 @@ pub const KEYS: &[(&str, Apply)] = &[
         }
         set(&mut d.settings.defaults.pass, Ok(v.to_owned()))
     }),
+    ("credential_validator.validation_backend|min_length|regexp", |d, key, v| d.validator.set(key, v)),
+    ("password_hashing_module", super::passwords::hashing),
     ("default_vhost", |d, _, v| name(&mut d.settings.defaults.vhost, v)),
     ("default_permissions.configure", |d, _, v| set(&mut d.settings.defaults.permissions[0], Ok(v.to_owned()))),
     ("default_permissions.write", |d, _, v| set(&mut d.settings.defaults.permissions[1], Ok(v.to_owned()))),
@@ -409,6 +413,7 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("memory_monitor_interval", |d, _, v| set(&mut d.settings.alarms.memory_interval, more_than_zero(v))),
     ("disk_free_limit.relative", |d, _, v| set(&mut d.disk_relative, value::number(v, f64::MAX).map(Some))),
     ("disk_free_limit.absolute", |d, _, v| set(&mut d.disk_absolute, value::bytes(v).map(Some))),
+    ("prevent_startup_if_node_was_reset", |d, _, v| set(&mut d.settings.prevent_startup_if_reset, value::boolean(v))),
     ("raft.data_dir", |d, _, v| {
         d.settings.raft_data_dir = Some(v.into());
         Ok(())

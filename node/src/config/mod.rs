@@ -15,6 +15,7 @@ pub mod keys;
 mod listener_list;
 mod new_vhosts;
 mod node_name;
+mod passwords;
 mod pattern;
 pub mod plugins;
 pub mod problem;
@@ -244,6 +245,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
     settings.defaults.new_vhosts = draft.new_vhosts.finish(&mut |text| {
         problems.push(Problem::new(Origin::File("configuration".into()), text));
     });
+    draft.validator.finish(&mut settings, problems);
     if let Some(users) = draft.loopback {
         settings.auth.loopback_users = users;
     }

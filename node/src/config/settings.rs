@@ -29,6 +29,10 @@ pub struct Settings {
     pub limits: Limits,
     /// What a blank node creates at its first boot.
     pub defaults: Defaults,
+    /// Rules for new passwords.
+    pub passwords: warren_broker::PasswordPolicy,
+    /// Whether a node that has lost its data refuses to start.
+    pub prevent_startup_if_reset: bool,
     /// Definitions that are imported at boot.
     pub definitions: Definitions,
     /// How clients log in.
@@ -507,6 +511,8 @@ impl Default for Settings {
                 total_memory: None,
                 disk: DiskLimit::Absolute(50_000_000),
             },
+            passwords: Default::default(),
+            prevent_startup_if_reset: false,
             raft_data_dir: None,
             disk_stall: Duration::from_secs(10),
             shutdown_timeout: Duration::from_secs(60),

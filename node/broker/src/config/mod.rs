@@ -1,5 +1,6 @@
 //! The broker's settings. Boot hands each component the part that it needs.
 
+pub(crate) mod passwords;
 pub(crate) mod vhost_defaults;
 
 use std::collections::BTreeMap;
@@ -138,6 +139,8 @@ pub struct NodeConfig {
     pub default_user: String,
     /// Its password.
     pub default_pass: String,
+    /// Rules for new passwords.
+    pub passwords: passwords::PasswordPolicy,
     /// Its tags.
     pub default_user_tags: Vec<String>,
     /// Its permissions: configure, write, read.

@@ -11,6 +11,8 @@ pub struct VhostDefaults {
     pub operator_policies: Vec<DefaultPolicy>,
     /// Users with their permissions in the vhost (`default_users`): all that are for it.
     pub users: Vec<DefaultUser>,
+    /// How their passwords are hashed.
+    pub hashing: warren_metastore::records::HashingAlgorithm,
 }
 
 /// Limits for some virtual hosts.

@@ -16,6 +16,9 @@ pub enum Invalid {
     /// A name is empty or too long.
     #[error("a name must have 1 to {MAX_NAME} bytes")]
     Name,
+    /// The credential validator rejects a password.
+    #[error(transparent)]
+    Password(#[from] crate::WeakPassword),
     /// A user has too many tags.
     #[error("a user has at most {MAX_USER_TAGS} tags")]
     TooManyTags,

@@ -49,7 +49,7 @@ impl VhostDefaults {
             write = write.and(OperatorPolicy(policy).set());
         }
         for default in self.users.iter().filter(|default| matches(&default.vhosts, &vhost)) {
-            write = write.and(default.user().create_if_absent()).and(default.permission(&vhost).set());
+            write = write.and(default.user(self.hashing).create_if_absent()).and(default.permission(&vhost).set());
         }
         write
     }
@@ -72,11 +72,12 @@ impl DefaultLimits {
 }
 
 impl DefaultUser {
-    fn user(&self) -> User {
-        match &self.password {
-            Some(password) => User::with_password(&self.name, password.as_bytes(), access::salt(), self.tags.clone()),
-            None => User { name: self.name.as_str().into(), tags: self.tags.clone(), ..User::default() },
+    fn user(&self, hashing: warren_metastore::records::HashingAlgorithm) -> User {
+        let mut user = User { name: self.name.as_str().into(), tags: self.tags.clone(), ..User::default() };
+        if let Some(password) = &self.password {
+            user.set_password_with(hashing, password.as_bytes(), access::salt());
         }
+        user
     }
 
     fn permission(&self, vhost: &Vhost) -> Permission {
@@ -124,6 +125,7 @@ mod tests {
             permissions: ["".to_owned(), "^w".to_owned(), ".*".to_owned()],
         };
         VhostDefaults {
+            hashing: Default::default(),
             limits: vec![limits("^shop", Some(10), None), limits(".*", Some(20), Some(30))],
             operator_policies: vec![
                 DefaultPolicy::new("^shop".to_owned(), spec("first")).unwrap(),

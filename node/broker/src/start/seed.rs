@@ -41,12 +41,9 @@ impl Broker {
                 Err(error) => Err(error.into()),
             };
         }
-        let user = User::with_password(
-            &self.config.default_user,
-            self.config.default_pass.as_bytes(),
-            access::salt(),
-            self.config.default_user_tags.clone(),
-        );
+        let tags = self.config.default_user_tags.clone();
+        let mut user = User { name: self.config.default_user.as_str().into(), tags, ..User::default() };
+        user.set_password_with(self.config.passwords.hashing, self.config.default_pass.as_bytes(), access::salt());
         let [configure, write, read] = self.config.default_permissions.clone();
         let permission = records::Permission {
             user: self.config.default_user.as_str().into(),

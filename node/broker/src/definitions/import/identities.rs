@@ -6,7 +6,6 @@ use serde_json::Value;
 use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
 use super::{Made, Run, is_nothing, lines, name};
-use crate::access;
 use crate::definitions::document::{self, tags};
 use crate::operations::policy::limits;
 use crate::operations::rules;
@@ -36,7 +35,9 @@ impl Run<'_> {
                 }
                 (user.password_hash, user.hashing_algorithm) = (hash, algorithm);
             }
-            (None, Some(password)) if !password.is_empty() => user.set_password(password.as_bytes(), access::salt()),
+            (None, Some(password)) if !password.is_empty() => {
+                self.broker.config.passwords.set(&mut user, password).map_err(|error| error.to_string())?;
+            }
             (None, _) => {}
         }
         if of.limits.is_null() {

@@ -8,7 +8,7 @@ use warren_metastore::records::{HashingAlgorithm, Stored, User};
 use warren_metastore::tree::MetaError;
 
 use super::AdminError;
-use crate::access::salt;
+use crate::PasswordPolicy;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::operations::Actor;
@@ -26,9 +26,9 @@ pub enum Password<'a> {
 }
 
 impl Password<'_> {
-    fn apply(self, user: &mut User) -> Result<(), Invalid> {
+    fn apply(self, user: &mut User, policy: &PasswordPolicy) -> Result<(), Invalid> {
         match self {
-            Password::Plain(text) => user.set_password(text.as_bytes(), salt()),
+            Password::Plain(text) => policy.set(user, text)?,
             Password::Hashed(hash) => {
                 user.password_hash = STANDARD.decode(hash).map_err(|_| Invalid::PasswordHash)?;
                 user.hashing_algorithm = HashingAlgorithm::of_hash(&user.password_hash).ok_or(Invalid::PasswordHash)?;
@@ -54,7 +54,7 @@ impl Broker {
             return Err(exists());
         }
         let mut user = User { name: name.into(), ..User::default() };
-        password.apply(&mut user)?;
+        password.apply(&mut user, &self.config.passwords)?;
         match self.metadata().write(user.create()).await {
             Ok(_) => tracing::info!(%actor, user = name, "user created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => return Err(exists()),
@@ -66,7 +66,7 @@ impl Broker {
     /// Replaces or clears a user's password. Open connections stay open.
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
-        self.update_user(name, |user| password.apply(user)).await?;
+        self.update_user(name, |user| password.apply(user, &self.config.passwords)).await?;
         tracing::info!(%actor, user = name, "password changed");
         Ok(())
     }
@@ -125,11 +125,17 @@ mod tests {
             let mut hashed = User::default();
             hashed.set_password_with(algorithm, b"secret", [7; 4]);
             let mut user = User::default();
-            Password::Hashed(&STANDARD.encode(&hashed.password_hash)).apply(&mut user).unwrap();
+            Password::Hashed(&STANDARD.encode(&hashed.password_hash))
+                .apply(&mut user, &PasswordPolicy::default())
+                .unwrap();
             assert!(user.verify(b"secret") && !user.verify(b"other"), "{algorithm:?}");
         }
         for wrong in ["", "secret", "c2VjcmV0"] {
-            assert_eq!(Password::Hashed(wrong).apply(&mut User::default()), Err(Invalid::PasswordHash), "{wrong}");
+            assert_eq!(
+                Password::Hashed(wrong).apply(&mut User::default(), &PasswordPolicy::default()),
+                Err(Invalid::PasswordHash),
+                "{wrong}"
+            );
         }
     }
 }
