@@ -254,10 +254,6 @@ fn what_is_wrong_is_named_and_a_document_that_is_no_document_changes_nothing() {
     // Refused at an object.
     for (object, named) in [
         (json!({"users": [{"name": "u", "password_hash": "!"}]}), "user 'u'"),
-        (
-            json!({"users": [{"name": "u", "password_hash": "AAAA", "hashing_algorithm": "rabbit_password_hashing_sha256"}]}),
-            "user 'u'",
-        ),
         (json!({"users": [{"name": "u", "password_hash": "", "hashing_algorithm": "rot13"}]}), "rot13"),
         (json!({"vhosts": [{"name": "v", "default_queue_type": "fast"}]}), "virtual host 'v'"),
         (

@@ -16,7 +16,7 @@ impl Run<'_> {
         let mut user =
             records::User { name: of.name.as_str().into(), tags: tags(&of.tags)?, ..records::User::default() };
         rules::user_tags(&user.tags).map_err(|error| error.to_string())?;
-        match (&of.password_hash, &of.password) {
+        match (of.password_hash.as_ref().filter(|hash| !hash.is_empty() || of.password.is_none()), &of.password) {
             (Some(hash), _) => {
                 let hash = STANDARD
                     .decode(hash.trim())
@@ -26,19 +26,15 @@ impl Run<'_> {
                         .ok_or_else(|| format!("the hashing algorithm '{name}' is not available"))?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
-                if !records::User::is_hash(algorithm, &hash) {
-                    return Err(format!(
-                        "its password_hash has {} bytes, which is wrong for {}",
-                        hash.len(),
-                        algorithm.name()
-                    ));
-                }
                 (user.password_hash, user.hashing_algorithm) = (hash, algorithm);
             }
             (None, Some(password)) if !password.is_empty() => {
                 self.broker.config.passwords.set(&mut user, password).map_err(|error| error.to_string())?;
             }
             (None, _) => {}
+        }
+        if let Some(why) = login_obstacle(&user) {
+            self.notice(format!("user '{}' cannot log in with a password: {why}", of.name));
         }
         if of.limits.is_null() {
             // A file that does not speak of them changes none.
@@ -80,6 +76,16 @@ impl Run<'_> {
         };
         expressions(&[&of.write, &of.read])?;
         Ok(Some((permission.set(), 3 * of.user.len() + 3 * of.vhost.len() + of.write.len() + of.read.len())))
+    }
+}
+
+fn login_obstacle(user: &records::User) -> Option<String> {
+    match user.password_hash.len() {
+        0 => Some("it has neither password nor password_hash".to_owned()),
+        _ if records::User::is_hash(user.hashing_algorithm, &user.password_hash) => None,
+        bytes => {
+            Some(format!("its password_hash has {bytes} bytes, which is wrong for {}", user.hashing_algorithm.name()))
+        }
     }
 }
 

@@ -118,7 +118,7 @@ impl Broker {
         let mut notices = run.notices.into_inner();
         match run.more_notices.into_inner() {
             0 => {}
-            more => notices.push(format!("and {more} more of the kind")),
+            more => notices.push(format!("and {more} more of the kind, which are in the node's log")),
         }
         Ok(Imported { objects: count.get().0, notices, is_partial: false })
     }
@@ -266,6 +266,7 @@ impl<'a> Run<'a> {
         if notices.len() < MAX_NOTICES {
             notices.push(text);
         } else {
+            tracing::warn!("{text}");
             self.more_notices.fetch_add(1, Ordering::Relaxed);
         }
     }
