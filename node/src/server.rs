@@ -504,6 +504,7 @@ impl Server {
                 queues: count(settings.limits.queues),
                 exchanges: count(settings.limits.exchanges),
             },
+            disabled_queue_types: settings.limits.disabled_queue_types.clone(),
             machine_version: MachineVersion(settings.queues.machine_version),
             flags: FlagSettings {
                 // Checked when it was read.
@@ -581,6 +582,7 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
         handshake_timeout: settings.amqp091.handshake_timeout,
         max_message_size: settings.limits.max_message_size,
         max_transaction_size: usize::try_from(settings.limits.max_transaction_size).unwrap_or(usize::MAX),
+        max_transaction_messages: count(settings.limits.max_transaction_messages).unwrap_or(usize::MAX),
         consumer_max_per_channel: settings
             .limits
             .consumers_of_channel

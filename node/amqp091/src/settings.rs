@@ -20,6 +20,8 @@ pub struct Settings {
     pub max_message_size: u64,
     /// Bytes of publishes that one channel's transaction may buffer (`max_transaction_size`).
     pub max_transaction_size: usize,
+    /// Publishes that one transaction may buffer.
+    pub max_transaction_messages: usize,
     /// Consumers on one channel (`consumer_max_per_channel`); `None` is no limit.
     pub consumer_max_per_channel: Option<u32>,
     /// Connections of this node (`max_connections`); `None` is no limit.
@@ -62,6 +64,7 @@ impl Default for Settings {
             initial_frame_max: warren_proto::amqp091::FRAME_MIN_SIZE,
             handshake_timeout: Duration::from_secs(10),
             max_message_size: 16 << 20,
+            max_transaction_messages: usize::MAX,
             max_transaction_size: 128 << 20,
             consumer_max_per_channel: None,
             max_connections: None,

@@ -54,7 +54,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("amqp1_0.**", any, Why::NotYet),
     ("amqp_client.**", any, Why::NotYet),
     ("amqp10_client.**", any, Why::NotYet),
-    ("channel_tx_message_max", limit, Why::NotYet),
     ("consumer_timeout_response", any, Why::NotYet),
     ("auth_ldap.**", any, Why::NotYet),
     ("default_policies.operator.*.classic_queues.*", any, Why::NoMeaning),
@@ -69,7 +68,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("cluster_formation.aws.**", any, Why::NotYet),
     ("cluster_formation.proxy.**", any, Why::NotYet),
     ("aws.**", any, Why::NotYet),
-    ("queue_types.*.enabled", boolean, Why::NotYet),
     ("quorum_queue.member_placement_tag", any, Why::NotYet),
     ("quorum_queue.compress_mem_tables", boolean, Why::NoMeaning),
     ("quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", boolean, Why::NotYet),
@@ -159,7 +157,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("net_ticktime", integer, Why::NoMeaning),
     ("cluster_formation.node_type", any, Why::NoMeaning),
     ("cluster_formation.internal_lock_retries", integer, Why::NoMeaning),
-    ("ranch_connection_max", any, Why::NoMeaning),
     ("trace_vhosts.**", any, Why::NoMeaning),
     ("permit_deprecated_features.**", any, Why::NoMeaning),
 ];

@@ -58,6 +58,8 @@ pub struct Draft {
     pub disk_relative: Option<f64>,
     /// `disk_free_limit.absolute`, which counts where both are set.
     pub disk_absolute: Option<u64>,
+    /// `ranch_connection_max`.
+    pub socket_limit: Option<u64>,
     /// `queue_leader_locator`.
     pub leader_locator: Option<LeaderLocator>,
     /// Its older name, which counts where the newer one is not set.
@@ -187,6 +189,12 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("max_connections", max_connections),
     ("connection_max", max_connections),
+    ("ranch_connection_max", |d, _, v| set(&mut d.socket_limit, value::limit(v))),
+    ("channel_tx_message_max", |d, _, v| set(&mut d.settings.limits.max_transaction_messages, value::limit(v))),
+    ("queue_types.classic|quorum|stream.enabled", |d, key, v| {
+        toggle(&mut d.settings.limits.disabled_queue_types, key, !value::boolean(v)?);
+        Ok(())
+    }),
     ("channel_max_per_node", |d, _, v| set(&mut d.settings.limits.channels_of_node, value::limit(v))),
     ("consumer_max_per_channel", |d, _, v| set(&mut d.settings.limits.consumers_of_channel, value::limit(v))),
     ("vhost_max", |d, _, v| set(&mut d.settings.limits.vhosts, value::limit(v))),
@@ -239,6 +247,10 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("anonymous_login_user", |d, _, v| {
         d.anonymous_user = Some(v.to_owned());
+        Ok(())
+    }),
+    ("amqp1_0.default_user", |d, _, v| {
+        d.anonymous_user.get_or_insert_with(|| v.to_owned());
         Ok(())
     }),
     ("anonymous_login_pass", |d, _, v| {

@@ -225,6 +225,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
     if let Some(locator) = draft.leader_locator.or(draft.master_locator) {
         settings.queues.leader_locator = locator;
     }
+    settings.limits.max_connections = settings.limits.max_connections.into_iter().chain(draft.socket_limit).min();
     let absolute = draft.memory_absolute.map(MemoryLimit::Absolute);
     if let Some(limit) = absolute.or(draft.memory_relative.map(MemoryLimit::Relative)) {
         settings.alarms.memory = limit;

@@ -121,6 +121,10 @@ pub struct Limits {
     pub max_message_size: u64,
     /// Bytes of publishes that one transaction may buffer.
     pub max_transaction_size: u64,
+    /// Publishes that one transaction may buffer.
+    pub max_transaction_messages: Option<u64>,
+    /// Queue types that cannot be declared.
+    pub disabled_queue_types: Vec<String>,
     /// Most client connections of this node.
     pub max_connections: Option<u64>,
     /// Most channels of this node.
@@ -445,6 +449,8 @@ impl Default for Settings {
             limits: Limits {
                 max_message_size: 16 << 20,
                 max_transaction_size: 128 << 20,
+                max_transaction_messages: None,
+                disabled_queue_types: Vec::new(),
                 max_connections: None,
                 channels_of_node: None,
                 consumers_of_channel: None,

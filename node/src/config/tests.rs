@@ -130,10 +130,8 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
     let without = "
         amqp_client.ssl_options.verify = verify_none
         amqp10_client.ssl_options = none
-        amqp1_0.default_user = none
         aws.prefer_imdsv2 = true
         channel_interceptor.priorities.a = 5
-        channel_tx_message_max = infinity
         cluster_formation.proxy.http_proxy = 192.0.2.1
         consumer_timeout_response = close_channel
         default_worker_pool_size = 512

@@ -35,7 +35,12 @@ impl Channel {
             Method::BasicRecoverAsync(recover) => self.recover(recover.requeue).map(|()| None),
             Method::BasicQos(qos) => self.qos(&qos),
             Method::TxSelect(_) => {
-                self.session.select_transactions(context.settings.max_transaction_size).map_err(from_broker)?;
+                self.session
+                    .select_transactions(
+                        context.settings.max_transaction_size,
+                        context.settings.max_transaction_messages,
+                    )
+                    .map_err(from_broker)?;
                 Ok(Some(TxSelectOk::default().into()))
             }
             Method::TxRollback(_) => {

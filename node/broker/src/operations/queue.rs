@@ -135,6 +135,7 @@ impl Broker {
             check_quorum_flags(spec, named)?;
         }
         self.check_deprecated(spec)?;
+        self.check_type_enabled(kind)?;
         self.check_queue_limit(&cx.vhost, &spec.name)?;
         self.check_dead_letter(cx, spec)?;
         arguments::warn(kind, &spec.arguments, named);
@@ -197,6 +198,16 @@ impl Broker {
         let kind = of_vhost.unwrap_or(self.config.default_queue_type);
         let fits = spec.durable && !spec.exclusive && !spec.auto_delete && !spec.name.is_empty();
         if fits { kind } else { QueueKind::Classic }
+    }
+
+    /// Fails if `queue_types.TYPE.enabled` is false.
+    pub(crate) fn check_type_enabled(&self, kind: QueueKind) -> Result<(), BrokerError> {
+        match self.config.disabled_queue_types.iter().find(|name| *name == kind.name()) {
+            Some(name) => {
+                Err(BrokerError::PreconditionFailed(format!("queue type '{name}' is not enabled on this node")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Fails if the virtual host or the cluster may have no further queue.

@@ -27,6 +27,7 @@ pub(super) struct Transaction {
     /// Memory that `publishes` takes.
     bytes: usize,
     max_bytes: usize,
+    max_messages: usize,
     /// With their delivery tags. Each replaces an unacknowledged delivery, which bounds them.
     pub settlements: Vec<(u64, Unacked, Settlement)>,
     /// Queues that have not applied the commit's settlements yet.
@@ -57,6 +58,10 @@ impl Transaction {
                 self.max_bytes
             )));
         }
+        if self.publishes.len() >= self.max_messages {
+            let text = format!("transaction has more messages than channel_tx_message_max ({})", self.max_messages);
+            return Err(BrokerError::PreconditionFailed(text));
+        }
         // Copied, because slices would pin socket buffers that the bound does not count.
         let mut head = Bytes::from([&message.head[..], &message.body].concat());
         let body = head.split_off(message.head.len());
@@ -75,7 +80,7 @@ impl Transaction {
 
 impl Session {
     /// Makes the session transactional, with a buffer of `max_bytes` for publishes. Repeatable. Fails in confirm mode.
-    pub fn select_transactions(&mut self, max_bytes: usize) -> Result<(), BrokerError> {
+    pub fn select_transactions(&mut self, max_bytes: usize, max_messages: usize) -> Result<(), BrokerError> {
         if self.confirms_selected() {
             return Err(BrokerError::PreconditionFailed("cannot switch from confirm to tx mode".into()));
         }
@@ -84,6 +89,7 @@ impl Session {
                 publishes: VecDeque::new(),
                 bytes: 0,
                 max_bytes,
+                max_messages,
                 settlements: Vec::new(),
                 settling: Vec::new(),
                 last_settlement: 0,

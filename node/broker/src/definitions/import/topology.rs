@@ -127,6 +127,7 @@ impl Run<'_> {
             check_quorum_flags(&spec, named).map_err(|error| error.to_string())?;
         }
         self.broker.check_deprecated(&spec).map_err(|error| error.to_string())?;
+        self.broker.check_type_enabled(kind).map_err(|error| error.to_string())?;
         let queue = self.broker.new_queue(&vhost.into(), &self.user, kind, &spec, None);
         arguments::check_version(&spec.arguments, queue.machine_version, named).map_err(|error| error.to_string())?;
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
