@@ -54,6 +54,7 @@ impl ClientListeners {
                 backlog: listeners.backlog,
                 nodelay: listeners.nodelay,
                 keepalive: listeners.keepalive,
+                reset_on_close: listeners.linger && listeners.linger_timeout == 0,
                 sndbuf: bytes(listeners.sndbuf),
                 recbuf: bytes(listeners.recbuf),
             },

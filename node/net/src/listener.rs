@@ -27,6 +27,8 @@ pub struct TcpOptions {
     pub nodelay: bool,
     /// Whether the kernel probes idle peers.
     pub keepalive: bool,
+    /// `SO_LINGER` with a timeout of zero. A longer one is not offered: closing would block a runtime thread.
+    pub reset_on_close: bool,
     /// The kernel's send buffer in bytes; `None` lets it choose.
     pub sndbuf: Option<usize>,
     /// The kernel's receive buffer in bytes; `None` lets it choose.
@@ -35,7 +37,7 @@ pub struct TcpOptions {
 
 impl Default for TcpOptions {
     fn default() -> Self {
-        TcpOptions { backlog: 128, nodelay: true, keepalive: false, sndbuf: None, recbuf: None }
+        TcpOptions { backlog: 128, nodelay: true, keepalive: false, reset_on_close: false, sndbuf: None, recbuf: None }
     }
 }
 
@@ -44,6 +46,9 @@ impl TcpOptions {
         stream.set_nodelay(self.nodelay)?;
         let socket = SockRef::from(stream);
         socket.set_keepalive(self.keepalive)?;
+        if self.reset_on_close {
+            stream.set_zero_linger()?;
+        }
         if let Some(bytes) = self.sndbuf {
             socket.set_send_buffer_size(bytes)?;
         }

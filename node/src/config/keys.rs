@@ -94,6 +94,12 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("tcp_listen_options.nodelay", |d, _, v| set(&mut d.settings.listeners.nodelay, value::boolean(v))),
     ("tcp_listen_options.keepalive", |d, _, v| set(&mut d.settings.listeners.keepalive, value::boolean(v))),
+    ("tcp_listen_options.linger.on", |d, _, v| set(&mut d.settings.listeners.linger, value::boolean(v))),
+    ("tcp_listen_options.linger.timeout", |d, _, v| {
+        let seconds = value::integer(v, 0..=u64::MAX)?;
+        d.no_effect = (seconds > 0).then_some("the kernel sends what is left after a close in the background");
+        set(&mut d.settings.listeners.linger_timeout, Ok(seconds))
+    }),
     ("tcp_listen_options.sndbuf", |d, _, v| set(&mut d.settings.listeners.sndbuf, value::bytes(v).map(Some))),
     ("tcp_listen_options.recbuf", |d, _, v| set(&mut d.settings.listeners.recbuf, value::bytes(v).map(Some))),
     ("server_properties.*", |d, key, v| {

@@ -76,6 +76,10 @@ pub struct Listeners {
     pub nodelay: bool,
     /// Whether the kernel probes idle peers.
     pub keepalive: bool,
+    /// Whether `SO_LINGER` is on.
+    pub linger: bool,
+    /// Its timeout in seconds.
+    pub linger_timeout: u64,
     /// The kernel's send buffer in bytes, if it is not to choose.
     pub sndbuf: Option<u64>,
     /// The kernel's receive buffer in bytes, if it is not to choose.
@@ -433,6 +437,8 @@ impl Default for Settings {
                 backlog: 128,
                 nodelay: true,
                 keepalive: false,
+                linger: false,
+                linger_timeout: 0,
                 sndbuf: None,
                 recbuf: None,
             },
