@@ -75,7 +75,7 @@ impl DataDir {
     /// Creates the folder if need be, locks it and writes the pid file.
     pub fn open(data_dir: &Path, node: &NodeName, pid_file: Option<&Path>) -> Result<Self, DataDirError> {
         let dir = node_dir(data_dir, node);
-        fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir).map_err(at(&dir))?;
+        create_private(&dir)?;
         let lock_path = dir.join("node.lock");
         let mut lock = OpenOptions::new()
             .read(true)
@@ -109,6 +109,19 @@ impl DataDir {
     pub fn close(self) {
         let _ = fs::remove_file(&self.pid_file);
     }
+}
+
+/// Creates a directory that only its owner and group can enter, or closes an existing one to others.
+pub fn create_private(dir: &Path) -> Result<(), DataDirError> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir).map_err(at(dir))?;
+    let mode = fs::metadata(dir).map_err(at(dir))?.permissions().mode();
+    // A mounted volume may belong to another user.
+    if mode & 0o007 != 0
+        && let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007))
+    {
+        complain!("Warning: {} is open to all users, and its mode cannot be changed: {error}", dir.display());
+    }
+    Ok(())
 }
 
 /// The cluster's secret: from the environment, the data directory or the home directory; a new one is made where there

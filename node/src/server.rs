@@ -212,6 +212,7 @@ impl Server {
     fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, Refused> {
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
+        data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
         let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
             .map_err(|error| Refused::new(exit_of(&error), format!("failed to open the log file: {error}")))?;
         for warning in &configuration.warnings {

@@ -1,6 +1,7 @@
 //! `export_definitions` and `import_definitions`.
 
 use std::io::{Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -45,7 +46,9 @@ fn store(path: &Path, text: &str) -> std::io::Result<()> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = Path::new(&part);
-    let written = std::fs::File::create(part).and_then(|mut file| {
+    // It holds password hashes.
+    let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o640).open(part);
+    let written = created.and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
