@@ -19,6 +19,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, fmt as layer, reload};
 
 use crate::config::settings::{Log, LogFormat, LogLevel, LogOutput};
+use crate::log_rotation::Rotation;
 
 /// What each category of RabbitMQ's is called here: the crates' module paths.
 const CATEGORIES: &[(&str, &[&str])] = &[
@@ -34,16 +35,24 @@ const CATEGORIES: &[(&str, &[&str])] = &[
 #[derive(Clone, Debug)]
 pub struct LogFile {
     path: PathBuf,
-    file: Arc<Mutex<File>>,
+    rotation: Rotation,
+    file: Arc<Mutex<OpenFile>>,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: File,
+    size: u64,
+    written: Timestamp,
 }
 
 impl LogFile {
-    fn open(path: PathBuf) -> io::Result<Self> {
+    fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
         }
         let file = append(&path)?;
-        Ok(LogFile { path, file: Arc::new(Mutex::new(file)) })
+        Ok(LogFile { path, rotation, file: Arc::new(Mutex::new(file)) })
     }
 
     /// Where it is.
@@ -58,17 +67,31 @@ impl LogFile {
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+fn append(path: &Path) -> io::Result<OpenFile> {
+    let file = OpenOptions::new().create(true).append(true).open(path)?;
+    let metadata = file.metadata()?;
+    Ok(OpenFile { file, size: metadata.len(), written: metadata.modified()?.try_into().map_err(io::Error::other)? })
 }
 
 impl Write for &LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.lock().write(bytes)
+        let (mut open, now) = (self.file.lock(), Timestamp::now());
+        // Never renames a device or a link, such as /dev/stdout.
+        let is_regular = || self.path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
+        if self.rotation.is_due(open.size, open.written, now) && is_regular() {
+            open.size = 0;
+            match self.rotation.archive(&self.path).and_then(|()| append(&self.path)) {
+                Ok(new) => *open = new,
+                Err(error) => complain!("Error: failed to rotate {}: {error}", self.path.display()),
+            }
+        }
+        open.size += bytes.len() as u64;
+        open.written = now;
+        open.file.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.lock().flush()
+        self.file.lock().file.flush()
     }
 }
 
@@ -84,7 +107,7 @@ impl<'a> MakeWriter<'a> for LogFile {
 pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<LogFile>> {
     let file = if log.file.enabled {
         let name = log.file_name.clone().unwrap_or_else(|| format!("{node}.log"));
-        Some(LogFile::open(log.dir.as_deref().unwrap_or(default_dir).join(name))?)
+        Some(LogFile::open(log.dir.as_deref().unwrap_or(default_dir).join(name), log.rotation)?)
     } else {
         None
     };
@@ -286,9 +309,18 @@ mod tests {
     }
 
     #[test]
+    fn a_full_file_is_rotated_and_the_oldest_archive_dropped() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = LogFile::open(folder.path().join("w.log"), Rotation { size: 2, count: 2, schedule: None }).unwrap();
+        b"abcdefg".chunks(1).for_each(|line| (&log).write_all(line).unwrap());
+        let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
+        assert_eq!(["w.log", "w.log.0", "w.log.1", "w.log.2"].map(read), ["g", "ef", "cd", ""]);
+    }
+
+    #[test]
     fn a_moved_file_can_be_opened_again() {
         let folder = tempfile::tempdir().unwrap();
-        let log = LogFile::open(folder.path().join("logs/w.log")).unwrap();
+        let log = LogFile::open(folder.path().join("logs/w.log"), Rotation::default()).unwrap();
         writeln!(&log, "one").unwrap();
         std::fs::rename(log.path(), folder.path().join("old")).unwrap();
         log.reopen().unwrap();

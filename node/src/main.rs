@@ -21,6 +21,7 @@ mod encoding;
 mod exit;
 mod first_boot;
 mod listeners;
+mod log_rotation;
 mod logging;
 mod memory;
 mod notify;

@@ -445,7 +445,6 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("log.console.formatter", |d, _, v| formatter(&mut d.settings.log.console, v)),
     ("log.file", |d, _, v| match v {
         "false" | "off" => set(&mut d.settings.log.file.enabled, Ok(false)),
-        name if name.contains('/') => Err(format!("`{name}` is not a file name: the directory is set by log.dir")),
         name => {
             d.settings.log.file.enabled = true;
             d.settings.log.file_name = (!matches!(name, "true" | "on")).then(|| name.to_owned());
@@ -454,6 +453,15 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("log.file.level", |d, _, v| level(&mut d.settings.log.file, v)),
     ("log.file.formatter", |d, _, v| formatter(&mut d.settings.log.file, v)),
+    ("log.file.rotation.size", |d, _, v| set(&mut d.settings.log.rotation.size, value::bytes(v))),
+    ("log.file.rotation.count", |d, _, v| set(&mut d.settings.log.rotation.count, value::integer(v, 0..=100_000))),
+    ("log.file.rotation.date", |d, _, v| {
+        d.settings.log.rotation.schedule = match v.trim_matches('"') {
+            "" => None,
+            text => Some(crate::log_rotation::Schedule::parse(text).ok_or("expected a schedule such as `$D0`")?),
+        };
+        Ok(())
+    }),
     ("log.dir", |d, _, v| {
         d.settings.log.dir = Some(v.into());
         d.settings.log.file.enabled = true;

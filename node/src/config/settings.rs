@@ -414,6 +414,8 @@ pub struct Log {
     pub dir: Option<PathBuf>,
     /// The log file's name in that folder; `None`: `<node>.log`.
     pub file_name: Option<String>,
+    /// When the log file is rotated.
+    pub rotation: crate::log_rotation::Rotation,
     /// Levels of single categories (`connection`, `queue`, ...), which override the outputs' levels.
     pub categories: Vec<(String, LogLevel)>,
 }
@@ -513,7 +515,14 @@ impl Default for Settings {
                 reconciliation: Reconciliation::default(),
             },
             peer: Peer { ip: None, port: PEER_PORT },
-            log: Log { console: output(true), file: output(false), dir: None, file_name: None, categories: Vec::new() },
+            log: Log {
+                console: output(true),
+                file: output(false),
+                dir: None,
+                file_name: None,
+                rotation: Default::default(),
+                categories: Vec::new(),
+            },
             plugins: Default::default(),
             flags: Flags::default(),
             alarms: Alarms {
