@@ -20,6 +20,7 @@ use tracing_subscriber::{Layer, fmt as layer, reload};
 
 use crate::config::settings::{Log, LogFormat, LogLevel, LogOutput};
 use crate::log_rotation::Rotation;
+use crate::output::escape_controls;
 
 /// What each category of RabbitMQ's is called here: the crates' module paths.
 const CATEGORIES: &[(&str, &[&str])] = &[
@@ -211,6 +212,8 @@ where
         let level = *event.metadata().level();
         match self.format {
             LogFormat::Plain => {
+                // Indented, a continuation cannot pass for an event of its own.
+                fields.message = escape_controls(&fields.message).replace('\n', "\n    ");
                 write!(out, "{time} ")?;
                 if out.has_ansi_escapes() && level <= Level::WARN {
                     let colour = if level == Level::ERROR { 31 } else { 33 };
@@ -223,7 +226,7 @@ where
                         Value::String(text) if !text.contains([' ', '"', '=']) && !text.contains(char::is_control) => {
                             write!(out, " {name}={text}")?;
                         }
-                        value => write!(out, " {name}={value}")?,
+                        value => write!(out, " {name}={}", escape_controls(&value.to_string()))?,
                     }
                 }
                 writeln!(out)
@@ -237,7 +240,7 @@ where
                 for (name, value) in fields.others {
                     object.entry(name).or_insert(value);
                 }
-                writeln!(out, "{}", Value::Object(object))
+                writeln!(out, "{}", escape_controls(&Value::Object(object).to_string()))
             }
         }
     }

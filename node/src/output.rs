@@ -1,12 +1,27 @@
 //! What commands print. A reader that has left (`warren ctl help | head -1`) is no error, as for any other Unix tool.
 
+use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::Write;
+
+/// Writes control characters other than tab and line feed as `\u001b`, so that names which clients chose cannot drive a
+/// terminal. JSON keeps its meaning.
+pub fn escape_controls(text: &str) -> Cow<'_, str> {
+    let is_unsafe = |c: char| c.is_control() && c != '\t' && c != '\n';
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_unsafe(c) { out.push_str(&format!("\\u{:04x}", u32::from(c))) } else { out.push(c) }
+    }
+    out.into()
+}
 
 /// Prints text to standard output.
 pub fn print(text: &str) {
     let mut out = std::io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let _ = out.write_all(escape_controls(text).as_bytes()).and_then(|()| out.flush());
 }
 
 /// Prints a line to standard output.
@@ -16,12 +31,12 @@ pub fn line(text: Arguments<'_>) {
 
 /// Prints a line to standard output; false = nobody reads any more, which matters to who would print for ever.
 pub fn heard(text: Arguments<'_>) -> bool {
-    writeln!(std::io::stdout().lock(), "{text}").is_ok()
+    writeln!(std::io::stdout().lock(), "{}", escape_controls(&text.to_string())).is_ok()
 }
 
 /// Prints a line to standard error.
 pub fn error_line(text: Arguments<'_>) {
-    let _ = writeln!(std::io::stderr().lock(), "{text}");
+    let _ = writeln!(std::io::stderr().lock(), "{}", escape_controls(&text.to_string()));
 }
 
 /// `println!` that does not mind if nobody reads.

@@ -25,7 +25,8 @@ pub fn rows(columns: &[String], rows: &[Row], headers: bool) -> String {
     out
 }
 
-/// One field.
+/// One field. A leading apostrophe keeps a spreadsheet from running text as a formula.
 pub fn field(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) && text.parse::<f64>().is_err();
+    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
