@@ -102,7 +102,7 @@ fn exit_codes_of_users_are_those_of_rabbitmqctl() {
     assert!(!node.ctl_ok(&["-s", "list_users"]).contains("silent"));
     fails(node, &["set_policy", "p", "[", r#"{"max-length":1}"#], 69);
     fails(node, &["set_policy", "p", ".*", r#"{"max-lenght":1}"#], 69);
-    assert_eq!(node.ctl_ok(&["-s", "list_policies"]), "");
+    assert_eq!(node.ctl_ok(&["-s", "list_policies"]), "\n");
     node.ctl_ok(&["add_user", "hashed", "plain"]);
     node.ctl_ok(&["authenticate_user", "hashed", "plain"]);
     let address = node.peer_address().to_string();

@@ -132,8 +132,8 @@ fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "v"]);
-    assert_eq!(node.ctl_ok(&["-q", "list_vhost_limits"]), "");
-    assert_eq!(node.ctl_ok(&["-q", "list_vhost_limits", "--global"]), "");
+    assert_eq!(node.ctl_ok(&["-q", "list_vhost_limits"]), "\n");
+    assert_eq!(node.ctl_ok(&["-q", "list_vhost_limits", "--global"]), "\n");
     node.ctl_ok(&["-p", "v", "set_vhost_limits", r#"{"max-queues": 7, "max-connections": 5}"#]);
     let shown = r#"{"max-connections":5,"max-queues":7}"#;
     assert_eq!(node.ctl_ok(&["-q", "-p", "v", "list_vhost_limits"]), format!("{shown}\n"));
@@ -143,7 +143,7 @@ fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
     let parameters = node.ctl_rows(&["-p", "v", "list_parameters"]).unwrap();
     assert_eq!(parameters[0]["component"], "vhost-limits");
     node.ctl_ok(&["-p", "v", "clear_vhost_limits"]);
-    assert_eq!(node.ctl_ok(&["-q", "-p", "v", "list_vhost_limits"]), "");
+    assert_eq!(node.ctl_ok(&["-q", "-p", "v", "list_vhost_limits"]), "\n");
     for wrong in [r#"{"max-queues": "7"}"#, r#"{"max-channels": 7}"#, "[]", "7", "{"] {
         fails(node, &["-p", "v", "set_vhost_limits", wrong], 69);
     }

@@ -177,7 +177,7 @@ fn new_virtual_hosts_get_what_the_configuration_says() {
         let policies = silent(&["list_operator_policies", "-p", vhost]);
         assert!(policies.starts_with(&format!("{vhost}\tcaps\t.*\t")) && policies.contains("100"), "{policies}");
     }
-    assert_eq!(silent(&["list_vhost_limits", "-p", "/"]), "");
+    assert_eq!(silent(&["list_vhost_limits", "-p", "/"]), "\n");
     let environment = node.ctl(&["environment", "--formatter", "json"]).stdout;
     assert!(environment.contains("\"default_users\"") && !environment.contains("s3cret"), "{environment}");
     // What the cluster and the node are called besides.
@@ -215,7 +215,7 @@ fn users_and_permissions_are_managed_with_rabbitmqctls_exit_codes() {
     assert_eq!(node.ctl(&["authenticate_user", "bob", "secret"]).code, Some(65));
     assert_eq!(node.ctl(&["delete_vhost", "v1"]).code, Some(0));
     assert_eq!(node.ctl(&["delete_vhost", "v1"]).code, Some(65));
-    assert_eq!(node.ctl(&["-s", "list_user_permissions", "bob"]).stdout, "");
+    assert_eq!(node.ctl(&["-s", "list_user_permissions", "bob"]).stdout, "\n");
 }
 
 #[test]

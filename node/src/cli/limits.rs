@@ -38,14 +38,19 @@ pub async fn list(call: &Call) -> Exit {
     if global {
         let formatter = call.globals.formatter.unwrap_or(Formatter::Table);
         let columns = [if of_users { "user" } else { "vhost" }, "limits"].map(str::to_owned);
-        print(&format::rows(formatter, &columns, &answer.rows, call.headers()));
+        let is_blank = answer.rows.is_empty() && formatter == Formatter::Table;
+        print(&if is_blank {
+            "\n".to_owned()
+        } else {
+            format::rows(formatter, &columns, &answer.rows, call.headers())
+        });
         return Exit::Ok;
     }
     let limits = answer.rows.first().and_then(|row| row.get("limits")).and_then(Value::as_str);
-    match (limits, call.formatter().is_for_programs()) {
+    match (limits, of_users || call.formatter().is_for_programs()) {
         (Some(limits), _) => print(&format!("{limits}\n")),
         (None, true) => print("{}\n"),
-        (None, false) => {}
+        (None, false) => print("\n"),
     }
     Exit::Ok
 }

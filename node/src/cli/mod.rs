@@ -48,6 +48,20 @@ const LONG: Duration = Duration::from_secs(600);
 /// Longest password read from standard input.
 const MAX_PASSWORD: u64 = 64 * 1024;
 
+/// Listings for which rabbitmqctl prints an empty line when they have no rows. Scripts index into that line.
+const EMPTY_LINE: &[&str] = &[
+    "list_global_parameters",
+    "list_operator_policies",
+    "list_parameters",
+    "list_permissions",
+    "list_policies",
+    "list_topic_permissions",
+    "list_user_permissions",
+    "list_user_topic_permissions",
+    "list_users",
+    "list_vhosts",
+];
+
 /// A command with its arguments.
 struct Call {
     command: &'static Command,
@@ -273,6 +287,13 @@ impl Call {
         }
         let formatter = self.formatter();
         let text = match self.command.kind {
+            Kind::Listing { .. }
+                if answer.rows.is_empty()
+                    && formatter == Formatter::Table
+                    && EMPTY_LINE.contains(&self.command.name) =>
+            {
+                "\n".to_owned()
+            }
             Kind::Listing { .. } => format::rows(formatter, &self.columns, &answer.rows, self.headers()),
             Kind::Grid(columns) => {
                 let mut columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
