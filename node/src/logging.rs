@@ -158,6 +158,13 @@ pub fn set_level(level: LogLevel) -> Result<(), String> {
     SET_LEVEL.get().ok_or_else(|| "logging was not started".to_owned())?(level)
 }
 
+/// Whether any output takes the node's general warnings.
+pub fn shows_warnings(log: &Log) -> bool {
+    [&log.console, &log.file]
+        .iter()
+        .any(|output| output.enabled && filter(log, output).would_enable("warren", &Level::WARN))
+}
+
 /// Warren's own lines at the configured level; those of libraries only from warning on, unless debugging.
 fn filter(log: &Log, output: &LogOutput) -> Targets {
     let libraries = match output.level {

@@ -215,9 +215,7 @@ impl Server {
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
         let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
             .map_err(|error| Refused::new(exit_of(&error), format!("failed to open the log file: {error}")))?;
-        for warning in &configuration.warnings {
-            tracing::warn!(origin = %warning.origin, "{}", warning.text);
-        }
+        report_ignored(&configuration);
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
             // On standard error, where no log level hides it.
             complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
@@ -554,6 +552,20 @@ impl Server {
 
 fn peer(seed: &config::settings::Seed) -> Peer {
     Peer { name: seed.node.to_string(), address: address(seed.node.host(), seed.port) }
+}
+
+/// Reports the settings without effect, on standard error if the log would hide them.
+fn report_ignored(configuration: &Configuration) {
+    for problem in &configuration.misspelt {
+        complain!("Configuration error: {problem}");
+    }
+    for warning in &configuration.warnings {
+        if logging::shows_warnings(&configuration.settings.log) {
+            tracing::warn!(origin = %warning.origin, "{}", warning.text);
+        } else {
+            complain!("Warning: {warning}");
+        }
+    }
 }
 
 /// A limit as a number of things in memory.

@@ -504,7 +504,7 @@ fn check_config(call: &Call) -> Exit {
         Ok(configuration) => configuration,
         Err(exit) => return exit,
     };
-    for warning in &configuration.warnings {
+    for warning in configuration.misspelt.iter().chain(&configuration.warnings) {
         complain!("Warning: {warning}");
     }
     let files: Vec<String> = configuration.files.iter().map(|file| file.display().to_string()).collect();

@@ -28,6 +28,8 @@ pub struct Draft {
     pub tls: TlsDraft,
     /// Set by a key to warn that its line has no effect, and why.
     pub no_effect: Option<&'static str>,
+    /// Ignored keys that resemble a known one.
+    pub misspelt: Vec<super::Problem>,
     /// Seeds by their key.
     pub seeds: Vec<(String, Seed)>,
     /// How nodes are found.

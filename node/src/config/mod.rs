@@ -19,6 +19,7 @@ mod passwords;
 mod pattern;
 pub mod plugins;
 pub mod problem;
+mod protective;
 pub mod settings;
 mod syntax;
 pub mod tls;
@@ -69,6 +70,8 @@ pub struct Configuration {
     pub settings: Settings,
     /// What has no effect; to be logged once.
     pub warnings: Vec<Problem>,
+    /// Ignored keys that resemble a known one; errors that do not stop the boot.
+    pub misspelt: Vec<Problem>,
 }
 
 /// Reads files and environment. On failure, every problem that was found.
@@ -90,6 +93,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         peer_port_given |= name == "peer.port" || name == "distribution.listener.port_range.min";
     }
     let kubernetes = (draft.discovery == discovery::Backend::Kubernetes).then(|| draft.kubernetes.clone());
+    let misspelt = std::mem::take(&mut draft.misspelt);
     let ports_in_files = draft.listeners.is_set();
     let tls = std::mem::take(&mut draft.tls);
     let mut settings = finish(draft, &mut problems, &mut warnings);
@@ -117,6 +121,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
             plugin_source,
             settings,
             warnings,
+            misspelt,
         }),
         _ => Err(problems),
     }
@@ -156,6 +161,13 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
         if let Err(why) = check(&assignment.value) {
             problems.push(wrong(why));
         }
+        match protective::judge(assignment) {
+            protective::Ignored::Harmless => {}
+            protective::Ignored::Misspelt(text) => {
+                return draft.misspelt.push(Problem::new(assignment.origin.clone(), text));
+            }
+            protective::Ignored::Refused(text) => return problems.push(Problem::new(assignment.origin.clone(), text)),
+        }
         let text = match why {
             inert::Why::NotYet => "is not supported by this version and has no effect",
             inert::Why::NoMeaning => "tunes something that Warren does not have and has no effect",
@@ -163,7 +175,7 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
         warn_once(warnings, assignment, text);
         return;
     }
-    problems.push(Problem::new(assignment.origin.clone(), unknown(&name)));
+    problems.push(Problem::new(assignment.origin.clone(), unknown(assignment)));
 }
 
 fn warn_once(warnings: &mut Vec<Problem>, assignment: &syntax::Assignment, text: &str) {
@@ -173,7 +185,8 @@ fn warn_once(warnings: &mut Vec<Problem>, assignment: &syntax::Assignment, text:
     }
 }
 
-fn unknown(name: &str) -> String {
+fn unknown(assignment: &syntax::Assignment) -> String {
+    let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
     let known = keys::KEYS.iter().map(|(key, _)| *key).chain(inert::INERT.iter().map(|(key, ..)| *key));
     let near = known
@@ -181,8 +194,9 @@ fn unknown(name: &str) -> String {
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
         .filter(|(likeness, _)| *likeness > 0.8)
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    match near {
-        Some((_, key)) => format!("unknown key `{name}`; did you mean `{key}`?"),
+    let exact = protective::nearest(keys::KEYS.iter().map(|(key, _)| *key), &assignment.key);
+    match exact.or(near.map(|(_, key)| key.to_owned())) {
+        Some(key) => format!("unknown key `{name}`; did you mean `{key}`?"),
         None => format!("unknown key `{name}`"),
     }
 }
@@ -291,5 +305,7 @@ fn own_seed(
     }
 }
 
+#[cfg(test)]
+mod file_tests;
 #[cfg(test)]
 mod tests;

@@ -9,14 +9,14 @@ use super::*;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy};
 
-fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
+pub(super) fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("w.conf");
     std::fs::write(&file, text).unwrap();
     load_file(&file, variables)
 }
 
-fn load_file(file: &Path, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
+pub(super) fn load_file(file: &Path, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
     let read = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
     let overrides = Overrides {
         config: Some(file.to_owned()),
@@ -145,8 +145,6 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
         quorum_queue.compute_checksums = true
         quorum_queue.segment_max_entries = 4096
         quorum_queue.wal_max_size_bytes = 536870912
-        runtime_parameters.global.max_value_size = 64KB
-        runtime_parameters.limits.shovel = 1
         sole_connection.tick_interval = 5000
         ssl_allow_poodle_attack = false
         stomp.listeners.tcp.1 = 127.0.0.1:61613
@@ -281,7 +279,7 @@ fn what_new_virtual_hosts_get_is_put_together_from_its_lines() {
 
 #[test]
 fn later_values_win() {
-    let found = load_text("heartbeat = 10\nheartbeat = 20\nlisteners.tcp = none\nlisteners.tcp.1 = 5\n", &[]).unwrap();
+    let found = load_text("heartbeat = 10\nheartbeat = 20\nlisteners.tcp.1 = 4\nlisteners.tcp.1 = 5\n", &[]).unwrap();
     assert_eq!(found.settings.amqp091.heartbeat, Duration::from_secs(20));
     assert_eq!(found.settings.listeners.amqp().len(), 1);
     let found = load_text("listeners.tcp.1 = 5\nlisteners.tcp = none\n", &[]).unwrap();

@@ -1,0 +1,117 @@
+//! Files as operators have them.
+
+use tempfile::TempDir;
+use warren_broker::plugins::Plugin;
+
+use super::tests::{load_file, load_text};
+use super::*;
+
+fn tree(files: &[(&str, &[u8])]) -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for (name, content) in files {
+        let path = root.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
+    }
+    root
+}
+
+/// Loads the first of the files.
+fn load_tree(files: &[(&str, &[u8])]) -> Result<Configuration, Vec<String>> {
+    load_file(&tree(files).path().join(files[0].0), &[])
+}
+
+#[test]
+fn the_directory_of_rabbitmq_is_read_until_warren_has_its_own_file() {
+    let etc = tree(&[
+        ("rabbitmq/rabbitmq.conf", b"k = 1"),
+        ("rabbitmq/conf.d/a.conf", b"k = 2"),
+        ("warren/conf.d/a.conf", b"k = 3"),
+    ]);
+    let load = || {
+        let mut problems = Vec::new();
+        let files = Files::load(etc.path(), &Overrides::default(), &Environment::new(&|_| None), &mut problems);
+        (files.assignments.into_iter().map(|assignment| assignment.value).collect::<String>(), problems.len())
+    };
+    assert_eq!(load(), ("123".to_owned(), 0));
+    std::fs::write(etc.path().join("warren/warren.conf"), "k = 0").unwrap();
+    assert_eq!(load(), ("03".to_owned(), 0));
+    std::os::unix::fs::symlink("unmounted", etc.path().join("warren/conf.d/secret.conf")).unwrap();
+    assert_eq!(load().1, 1, "a dangling link is not skipped");
+}
+
+#[test]
+fn included_files_are_read_in_place() {
+    let found = load_tree(&[
+        ("w.conf", b"default_user = early\ninclude more/*.conf # note\ndefault_vhost = $(default_user)-1"),
+        ("more/a.conf", b"default_user = shop\ndefault_vhost = early\ndefault_pass = $(< secret)"),
+        ("more/secret", b"a#'b\n"),
+    ]);
+    let defaults = found.unwrap().settings.defaults;
+    assert_eq!([defaults.user, defaults.vhost, defaults.pass], ["shop", "shop-1", "a#'b"]);
+    assert!(load_text("include *.conf", &[]).unwrap_err()[0].contains("includes itself"));
+    assert!(load_text("include missing.conf", &[]).unwrap_err()[0].contains("missing.conf"));
+}
+
+#[test]
+fn encodings_and_line_ends_do_not_change_a_value() {
+    for (mark, end) in [("", "\r"), ("\u{feff}", "\r\n")] {
+        let text = format!("{mark}# note{end}default_pass = größe{end}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        for content in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(load_tree(&[("w.conf", &content)]).unwrap().settings.defaults.pass, "größe");
+        }
+    }
+    let latin1 = load_tree(&[("w.conf", b"# gr\xf6\xdfe\ndefault_pass = gr\xf6\xdfe\nno value")]).unwrap_err();
+    assert!(latin1[0].ends_with("w.conf:2: is not UTF-8 text") && latin1[1].contains("w.conf:3:"), "{latin1:?}");
+}
+
+#[test]
+fn files_that_are_not_interpreted_must_not_protect_anything() {
+    for (variable, text, starts) in [
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[].", true),
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [\n% {a, 1}\n]}, {kernel, []}].", true),
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [{tcp_listeners, []}]}].", false),
+        ("RABBITMQ_CONF_ENV_FILE", "#NODE_IP_ADDRESS=127.0.0.1\nSERVER_ERL_ARGS=x", true),
+        ("RABBITMQ_CONF_ENV_FILE", "export RABBITMQ_NODE_IP_ADDRESS=127.0.0.1", false),
+    ] {
+        let root = tree(&[("file", text.as_bytes())]);
+        assert_eq!(load_text("", &[(variable, root.path().join("file").to_str().unwrap())]).is_ok(), starts, "{text}");
+    }
+}
+
+#[test]
+fn a_protection_that_would_be_ignored_stops_the_boot() {
+    for (line, named) in [
+        ("management.load_definition = d.json", "load_definitions`"),
+        ("classic_queue.fsynk = true", "`classic_queue.fsync`"),
+        ("mqtt.allow_anonymus = false", "allow_anonymous`"),
+        ("prometheus.authentication.enable = true", "authentication.enabled`"),
+        ("exchange_types.local_random.enabled = false", "cannot enforce"),
+        ("credential_validator.validation_backend = own_module", "own_module"),
+    ] {
+        let problems = load_text(line, &[]).map(drop).expect_err(line);
+        assert!(problems[0].contains(named), "{problems:?}");
+    }
+    let found = load_text("exchange_types.local_random.enabled = true\nlog.console.levle = info", &[]).unwrap();
+    assert!(found.misspelt[0].text.contains("`log.console.level`"));
+}
+
+#[test]
+fn a_list_of_plugins_replaces_the_defaults() {
+    let list = b"% note\r\n[rabbitmq_web_mqtt,\r\n 'rabbitmq_top'].\r\n";
+    let found = load_tree(&[("w.conf", b""), ("enabled_plugins", list)]).unwrap();
+    assert_eq!(found.settings.plugins.names(), ["rabbitmq_mqtt", "rabbitmq_web_mqtt"]);
+    assert!(found.warnings[0].text.contains("rabbitmq_top"));
+    assert!(load_tree(&[("w.conf", b""), ("enabled_plugins", b"[rabbitmq_mqtt rabbitmq_stream].")]).is_err());
+    let has_mqtt = |text, variables| load_text(text, variables).unwrap().settings.plugins.is_enabled(Plugin::Mqtt);
+    assert!(!has_mqtt("", &[]) && has_mqtt("mqtt.vhost = /", &[]));
+    assert!(!has_mqtt("mqtt.vhost = /", &[("RABBITMQ_ENABLED_PLUGINS", "")]));
+}
+
+#[test]
+fn a_pod_that_could_find_no_peer_does_not_start() {
+    let backend = "cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s";
+    assert!(load_text(backend, &[]).unwrap().warnings[0].text.contains("seed_node"));
+    assert!(load_text(backend, &[("KUBERNETES_SERVICE_HOST", "127.0.0.1")]).is_err());
+}
