@@ -40,8 +40,8 @@ pub struct ClientListeners {
     services: Vec<Service>,
     plugins: tokio::sync::watch::Receiver<Plugins>,
     open: Mutex<Vec<(Listening, JoinHandle<()>)>>,
-    /// One change at a time.
-    turn: tokio::sync::Mutex<()>,
+    /// Whether clients are served. Held during a change.
+    turn: tokio::sync::Mutex<bool>,
 }
 
 impl ClientListeners {
@@ -91,9 +91,11 @@ impl ClientListeners {
 
     /// Opens them unless they are. All are bound before the first one serves.
     pub async fn open(&self) -> Result<(), ListenError> {
-        let _turn = self.turn.lock().await;
+        let mut serving = self.turn.lock().await;
         let plugins = *self.plugins.borrow();
-        self.open_missing(plugins)
+        self.open_missing(plugins)?;
+        *serving = true;
+        Ok(())
     }
 
     /// Opens the listeners of the core and of `plugins` that are not open.
@@ -122,13 +124,30 @@ impl ClientListeners {
 
     /// Closes them: nobody can connect once this returns. Connections stay.
     pub async fn close(&self) {
-        let _turn = self.turn.lock().await;
+        let mut serving = self.turn.lock().await;
+        *serving = false;
         let open = std::mem::take(&mut *self.open.lock());
         for (_, task) in open {
             task.abort();
             // The socket is closed with its task.
             let _ = task.await;
         }
+    }
+
+    /// Changes the enabled plugins, unless a listener cannot be opened. Suspended listeners stay closed.
+    pub async fn set_plugins(&self, broker: &Broker, plugins: Plugins) -> Result<(), ListenError> {
+        let serving = self.turn.lock().await;
+        if *serving {
+            self.open_missing(plugins)?;
+        }
+        broker.set_plugins(plugins);
+        let disabled: Vec<_> =
+            self.open.lock().extract_if(.., |(open, _)| !is_enabled(open.protocol, plugins)).collect();
+        for (_, task) in disabled {
+            task.abort();
+            let _ = task.await;
+        }
+        Ok(())
     }
 
     /// Those that are open.

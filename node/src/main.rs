@@ -64,6 +64,9 @@ enum Command {
     /// Inspects and checks a running node
     #[command(disable_help_flag = true)]
     Diagnostics(Words),
+    /// Enables and disables built-in features
+    #[command(disable_help_flag = true)]
+    Plugins(Words),
     /// Operates quorum queues
     #[command(disable_help_flag = true)]
     Queues(Words),
@@ -129,6 +132,7 @@ fn run() -> Exit {
             Command::Migrate(command) => cli::migrate::run(&command),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
+            Command::Plugins(Words { words }) => cli::run(Tool::Plugins, words),
             Command::Queues(Words { words }) => cli::run(Tool::Queues, words),
             Command::Upgrade(Words { words }) => cli::run(Tool::Upgrade, words),
         },

@@ -39,6 +39,8 @@ pub async fn run(state: &NodeState, command: &str, request: &Request, progress: 
         "check_certificate_expiration" => checks::certificate_expiration(state, request),
         "check_port_listener" => checks::port_listener(state, request),
         "check_protocol_listener" => checks::protocol_listener(state, request),
+        "plugin_status" => super::plugins::status(state),
+        "reload_plugins" => super::plugins::reload(state).await,
         "set_log_level" => host::set_log_level(request),
         "log_location" => host::log_location(state, request),
         "log_tail" => log::tail(state, request).await,

@@ -11,6 +11,7 @@ mod host;
 mod log;
 mod metadata;
 mod node;
+mod plugins;
 mod policies;
 mod queues;
 mod response;

@@ -78,6 +78,10 @@ pub struct Arguments {
 const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("online", None, false),
     ("offline", None, false),
+    ("enabled", Some('E'), false),
+    ("implicitly-enabled", None, false),
+    ("minimal", Some('m'), false),
+    ("verbose", Some('v'), false),
     ("local", None, false),
     ("if-empty", Some('e'), false),
     ("if-unused", Some('u'), false),

@@ -14,6 +14,7 @@ mod format;
 mod limits;
 pub mod migrate;
 mod own;
+mod plugins;
 #[cfg(test)]
 mod reference;
 mod report;
@@ -75,6 +76,10 @@ struct Call {
 
 /// Runs a tool with the words after its name.
 pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
+    // Other tools have `-e` for `--if-empty`.
+    let expand =
+        |word: String| if tool == Tool::Plugins && word == "-e" { "--implicitly-enabled".into() } else { word };
+    let words = words.into_iter().map(expand);
     let arguments = match arguments::parse(words) {
         Ok(arguments) => arguments,
         Err(Wrong(why)) => return usage::wrong(None, &why),

@@ -54,6 +54,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::ExportDefinitions => definitions::export(call).await,
         Own::ImportDefinitions => definitions::import(call).await,
         Own::ListLimits => limits::list(call).await,
+        Own::Plugins => super::plugins::run(call).await,
         Own::Report => report::report(call).await,
         Own::CheckPortConnectivity => connectivity::check(call).await,
         Own::Secret(secret) => secrets::run(call, secret),

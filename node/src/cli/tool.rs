@@ -7,6 +7,8 @@ pub enum Tool {
     Ctl,
     /// Health checks and inspection.
     Diagnostics,
+    /// Built-in features under the names of plugins.
+    Plugins,
     /// Quorum queues.
     Queues,
     /// Maintenance, and upgrades one node after the other.
@@ -19,6 +21,7 @@ impl Tool {
         match word {
             "ctl" => Some(Tool::Ctl),
             "diagnostics" => Some(Tool::Diagnostics),
+            "plugins" => Some(Tool::Plugins),
             "queues" => Some(Tool::Queues),
             "upgrade" => Some(Tool::Upgrade),
             _ => None,
@@ -30,6 +33,7 @@ impl Tool {
         match name {
             "rabbitmqctl" => Some(Tool::Ctl),
             "rabbitmq-diagnostics" => Some(Tool::Diagnostics),
+            "rabbitmq-plugins" => Some(Tool::Plugins),
             "rabbitmq-queues" => Some(Tool::Queues),
             "rabbitmq-upgrade" => Some(Tool::Upgrade),
             _ => None,

@@ -25,8 +25,11 @@ pub fn synopsis(command: &Command) -> String {
 
 /// The help of a command.
 pub fn command(command: &Command) -> String {
-    let mut line =
-        format!("Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}", synopsis(command));
+    let tool = if command.tools == [Tool::Plugins] { "plugins" } else { "ctl" };
+    let mut line = format!(
+        "Usage: warren {tool} [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}",
+        synopsis(command)
+    );
     if let Kind::Listing { columns, .. } = command.kind {
         line.push_str(" [--no-table-headers] [<column> ...]\n\nColumns: ");
         line.push_str(&columns.join(", "));
@@ -37,7 +40,7 @@ pub fn command(command: &Command) -> String {
 /// The commands of a tool.
 fn overview(tool: Tool) -> String {
     let mut text = String::from(
-        "Usage: warren ctl|diagnostics|queues|upgrade [--node <node>] [options] <command> [<arguments>]\n",
+        "Usage: warren ctl|diagnostics|plugins|queues|upgrade [--node <node>] [options] <command> [<arguments>]\n",
     );
     for (title, group) in GROUPS {
         let mut listed = group.iter().filter(|command| command.is_listed(tool)).peekable();

@@ -24,6 +24,19 @@ const PREFIXES: [(&str, Plugin); 8] = [
     ("event_exchange", Plugin::EventExchange),
 ];
 
+/// The plugins of a node, running or not.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct PluginStatus {
+    /// The `enabled_plugins` file.
+    pub file: PathBuf,
+    /// The variable that is read instead of it.
+    pub overridden_by: Option<String>,
+    /// The names in the list, or why it is unreadable.
+    pub explicit: Result<BTreeSet<String>, String>,
+    /// The plugins in effect, if the node runs.
+    pub running: Option<BTreeSet<String>>,
+}
+
 /// Where a node's list of plugins comes from.
 #[derive(Clone, Debug)]
 pub struct PluginSource {
@@ -50,6 +63,23 @@ impl PluginSource {
             file: std::path::absolute(&file).unwrap_or(file),
             variable: environment.given("ENABLED_PLUGINS"),
             configured: PREFIXES.iter().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| *plugin).collect(),
+        }
+    }
+
+    /// The source for a node that would start in this environment. The rest of the configuration may be incomplete,
+    /// as it is while an image is built.
+    pub fn offline(environment: &Environment<'_>) -> Self {
+        let files = super::Files::load(Path::new("/etc"), &Default::default(), environment, &mut Vec::new());
+        PluginSource::new(&files.directories, environment, &files.assignments)
+    }
+
+    /// What `warren plugins` works from.
+    pub fn status(&self, running: Option<Plugins>) -> PluginStatus {
+        PluginStatus {
+            file: self.file.clone(),
+            overridden_by: self.variable.as_ref().map(|(_, origin)| origin.to_string()),
+            explicit: self.read().map_err(|problem| problem.to_string()),
+            running: running.map(|plugins| plugins.names().into_iter().map(str::to_owned).collect()),
         }
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod health;
 mod node;
 mod offline;
+mod plugins;
 mod policies;
 mod replicas;
 mod topology;
@@ -95,6 +96,8 @@ pub enum Own {
     Autocomplete,
     /// Values of configuration files, encrypted and decrypted.
     Secret(Secret),
+    /// Reads or changes the enabled plugins.
+    Plugins,
     /// Usage.
     Help,
 }
@@ -178,7 +181,7 @@ impl Command {
 
     /// Whether a tool has it.
     pub fn belongs_to(&self, tool: Tool) -> bool {
-        tool == Tool::Ctl
+        tool == Tool::Ctl && self.tools != [Tool::Plugins]
             || self.tools.contains(&tool)
             || matches!(self.kind, Kind::Own(Own::Help | Own::Autocomplete | Own::Version))
     }
@@ -200,6 +203,7 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("Queues, exchanges and bindings", topology::COMMANDS),
     ("Clients", clients::COMMANDS),
     ("Quorum queue replicas", replicas::COMMANDS),
+    ("Plugins", plugins::COMMANDS),
     ("Commands that need no node", offline::COMMANDS),
     ("RabbitMQ commands that do nothing or are refused", unsupported::COMMANDS),
 ];

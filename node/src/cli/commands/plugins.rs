@@ -1,0 +1,25 @@
+//! `warren plugins`.
+
+use super::{Command, Kind, Own, Tool, command};
+
+const fn plugins(name: &'static str, parameters: &'static [&'static str]) -> Command {
+    command(name, parameters, "", Kind::Own(Own::Plugins))
+        .of(&[Tool::Plugins])
+        .options(&["online", "offline"])
+        .within(60)
+}
+
+pub const COMMANDS: &[Command] = &[
+    plugins("list", &["pattern?"])
+        .options(&["enabled", "implicitly-enabled", "minimal", "verbose"])
+        .about("Lists plugins and their state"),
+    plugins("enable", &["plugin*"])
+        .options(&["online", "offline", "all"])
+        .about("Enables plugins and their dependencies"),
+    plugins("disable", &["plugin*"])
+        .options(&["online", "offline", "all"])
+        .about("Disables plugins and those that depend on them"),
+    plugins("set", &["plugin*"]).about("Enables these plugins and disables the rest"),
+    plugins("is_enabled", &["plugin*"]).about("Fails unless all these plugins are enabled"),
+    plugins("directories", &[]).about("Shows the path of the `enabled_plugins` file"),
+];
