@@ -35,6 +35,8 @@ pub async fn run(state: &NodeState, command: &str, request: &Request, progress: 
         "status" => node::status(state).await,
         "server_version" => text(identity::CLIENT_VERSION),
         "environment" => environment::environment(state),
+        "certificates" => super::tls::certificates(state),
+        "tls_versions" => super::tls::versions(),
         "check_running" => checks::running(state),
         "check_certificate_expiration" => checks::certificate_expiration(state, request),
         "check_port_listener" => checks::port_listener(state, request),

@@ -16,6 +16,7 @@ mod policies;
 mod queues;
 mod response;
 pub mod state;
+mod tls;
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;

@@ -65,6 +65,12 @@ impl TlsAcceptor {
         own.is_some_and(|own| (own.not_before()..=own.not_after()).contains(&time))
     }
 
+    /// The versions that any listener can offer, newest first, as the configuration names them.
+    pub fn supported_versions() -> Vec<String> {
+        let names = rustls::DEFAULT_VERSIONS.iter().filter_map(|supported| supported.version.as_str());
+        names.map(|name| name.to_lowercase().replace('_', ".")).collect()
+    }
+
     /// The certificates in use from `certfile`, the listener's own first.
     pub fn certfile(&self) -> Option<CertificateFile> {
         self.0.load().material.certfile.clone()

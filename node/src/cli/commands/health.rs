@@ -57,6 +57,22 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Fails if this node has an alarm"),
     command(
+        "certificates",
+        &[],
+        "Certificates of node {node} ...",
+        Kind::Listing {
+            columns: &["protocol", "interface", "port", "file", "subject", "issuer", "serial_number", "expires_on"],
+            default: &["protocol", "port", "file", "subject", "expires_on"],
+        },
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists the certificates that the listeners have loaded"),
+    command("tls_versions", &[], "Listing all TLS versions supported by the runtime...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Lists the TLS versions that a listener can offer"),
+    command(
         "check_certificate_expiration",
         &[],
         "Checking certificate expiration on node {node} ...",

@@ -1,0 +1,37 @@
+//! Commands that show the node's TLS setup.
+
+use serde_json::json;
+use warren_management::Process;
+use warren_management::wire::DOCUMENT;
+use warren_net::TlsAcceptor;
+
+use super::response::{Outcome, rows, value};
+use super::state::NodeState;
+
+/// `certificates`: those that are loaded, which may differ from the files.
+pub fn certificates(state: &NodeState) -> Outcome {
+    let mut found = Vec::new();
+    for listener in state.listeners() {
+        for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
+            found.extend(file.certificates.iter().map(|certificate| {
+                json!({
+                    "protocol": listener.protocol,
+                    "interface": listener.interface,
+                    "port": listener.port,
+                    "file": file.path.display().to_string(),
+                    "subject": certificate.subject(),
+                    "issuer": certificate.issuer(),
+                    "serial_number": certificate.serial_number(),
+                    "expires_on": certificate.expires_on(),
+                })
+            }));
+        }
+    }
+    rows(found)
+}
+
+/// `tls_versions`.
+pub fn versions() -> Outcome {
+    let versions = TlsAcceptor::supported_versions();
+    value(json!({"text": versions.join("\n"), DOCUMENT: {"versions": versions}}))
+}
