@@ -68,7 +68,7 @@ install: release ## install the binary, RabbitMQ's names for it, and completion 
 	install -D -m 644 node/completions/warren.fish $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/warren.fish
 
 run: release ## three nodes on loopback, until Ctrl-C
-	@cluster-tests/local-cluster.sh $(CARGO_TARGET_DIR)/release/warren
+	@$(CARGO_TARGET_DIR)/release/warren local-cluster
 
 QUEUES ?= 20000
 BINDINGS ?= 100000

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Migrates a temporary three-node cluster from the legacy store under load, and prints how long clients waited.
-# It uses the ports of local-cluster.sh, and the same variables change them.
+# It uses the ports of `warren local-cluster`, and the same variables change them.
 set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: migration-demo.sh PATH/TO/warren QUEUES BINDINGS CLIENTS" >&2; exit 64; }
 here=$(cd "$(dirname "$0")" && pwd)
@@ -16,7 +16,7 @@ finish() {
 }
 
 echo "Starting three nodes on the legacy store ..."
-WARREN_RUN_DIR=$run WARREN_RUN_CONFIG='feature_flags.forced_on_init = -khepri_db' "$here/local-cluster.sh" "$1" >"$run/out" &
+WARREN_RUN_DIR=$run WARREN_RUN_CONFIG='feature_flags.forced_on_init = -khepri_db' "$1" local-cluster >"$run/out" &
 cluster=$!
 trap finish EXIT
 until grep -qs Ctrl-C "$run/out"; do

@@ -1,4 +1,4 @@
-//! What a newcomer does first: the script behind `make run`, and the example that it prints.
+//! What a newcomer does first: `warren local-cluster`, and the example that it prints.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -19,9 +19,8 @@ impl Script {
             let texts: Vec<String> = ports.iter().map(u16::to_string).collect();
             texts.join(" ")
         };
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("local-cluster.sh");
-        let mut child = Command::new(script)
-            .arg(warren_binary())
+        let mut child = Command::new(warren_binary())
+            .arg("local-cluster")
             .env("WARREN_RUN_DIR", folder)
             .env("WARREN_RUN_AMQP_PORTS", list(&ports[..3]))
             .env("WARREN_RUN_PEER_PORTS", list(&ports[3..]))
@@ -93,7 +92,7 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
 
         let mut second = Script::start(folder.path(), &ports);
         let status = wait_for("the second start to fail", Duration::from_secs(10), || second.child.try_wait().unwrap());
-        assert_eq!(status.code(), Some(1), "a second cluster on the same ports");
+        assert_eq!(status.code(), Some(69), "a second cluster on the same ports");
 
         let goodbye = script.end();
         assert!(goodbye.contains("Stopped"), "{goodbye}");

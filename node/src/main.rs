@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `warren server`, `rabbitmq-server` | [`server`] |
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; answered by [`admin`] |
+//! | `warren local-cluster` | [`local_cluster`] |
 //! | `warren migrate` | [`warren_migrate`], through [`cli::migrate`] |
 //! | `warren perf` | [`warren_perf`] |
 
@@ -21,6 +22,7 @@ mod encoding;
 mod exit;
 mod first_boot;
 mod listeners;
+mod local_cluster;
 mod log_rotation;
 mod logging;
 mod memory;
@@ -52,6 +54,8 @@ struct Warren {
 enum Command {
     /// Runs a node in the foreground
     Server(server::Options),
+    /// Runs a cluster on this machine until Ctrl-C
+    LocalCluster(local_cluster::Options),
     /// Generates load on any broker
     #[command(subcommand)]
     Perf(Perf),
@@ -124,6 +128,7 @@ fn run() -> Exit {
     }
     match Warren::try_parse_from(arguments) {
         Ok(warren) => match warren.command {
+            Command::LocalCluster(options) => local_cluster::run(options),
             Command::Server(options) => server::run(options),
             Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(Protocol::Amqp091, options)),
             Command::Perf(Perf::Amqp10(options)) => print_report(warren_perf::run(Protocol::Amqp10, options)),

@@ -1,0 +1,51 @@
+//! What a newcomer reads once the cluster is up.
+
+use std::path::Path;
+
+use comfy_table::Table;
+
+use super::{Layout, Node};
+
+/// Prints the addresses and what to try.
+pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
+    let Some(first) = nodes.first() else { return };
+    let mut table = Table::new();
+    table.load_style(comfy_table::presets::NOTHING);
+    table.set_header(["node", "AMQP 0-9-1 and 1.0", "web UI and HTTP API", "Prometheus", "MQTT", "streams"]);
+    for Layout { name, amqp, http, metrics, mqtt, stream, .. } in nodes.iter().map(|node| &node.layout) {
+        table.add_row([
+            format!("{name}@localhost"),
+            format!("amqp://127.0.0.1:{amqp}"),
+            format!("http://127.0.0.1:{http}"),
+            format!(":{metrics}/metrics"),
+            format!(":{mqtt}"),
+            format!(":{stream}"),
+        ]);
+    }
+    let (port, data, program) = (first.layout.amqp, quoted(&directory.join("data")), quoted(program));
+    say!(
+        "
+Warren is running. Clients connect to any node, as user guest with password guest:
+
+{table}
+
+Try it from Python (pip install pika):
+
+    import pika
+    channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {port})).channel()
+    channel.queue_declare('hello', durable=True, arguments={{'x-queue-type': 'quorum'}}); \
+    channel.confirm_delivery(); channel.basic_publish('', 'hello', 'Hello, Warren!')
+    print(next(channel.consume('hello', auto_ack=True))[2])
+
+Look at it:      WARREN_DATA_DIR={data} {program} ctl -n w1@localhost cluster_status"
+    );
+    if let [_, second, _, ..] = nodes {
+        say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.process.id());
+    }
+    say!("Logs and data:   {}\nStop:            Ctrl-C\n", directory.display());
+}
+
+/// A path as one word for a shell.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
+}

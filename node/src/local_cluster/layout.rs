@@ -1,0 +1,84 @@
+//! The names, ports and configuration of a local cluster's nodes.
+
+use std::net::{Ipv4Addr, TcpListener};
+
+use super::Error;
+use crate::config::environment;
+use crate::config::settings::{AMQP_PORT, PEER_PORT};
+
+/// One node's name and ports, all on 127.0.0.1.
+pub struct Layout {
+    /// The part of its name before `@localhost`.
+    pub name: String,
+    pub amqp: u16,
+    pub peer: u16,
+    pub http: u16,
+    pub metrics: u16,
+    pub mqtt: u16,
+    pub stream: u16,
+}
+
+impl Layout {
+    /// Lays out `count` nodes. AMQP and peer ports must be free; for the other protocols, any free port will do.
+    pub fn choose(count: u16) -> Result<Vec<Layout>, Error> {
+        let amqp = ports("WARREN_RUN_AMQP_PORTS", count, AMQP_PORT, 1)?;
+        let peer = ports("WARREN_RUN_PEER_PORTS", count, PEER_PORT, 10)?;
+        // Held until all are chosen, so that none is chosen twice.
+        let mut held = Vec::new();
+        let mut reserve = |port: u16| {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| Error::Port(port, error))?;
+            let port = listener.local_addr()?.port();
+            held.push(listener);
+            Ok::<_, Error>(port)
+        };
+        amqp.iter().chain(&peer).try_for_each(|port| reserve(*port).map(drop))?;
+        // A cluster that avoids another broker's AMQP port leaves it its other ports too.
+        let is_default = amqp.contains(&AMQP_PORT);
+        let mut prefer = |port: u16| reserve(if is_default { port } else { 0 }).or_else(|_| reserve(0));
+        let mut nodes = Vec::new();
+        for (index, (amqp, peer)) in (0..).zip(amqp.into_iter().zip(peer)) {
+            nodes.push(Layout {
+                name: format!("w{}", index + 1),
+                amqp,
+                peer,
+                http: prefer(15672 + index)?,
+                metrics: prefer(15692 + index)?,
+                mqtt: prefer(1883 + index)?,
+                stream: prefer(5552 + index)?,
+            });
+        }
+        Ok(nodes)
+    }
+
+    /// The node's configuration file.
+    pub fn configuration(&self, cluster: &[Layout]) -> String {
+        let Layout { amqp, peer, http, metrics, mqtt, stream, .. } = self;
+        let mut text = format!(
+            "# Rewritten by each start of `warren local-cluster`. WARREN_RUN_CONFIG adds lines.
+listeners.tcp.1 = 127.0.0.1:{amqp}
+peer.ip = 127.0.0.1
+peer.port = {peer}
+management.tcp.ip = 127.0.0.1
+management.tcp.port = {http}
+prometheus.tcp.ip = 127.0.0.1
+prometheus.tcp.port = {metrics}
+mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
+stream.listeners.tcp.1 = 127.0.0.1:{stream}
+stream.advertised_host = 127.0.0.1
+"
+        );
+        for Layout { name, peer, .. } in cluster {
+            text += &format!("cluster_formation.classic_config.nodes.{name} = {name}@localhost:{peer}\n");
+        }
+        text + &environment::process("WARREN_RUN_CONFIG").unwrap_or_default() + "\n"
+    }
+}
+
+fn ports(variable: &'static str, count: u16, first: u16, step: u16) -> Result<Vec<u16>, Error> {
+    let Some(list) = environment::process(variable).filter(|list| !list.is_empty()) else {
+        return Ok((0..count).map(|index| first + index * step).collect());
+    };
+    let words = list.split([' ', ',']).filter(|word| !word.is_empty()).take(count.into());
+    let ports: Vec<u16> = words.filter_map(|word| word.parse().ok()).filter(|port| *port != 0).collect();
+    if ports.len() == usize::from(count) { Ok(ports) } else { Err(Error::PortList(variable, count)) }
+}
