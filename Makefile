@@ -14,12 +14,11 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install run migration-demo check test test-full lint bench jepsen jepsen-full
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint bench jepsen jepsen-full
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
 DESTDIR ?=
-TOOLS := rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade rabbitmq-server
 
 # Seed of the Jepsen runs, and how many are made at a time.
 JEPSEN_SEED ?= 1
@@ -60,12 +59,11 @@ release: setup-build ## build the warren binary, optimised
 	$(CARGO) build --locked --release -p warren
 
 install: release ## install the binary, RabbitMQ's names for it, and completion for shells (PREFIX, DESTDIR)
-	install -D -m 755 $(CARGO_TARGET_DIR)/release/warren $(DESTDIR)$(PREFIX)/bin/warren
-	for tool in $(TOOLS); do ln -sfn warren $(DESTDIR)$(PREFIX)/bin/$$tool; done
-	for tool in warren $(filter-out rabbitmq-server,$(TOOLS)); do \
-	  install -D -m 644 node/completions/warren.bash $(DESTDIR)$(PREFIX)/share/bash-completion/completions/$$tool; done
-	install -D -m 644 node/completions/_warren $(DESTDIR)$(PREFIX)/share/zsh/site-functions/_warren
-	install -D -m 644 node/completions/warren.fish $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/warren.fish
+	node/packaging/install.sh $(CARGO_TARGET_DIR)/release/warren "$(DESTDIR)$(PREFIX)"
+
+dist: release ## a tarball and a Debian package with the stripped binary, in dist/
+	@cluster-tests/setup.sh dist
+	@node/packaging/dist.sh $(CARGO_TARGET_DIR)/release/warren dist
 
 run: release ## three nodes on loopback, until Ctrl-C
 	@$(CARGO_TARGET_DIR)/release/warren local-cluster

@@ -4,6 +4,7 @@
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh browser   Chromium, in which the web UI is tested
+#   setup.sh dist      dpkg-dev, on systems that have dpkg
 #   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 set -euo pipefail
@@ -54,6 +55,8 @@ missing_for() {
       have make || echo make
       has_libclang || echo libclang-dev
       have cargo || missing_for venv ;;
+    dist)
+      ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev ;;
     venv)
       have python3 || echo python3
       python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || echo python3-venv ;;
@@ -141,13 +144,13 @@ lint() {
   CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,8p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,9p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
     build | clients | lint | linters) "$part" ;;
-    browser | jepsen) ;; # packages alone
+    browser | dist | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac
 done
