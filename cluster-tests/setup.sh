@@ -12,7 +12,6 @@ here=$(cd "$(dirname "$0")" && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
 deny_version=0.20.2
-rustup_version=1.29.0.1
 # where rustup puts Rust; behind everything else, so that another one is preferred
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 
@@ -54,7 +53,7 @@ missing_for() {
       have c++ || echo g++
       have make || echo make
       has_libclang || echo libclang-dev
-      have cargo || missing_for venv ;;
+      have cargo || have rustup || have curl || echo curl ca-certificates ;;
     dist)
       ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev ;;
     venv)
@@ -92,14 +91,13 @@ stamp() { cat "${@:2}" | sha256sum >"$1"; }
 build() {
   have cargo && return 0
   say "Rust into ${CARGO_HOME:-$HOME/.cargo} and ${RUSTUP_HOME:-$HOME/.rustup}, with rustup"
-  local venv
-  venv=$(mktemp -d)
-  python3 -m venv "$venv"
-  "$venv/bin/pip" install --quiet --disable-pip-version-check "rustup==$rustup_version"
-  ln -s rustup "$venv/bin/rustup-init" # which it is by that name
-  "$venv/bin/rustup-init" -y -q --no-modify-path --profile minimal --component rustfmt --component clippy \
-    --default-toolchain stable </dev/null >/dev/null 2>"$venv/log" || die "Rust cannot be installed: $(tail -n 3 "$venv/log")"
-  rm -rf "$venv"
+  local options=(--profile minimal --component rustfmt --component clippy)
+  if have rustup; then
+    rustup toolchain install stable "${options[@]}"
+  else
+    curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y -q --no-modify-path "${options[@]}" ||
+      die "Rust cannot be installed: get it from rustup.rs or your distribution, and run this again"
+  fi
   have cargo || die "rustup installed no cargo"
 }
 
