@@ -13,6 +13,7 @@ mod clients;
 mod command_line;
 mod damage;
 mod definitions;
+mod deployment;
 mod disks;
 mod documents;
 mod feature_flags;

@@ -136,6 +136,8 @@ fn certificates_are_reloaded_and_health_checks_follow() {
     assert_exit(&pki.s_client(port, ""), 0, "renewed");
     node.ctl_ok(&["check_port_connectivity"]);
     node.ctl_ok(&["check_protocol_listener", "amqps"]);
+    assert_exit(&node.ctl(&["certificates"]), 0, "CN=renewed");
+    assert_eq!(node.ctl_ok(&["-q", "tls_versions"]), "tlsv1.3\ntlsv1.2\n");
     assert_exit(&node.ctl(&["check_certificate_expiration"]), 0, "within 4 weeks");
     assert_exit(&node.ctl(&["check_certificate_expiration", "--within", "1", "--unit", "years"]), 69, "CN=sub");
 

@@ -1,0 +1,142 @@
+//! What a deployment relies on: protective settings, peer discovery, plugins and packages.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Cluster, Setup, Stop, amqp, runtime, wait_for, warren_binary};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Imports a document as Windows PowerShell saves it.
+fn import(cluster: &Cluster, document: Value) -> Output {
+    let file = cluster.folder().join("definitions.json");
+    let bytes: Vec<u8> = format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&file, bytes).unwrap();
+    cluster[0].ctl(&["import_definitions", file.to_str().unwrap()])
+}
+
+#[track_caller]
+fn expect(output: Output, status: i32, text: &str) {
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.code() == Some(status) && printed.contains(text), "{}: {printed}", output.status);
+}
+
+#[test]
+fn protective_settings_take_effect_at_any_log_level() {
+    let settings = "
+        log.console.level = none
+        log.console.formater = json
+        net_ticktime = 60
+        raft.data_dir = raft
+        credential_validator.min_length = 5
+        credential_validator.regexp = ^[a-z]
+        password_hashing_module = rabbit_password_hashing_sha512
+        queue_types.quorum.enabled = false
+        channel_tx_message_max = 1
+        prevent_startup_if_node_was_reset = true";
+    let mut cluster = Setup::new().line(settings).lay_out(1);
+    let raft = cluster.folder().join("w1/raft/w1@localhost");
+    fs::create_dir_all(&raft).unwrap();
+    fs::set_permissions(&raft, fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.start_all();
+    let node = &cluster[0];
+    assert_eq!(fs::metadata(&raft).unwrap().permissions().mode() & 0o777, 0o750);
+    assert!(node.log().contains("`log.console.formatter`") && node.log().contains("net_ticktime"));
+
+    expect(node.ctl(&["add_user", "shop", "abcd"]), 65, "password length is 5");
+    node.ctl_ok(&["add_user", "shop", "abcde"]);
+    expect(node.ctl(&["change_password", "shop", "12345"]), 65, "credential_validator.regexp");
+    expect(import(&cluster, json!({"users": [{"name": "shop", "password": "abc"}]})), 69, "password length");
+    node.ctl_ok(&["authenticate_user", "shop", "abcde"]);
+    assert_eq!(node.ctl_ok(&["export_definitions", "-"]).matches("hashing_sha512").count(), 2);
+
+    runtime().block_on(async {
+        let connection = amqp::connect(node).await.unwrap();
+        let refused = amqp::declare_quorum(&connection.create_channel().await.unwrap(), "q").await.unwrap_err();
+        assert!(refused.to_string().contains("not enabled"), "{refused}");
+        let channel = connection.create_channel().await.unwrap();
+        channel.tx_select().await.unwrap();
+        for count in [1, 2] {
+            for _ in 0..count {
+                let _ = channel.basic_publish("".into(), "q".into(), Default::default(), b"", Default::default()).await;
+            }
+            assert_eq!(channel.tx_commit().await.is_ok(), count == 1);
+        }
+    });
+
+    cluster[0].stop(Stop::Kill);
+    fs::remove_dir_all(cluster[0].database("")).unwrap();
+    let (status, log) = cluster[0].refused_start(LIMIT);
+    assert!(status == Some(78) && log.contains("lost its data"), "{log}");
+    cluster[0].wipe();
+    cluster[0].set_variable("WARREN_DEFAULT_PASS", "abc");
+    let (status, log) = cluster[0].refused_start(LIMIT);
+    assert!(status == Some(78) && log.contains("default_pass"), "{log}");
+}
+
+#[test]
+fn imports_name_locked_out_users_and_names_stay_text() {
+    let cluster = Setup::new().line("log.file = $(HOME)/logs/broker.log\nlog.file.formatter = json").start(1);
+    let (node, name) = (&cluster[0], "=1+1\x1b[2J\u{9b}");
+    let document = json!({
+        "users": [{"name": "retired", "password_hash": "AAAA"}],
+        "permissions": [{"user": "retired", "vhost": "/", "configure": r"^shop[\w-.]+$", "write": "", "read": ""}],
+        "queues": [{"vhost": "/", "name": name, "durable": true}],
+    });
+    expect(import(&cluster, document), 0, "user 'retired' cannot log in");
+    expect(import(&cluster, json!({"users": [{"name": "typo", "passwd": "x"}]})), 0, "user 'typo' cannot log in");
+    assert_eq!(node.ctl_ok(&["-s", "list_queues", "name", "--formatter", "csv"]), "\"'=1+1\\u001b[2J\\u009b\"\n");
+    assert_eq!(node.ctl_rows(&["list_queues", "name"]).unwrap(), [json!({"name": name})]);
+    node.ctl_ok(&["delete_queue", name]);
+    for log in [node.log(), fs::read_to_string(cluster.folder().join("w1/home/logs/broker.log")).unwrap()] {
+        assert!(log.contains("=1+1") && !log.contains(['\x1b', '\u{9b}']), "{log}");
+    }
+}
+
+#[test]
+fn only_the_kubernetes_seed_forms_the_cluster() {
+    let mut cluster = Setup::new().line("cluster_formation.peer_discovery_backend = k8s").lay_out(3);
+    // Not the node that sorts first.
+    let seed = format!("cluster_formation.k8s.seed_node = w3@localhost:{}\n", cluster[2].peer_address().port());
+    (0..3).for_each(|index| cluster[index].configure(|text| text + &seed));
+    for index in [0, 1] {
+        cluster[index].start();
+        wait_for("a wait for the seed", LIMIT, || cluster[index].log().contains("waiting for the other").then_some(()));
+    }
+    cluster[2].start();
+    cluster.wait_ready();
+    let status = cluster[2].ctl_ok(&["cluster_status"]);
+    assert!(status.contains("w1@localhost") && status.contains("w2@localhost"), "{status}");
+}
+
+#[test]
+fn a_node_with_a_long_name_has_an_admin_socket() {
+    let cluster = Setup::new().lay_out(1);
+    let name = format!("{}@localhost", "n".repeat(150));
+    let warren = |words: &[&str]| {
+        let mut command = cluster[0].command();
+        command.args(words).args(["--node", &name]);
+        command
+    };
+    let log = fs::File::create(cluster[0].log_path()).unwrap();
+    let mut server = warren(&["server", "--config", "warren.conf"]).stdout(log).spawn().unwrap();
+    // Without the secret, only the socket leads to the node.
+    let started = warren(&["ctl", "await_startup", "-t", "60"]).env_remove("WARREN_ERLANG_COOKIE").output();
+    server.kill().unwrap();
+    server.wait().unwrap();
+    expect(started.unwrap(), 0, "");
+}
+
+#[test]
+fn the_installed_names_run_and_the_packaged_configuration_is_valid() {
+    let packaging = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/packaging");
+    let prefix = tempfile::tempdir().unwrap();
+    let installed = Command::new(format!("{packaging}/install.sh")).arg(warren_binary()).arg(prefix.path()).output();
+    expect(installed.unwrap(), 0, "");
+    let run = |name: &str, words: &[&str]| Command::new(prefix.path().join(name)).args(words).output().unwrap();
+    expect(run("bin/rabbitmqctl", &["check_config", &format!("{packaging}/warren.conf")]), 0, "is valid");
+    expect(run("bin/rabbitmq-plugins", &["help"]), 0, "is_enabled");
+}
