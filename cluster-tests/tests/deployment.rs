@@ -35,6 +35,7 @@ fn protective_settings_take_effect_at_any_log_level() {
         credential_validator.regexp = ^[a-z]
         password_hashing_module = rabbit_password_hashing_sha512
         queue_types.quorum.enabled = false
+        runtime_parameters.limits.federation-upstream-set = 1
         channel_tx_message_max = 1
         prevent_startup_if_node_was_reset = true";
     let mut cluster = Setup::new().line(settings).lay_out(1);
@@ -52,6 +53,11 @@ fn protective_settings_take_effect_at_any_log_level() {
     expect(import(&cluster, json!({"users": [{"name": "shop", "password": "abc"}]})), 69, "password length");
     node.ctl_ok(&["authenticate_user", "shop", "abcde"]);
     assert_eq!(node.ctl_ok(&["export_definitions", "-"]).matches("hashing_sha512").count(), 2);
+
+    let set = |name| json!({"parameters": [{"vhost": "/", "component": "federation-upstream-set", "name": name, "value": []}]});
+    (0..2).for_each(|_| expect(import(&cluster, set("first")), 0, ""));
+    expect(import(&cluster, set("second")), 69, "limited to 1");
+    expect(node.ctl(&["set_parameter", "federation-upstream-set", "second", "[]"]), 69, "limited to 1");
 
     runtime().block_on(async {
         let connection = amqp::connect(node).await.unwrap();

@@ -503,6 +503,7 @@ impl Server {
                 queues: count(settings.limits.queues),
                 exchanges: count(settings.limits.exchanges),
             },
+            parameter_limits: settings.limits.parameters.clone(),
             disabled_queue_types: settings.limits.disabled_queue_types.clone(),
             machine_version: MachineVersion(settings.queues.machine_version),
             flags: FlagSettings {

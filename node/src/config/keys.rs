@@ -198,6 +198,10 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("max_connections", max_connections),
     ("connection_max", max_connections),
     ("ranch_connection_max", |d, _, v| set(&mut d.socket_limit, value::limit(v))),
+    ("runtime_parameters.limits.shovel|federation|federation-upstream|federation-upstream-set", |d, key, v| {
+        put(&mut d.settings.limits.parameters, key, value::limit(v)?.unwrap_or(u64::MAX));
+        Ok(())
+    }),
     ("channel_tx_message_max", |d, _, v| set(&mut d.settings.limits.max_transaction_messages, value::limit(v))),
     ("queue_types.classic|quorum|stream.enabled", |d, key, v| {
         toggle(&mut d.settings.limits.disabled_queue_types, key, !value::boolean(v)?);

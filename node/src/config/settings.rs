@@ -127,6 +127,8 @@ pub struct Limits {
     pub max_transaction_size: u64,
     /// Publishes that one transaction may buffer.
     pub max_transaction_messages: Option<u64>,
+    /// Most runtime parameters, by component.
+    pub parameters: Vec<(String, u64)>,
     /// Queue types that cannot be declared.
     pub disabled_queue_types: Vec<String>,
     /// Most client connections of this node.
@@ -458,6 +460,7 @@ impl Default for Settings {
                 max_message_size: 16 << 20,
                 max_transaction_size: 128 << 20,
                 max_transaction_messages: None,
+                parameters: Vec::new(),
                 disabled_queue_types: Vec::new(),
                 max_connections: None,
                 channels_of_node: None,

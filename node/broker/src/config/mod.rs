@@ -109,6 +109,8 @@ pub struct NodeConfig {
     pub leader_locator: LeaderLocator,
     /// Limits on what clients may create.
     pub limits: Limits,
+    /// The most parameters that a component may have in the cluster.
+    pub parameter_limits: Vec<(String, u64)>,
     /// Types of which no new queue may be declared through this node.
     pub disabled_queue_types: Vec<String>,
     /// The newest machine version of quorum queues that this node supports.

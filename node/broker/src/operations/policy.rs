@@ -144,6 +144,7 @@ impl Broker {
         value: Value,
     ) -> Result<(), SetError> {
         actor.require_administrator()?;
+        self.check_parameter_limits(&[(vhost, component, name)])?;
         match component {
             POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
             OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,

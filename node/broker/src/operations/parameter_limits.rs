@@ -1,0 +1,27 @@
+//! `runtime_parameters.limits`: how many shovels or upstreams the cluster may have.
+
+use std::collections::BTreeSet;
+
+use warren_metastore::records::Parameter;
+
+use super::policy::SetError;
+use crate::node::Broker;
+
+impl Broker {
+    /// Fails if setting these parameters, given as (vhost, component, name), would add one beyond a limit.
+    pub(crate) fn check_parameter_limits(&self, parameters: &[(&str, &str, &str)]) -> Result<(), SetError> {
+        let (tree, view) = (self.metadata.tree(), self.metadata.projections().load());
+        let is_new = |&&(vhost, component, name): &&(&str, &str, &str)| {
+            matches!(Parameter::get(&tree, vhost, component, name), Ok(None))
+        };
+        for (component, limit) in &self.config.parameter_limits {
+            let new: BTreeSet<_> = parameters.iter().filter(|new| new.1 == component.as_str()).filter(is_new).collect();
+            let stored = view.vhosts().flat_map(|vhost| Parameter::list(&tree, &vhost.name).unwrap_or_default());
+            let stored = stored.filter(|parameter| *parameter.component == **component);
+            if !new.is_empty() && (stored.count() + new.len()) as u64 > *limit {
+                return Err(SetError::Invalid(vec![format!("component {component} is limited to {limit}")]));
+            }
+        }
+        Ok(())
+    }
+}
