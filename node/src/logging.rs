@@ -165,6 +165,11 @@ pub fn shows_warnings(log: &Log) -> bool {
         .any(|output| output.enabled && filter(log, output).would_enable("warren", &Level::WARN))
 }
 
+/// Whether the node's general errors reach the console.
+pub fn prints_errors(log: &Log) -> bool {
+    log.console.enabled && filter(log, &log.console).would_enable("warren", &Level::ERROR)
+}
+
 /// Warren's own lines at the configured level; those of libraries only from warning on, unless debugging.
 fn filter(log: &Log, output: &LogOutput) -> Targets {
     let libraries = match output.level {

@@ -247,6 +247,9 @@ impl Server {
             }
             Err(Refused { why, exit }) => {
                 tracing::error!("{why}");
+                if !logging::prints_errors(&self.configuration.settings.log) {
+                    complain!("Error: {why}");
+                }
                 exit
             }
         };

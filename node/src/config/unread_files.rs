@@ -8,7 +8,7 @@ use super::{Origin, Problem};
 
 /// Why a file of Erlang terms is refused.
 pub const ERLANG_TERMS: &str = "Erlang terms are not read: write the same settings as `key = value` in a .conf file, \
-     and static shovels as `shovel` parameters in the definitions";
+     and static shovels as `shovel.static.*` keys";
 
 /// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
 const PROTECTIVE: [&str; 7] = [
