@@ -52,6 +52,11 @@ pub struct ConsumerInfo {
 }
 
 impl Machine {
+    /// The ready messages in the order in which they will leave.
+    pub fn peek(&self) -> impl Iterator<Item = super::Entry> {
+        self.messages.iter()
+    }
+
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();

@@ -72,6 +72,12 @@ pub enum ConsumerStatus {
 }
 
 impl Queue {
+    /// The ready messages: those that were given back, then the lanes by descending priority.
+    pub fn peek(&self) -> impl Iterator<Item = super::Delivered> + '_ {
+        let ready = self.messages.returns().iter().cloned().chain(self.messages.lanes().messages());
+        ready.map(|message| super::consumer::shown(&message))
+    }
+
     /// Ready messages by priority, the highest first, without those that were held before.
     pub fn ready_by_priority(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
         self.messages.lanes().iter().map(|(priority, lane)| (priority, lane.len() as u64))

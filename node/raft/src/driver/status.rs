@@ -128,7 +128,7 @@ impl<M: StateMachine> Driver<M> {
         Some((group.state.applied, group.state.machine.digest()?))
     }
 
-    /// Reads a machine. For tests and the simulation.
+    /// Reads a machine.
     pub fn machine(&self, group: GroupId) -> Option<&M> {
         let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
         Some(&group.state.machine)

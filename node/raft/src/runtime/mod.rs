@@ -1,6 +1,7 @@
 //! The thin half of the Raft host: shard threads around drivers, one writer thread, and a handle for everybody else.
 
 mod clock;
+mod inspect;
 mod mailbox;
 mod registry;
 mod shard;

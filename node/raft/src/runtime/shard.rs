@@ -42,6 +42,7 @@ pub(super) enum Mail<M: StateMachine> {
     Campaign(GroupId),
     Abstain(bool),
     Figures(oneshot::Sender<DriverFigures>),
+    Inspect(super::inspect::Inspection<M>),
     Digest(GroupId, oneshot::Sender<Option<(u64, u64)>>),
     Alone(GroupId, oneshot::Sender<Result<(), ChangeError>>),
     WorkDone(GroupId, u64, WorkDone),
@@ -285,6 +286,7 @@ impl<M: StateMachine> Core<M> {
             Mail::Figures(answer) => {
                 let _ = answer.send(self.driver.figures());
             }
+            Mail::Inspect(inspection) => inspection(&self.driver),
             Mail::Digest(group, answer) => {
                 let _ = answer.send(self.driver.digest(group));
             }
