@@ -13,6 +13,7 @@ use warren_proto::table::{TableRef, ValueRef};
 
 use crate::alarms::Resources;
 use crate::metadata::now_ms;
+use crate::stats::{Metric, Stats};
 
 /// What went through a connection's socket; the frontend counts at each read and write.
 #[derive(Debug, Default)]
@@ -141,6 +142,7 @@ pub struct Connection {
     pub connected_at: u64,
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     hold: AtomicU8,
+    stats: Arc<Stats>,
 }
 
 impl Connection {
@@ -157,13 +159,16 @@ impl Connection {
     /// Adds a channel.
     pub fn open_channel(&self, number: u16, session: SessionRef) -> Arc<Channel> {
         let channel = Arc::new(Channel { number, session, figures: Mutex::default() });
+        self.stats.node().add(Metric::ChannelCreated, 1);
         self.channels.lock().insert(number, Arc::clone(&channel));
         channel
     }
 
     /// Forgets a channel.
     pub fn close_channel(&self, number: u16) {
-        self.channels.lock().remove(&number);
+        if self.channels.lock().remove(&number).is_some() {
+            self.stats.node().add(Metric::ChannelClosed, 1);
+        }
     }
 
     /// To be kept true by the frontend.
@@ -203,10 +208,15 @@ pub struct Connections {
     /// Direct replies that AMQP 1.0 requesters had no credit or window for.
     pub amqp10_replies_dropped: AtomicU64,
     next: AtomicU64,
+    stats: Arc<Stats>,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
 }
 
 impl Connections {
+    pub(crate) fn new(stats: Arc<Stats>) -> Self {
+        Connections { stats, ..Connections::default() }
+    }
+
     /// Adds a connection.
     pub fn add(&self, info: ConnectionInfo) -> Arc<Connection> {
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
@@ -215,15 +225,20 @@ impl Connections {
             info,
             connected_at: now_ms(),
             channels: Mutex::default(),
+            stats: Arc::clone(&self.stats),
             hold: AtomicU8::new(Hold::Nothing as u8),
         });
+        self.stats.node().add(Metric::ConnectionCreated, 1);
         self.open.lock().insert(id, Arc::clone(&connection));
         connection
     }
 
     /// Forgets a connection.
     pub fn remove(&self, id: u64) {
-        self.open.lock().remove(&id);
+        let Some(connection) = self.open.lock().remove(&id) else { return };
+        let channels = std::mem::take(&mut *connection.channels.lock());
+        self.stats.node().add(Metric::ChannelClosed, channels.len() as u64);
+        self.stats.node().add(Metric::ConnectionClosed, 1);
     }
 
     /// All connections, oldest first.

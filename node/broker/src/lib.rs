@@ -37,8 +37,10 @@ pub mod queue_rpc;
 mod queue_supervisor;
 mod random;
 mod route;
+mod sampler;
 pub mod session;
 pub mod start;
+pub mod stats;
 mod tasks;
 #[cfg(feature = "test-service")]
 pub mod test_service;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::User;
-use warren_proto::ids::{NodeId, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::log_store::{LogStore, StoreFigures};
 use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
@@ -29,11 +29,12 @@ use crate::queue::exclusive::OwnQueues;
 use crate::queue::group::QuorumMachine;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
-use crate::queue::protocol::{QueueReply, QueueRequest, QueueStats};
+use crate::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
 use crate::queue::quarantine::Quarantine;
 pub use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::registry::Sessions;
+use crate::stats::Stats;
 use crate::tasks::Tasks;
 
 /// The components of a running node. Frontends and management reach them through it; they do not know it.
@@ -217,6 +218,21 @@ impl Broker {
     /// A queue's figures from its leader.
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         self.router.queue_stats(target, timeout).await
+    }
+
+    /// The current stats of the queues that this node leads: all, or those among `only`. Wakes no hibernating group.
+    pub async fn local_queue_stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
+        self.hosts.local_stats(only).await
+    }
+
+    /// Reads up to `count` ready messages from `offset` on, and leaves the queue as it is. `None` unless it runs here.
+    pub async fn peek_local(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {
+        self.hosts.peek(queue, offset, count).await
+    }
+
+    /// This node's counters.
+    pub fn stats(&self) -> &Arc<Stats> {
+        &self.router.stats
     }
 
     /// The leader that answers for a queue.

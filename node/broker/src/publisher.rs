@@ -26,7 +26,7 @@ pub struct Publisher {
     user: Arc<Principal>,
     vhost: Arc<str>,
     /// Exchanges that the user may write to as of `generation`, oldest first.
-    writable: SmallVec<[String; 2]>,
+    writable: SmallVec<[Arc<str>; 2]>,
     generation: u64,
 }
 
@@ -48,7 +48,7 @@ impl Publisher {
     ) -> Result<Route, BrokerError> {
         let view = self.broker.metadata().projections().peek();
         let mut route = Route { generation: view.generation() + self.user.revision(), ..Route::default() };
-        self.check_write(exchange, route.generation)?;
+        route.exchange = Some(self.check_write(exchange, route.generation)?);
         let missing = || no_exchange(&self.vhost, exchange);
         let vhost = view.vhost(&self.vhost).ok_or_else(missing)?;
         if exchange.is_empty() {
@@ -95,19 +95,20 @@ impl Publisher {
         )))
     }
 
-    fn check_write(&mut self, exchange: &str, generation: u64) -> Result<(), BrokerError> {
+    fn check_write(&mut self, exchange: &str, generation: u64) -> Result<Arc<str>, BrokerError> {
         if self.generation != generation {
             self.generation = generation;
             self.writable.clear();
         }
-        if self.writable.iter().any(|name| name == exchange) {
-            return Ok(());
+        if let Some(name) = self.writable.iter().find(|name| ***name == *exchange) {
+            return Ok(Arc::clone(name));
         }
         self.broker.check(&self.user, &self.vhost, Permission::Write, Resource::Exchange(exchange))?;
         if self.writable.len() == CACHED_EXCHANGES {
             self.writable.remove(0);
         }
-        self.writable.push(exchange.to_owned());
-        Ok(())
+        let name = Arc::<str>::from(exchange);
+        self.writable.push(Arc::clone(&name));
+        Ok(name)
     }
 }

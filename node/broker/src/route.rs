@@ -7,6 +7,8 @@ use crate::direct_reply::ReplyAddress;
 /// The destinations of an authorised publish.
 #[derive(Debug, Clone, Default)]
 pub struct Route {
+    /// The exchange that it was published to, for statistics.
+    pub exchange: Option<std::sync::Arc<str>>,
     /// The queues, each once.
     pub queues: Routed,
     /// The direct reply addresses, each once.

@@ -90,7 +90,8 @@ impl Channel {
     /// Opens the channel of that number on a connection.
     pub fn open(number: u16, context: &Context, events: EventSender, connection: &Connection) -> Self {
         let Context { broker, caller, .. } = context;
-        let session = Session::open(broker.router(), events);
+        let mut session = Session::open(broker.router(), events);
+        session.count_as(warren_broker::stats::Protocol::Amqp091, &caller.vhost);
         Channel {
             number,
             listed: connection.open_channel(number, session.id()),

@@ -5,6 +5,7 @@ pub(crate) mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;
 pub(crate) mod hosts;
+mod inspect;
 pub(crate) mod policies;
 pub(crate) mod quarantine;
 

@@ -488,6 +488,13 @@ pub struct QueueStats {
     pub memory_bytes: u64,
 }
 
+impl QueueStats {
+    /// All messages that the queue holds.
+    pub fn messages(&self) -> u64 {
+        self.ready + self.unacknowledged + self.delayed + self.dead
+    }
+}
+
 /// One consumer of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerStats {
@@ -505,6 +512,10 @@ pub struct ConsumerStats {
     pub priority: i32,
     /// Who consumes.
     pub user: String,
+    /// Its arguments as an encoded table. Known only on the queue's node, like `exclusive`.
+    pub arguments: Bytes,
+    /// Whether it is the queue's exclusive consumer.
+    pub exclusive: bool,
 }
 
 /// Fetches the bodies that a delivery left in the log. Blocks on disk reads.

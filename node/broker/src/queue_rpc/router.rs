@@ -46,6 +46,7 @@ pub struct QueueRouter {
     pub(crate) links: Arc<Links>,
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) stats: Arc<crate::stats::Stats>,
     pub(crate) entries: Arc<dyn EntryReader>,
     pub(crate) settings: ClientSettings,
     pub(crate) locator: Arc<dyn QueueLocator>,

@@ -257,6 +257,8 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                     .map(|c| {
                         let status = decode_status(&c);
                         Ok(ConsumerStats {
+                            arguments: Bytes::new(),
+                            exclusive: false,
                             tag: c.tag,
                             session: session_ref(c.session)?,
                             ack_required: c.ack_required,

@@ -10,10 +10,12 @@ use warren_proto::ids::{GroupId, NodeId, Reference};
 
 use super::Session;
 use super::consumer::{Resync, redeliver};
+use super::counting::count;
 use super::credit::CreditEvent;
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
+use crate::stats::Metric;
 
 /// Something that a session has for its client.
 #[derive(Debug)]
@@ -143,6 +145,8 @@ impl Session {
                 // Settled elsewhere meanwhile; there is nothing to show.
                 continue;
             };
+            let metric = if consumer.no_ack { Metric::DeliverNoAck } else { Metric::Deliver };
+            count(&mut self.recorder, &client.target, metric, message.acquired_count > 0);
             let delivery_tag = if consumer.no_ack {
                 client.settle(&consumer.handle, Settlement::Ack, message.msg_id);
                 settled = true;

@@ -72,6 +72,7 @@ impl Session {
             QueueEvent::Stats { .. } | QueueEvent::Ping => {}
         }
         self.send();
+        self.flush_counts();
     }
 
     pub(super) fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
@@ -100,6 +101,9 @@ impl Session {
             return;
         }
         self.consumers.retain(|_, consumer| consumer.group != group);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.forget(group);
+        }
         if let Some(client) = self.clients.remove(&group)
             && client.enqueuer != self.me
         {

@@ -7,12 +7,14 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, Reference};
 
 use super::consumer::SessionConsumer;
+use super::counting::count;
 use super::deliver::{Delivered, counted};
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
 use crate::error::{BrokerError, no_queue};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
+use crate::stats::Metric;
 
 impl Session {
     /// Takes one message (`basic.get`). With it, how many are ready behind it.
@@ -33,7 +35,11 @@ impl Session {
                 QueueReply::Got { message: Delivery { body: Body::Gone, .. }, .. } => continue,
                 QueueReply::Got { key, message, ready } => break (tag, key, message, ready),
                 QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),
-                QueueReply::Empty => return Ok(None),
+                QueueReply::Empty => {
+                    count(&mut self.recorder, target, Metric::GetEmpty, false);
+                    self.flush_counts();
+                    return Ok(None);
+                }
                 QueueReply::SingleActive => {
                     return Err(BrokerError::ResourceLocked(format!(
                         "cannot obtain access to locked queue '{}' in vhost '{}'. basic.get operations are not supported by \
@@ -72,6 +78,9 @@ impl Session {
             });
             Unacked { group: target.group, consumer: consumer as u32, msg_id: message.msg_id }
         });
+        let metric = if no_ack { Metric::GetNoAck } else { Metric::Get };
+        count(&mut self.recorder, target, metric, message.acquired_count > 0);
+        self.flush_counts();
         let delivered = Delivered {
             tag: Bytes::new(),
             delivery_tag: self.unacked.deliver(delivery),

@@ -8,6 +8,7 @@ mod barrier;
 mod close;
 pub mod confirms;
 mod consumer;
+mod counting;
 mod credit;
 mod credited;
 mod deliver;
@@ -67,6 +68,7 @@ pub struct Session {
     consumers: Slab<SessionConsumer>,
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
+    recorder: Option<Box<crate::stats::Recorder>>,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,
     next_correlation: u64,
@@ -89,6 +91,7 @@ impl Session {
             consumers: Slab::new(),
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
+            recorder: None,
             credit_due: Vec::new(),
             next_correlation: 1,
             outbox: Vec::new(),
@@ -154,6 +157,7 @@ impl Session {
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
         self.request_credit();
+        self.flush_counts();
         if self.dirty.is_empty() && self.outbox.is_empty() {
             return;
         }

@@ -59,6 +59,7 @@ impl Session {
     }
 
     pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
+        self.count_publish(route, message.body.len(), options);
         if options.mandatory && route.is_empty() {
             let container = [message.head, message.body].concat().into();
             self.confirms.unroutable(Unroutable { token: options.token, container });
@@ -111,7 +112,12 @@ impl Session {
         if let Some(tx) = &mut self.transaction {
             tx.rejected |= self.confirms.discard_tokens();
         }
-        self.confirms.take()
+        let resolved = self.confirms.take()?;
+        if let Some(recorder) = &mut self.recorder {
+            recorder.add(crate::stats::Metric::Confirm, resolved.acks.len() as u64);
+            recorder.flush();
+        }
+        Some(resolved)
     }
 
     /// Publishes whose confirm is owed.

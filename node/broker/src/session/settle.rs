@@ -6,10 +6,12 @@ use warren_proto::ids::GroupId;
 
 use super::Session;
 use super::consumer::SessionConsumer;
+use super::counting::count;
 use super::queue_client::QueueClient;
 use super::unacked::{Unacked, UnknownTag};
 use super::window::SharedWindow;
 use crate::queue_rpc::protocol::Settlement;
+use crate::stats::{Metric, Recorder};
 
 impl Session {
     /// Deliveries that the client has not answered.
@@ -31,7 +33,7 @@ impl Session {
         let (clients, dirty, consumers) = (&mut self.clients, &mut self.dirty, &mut self.consumers);
         let window = &mut self.window;
         let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
-            settle_one(clients, dirty, consumers, window, delivery, settlement);
+            settle_one(clients, dirty, consumers, window, &mut self.recorder, delivery, settlement);
         });
         self.serve_waiting();
         settled
@@ -48,6 +50,7 @@ pub(super) fn settle_one(
     dirty: &mut Vec<GroupId>,
     consumers: &mut Slab<SessionConsumer>,
     window: &mut SharedWindow,
+    recorder: &mut Option<Box<Recorder>>,
     delivery: Unacked,
     settlement: Settlement,
 ) {
@@ -58,6 +61,9 @@ pub(super) fn settle_one(
     }
     if let Some(client) = clients.get_mut(&delivery.group).filter(|c| !c.gone) {
         client.settle(&consumer.handle, settlement, delivery.msg_id);
+        if settlement == Settlement::Ack {
+            count(recorder, &client.target, Metric::Ack, false);
+        }
         if dirty.last() != Some(&delivery.group) && !dirty.contains(&delivery.group) {
             dirty.push(delivery.group);
         }

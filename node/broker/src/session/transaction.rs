@@ -162,6 +162,7 @@ impl Session {
                     &mut self.dirty,
                     &mut self.consumers,
                     &mut self.window,
+                    &mut self.recorder,
                     delivery,
                     settlement,
                 );

@@ -13,6 +13,7 @@ use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue::policies;
 use crate::queue_supervisor::{self, QueueChange};
+use crate::sampler;
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
@@ -50,6 +51,8 @@ pub(super) fn spawn(
     let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     tasks.spawn("removed nodes", (weak(), reports.unreachable), |(broker, nodes)| forget::run(broker, nodes));
+    broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
+    tasks.spawn("statistics", weak(), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("maintenance mode", weak(), maintenance::watch);
     tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));

@@ -192,7 +192,7 @@ impl Boot {
         let Boot { config, identity, flags, transport, calls, sessions, metadata, .. } = self;
         let me = sessions.node();
         let directories = vec![config.data.clone(), config.queues_data.clone()];
-        let connections = Arc::new(Connections::default());
+        let connections = Arc::new(Connections::new(Arc::clone(&router.stats)));
         let broker = Arc::new(Broker {
             plugins: tokio::sync::watch::Sender::new(config.plugins),
             me,

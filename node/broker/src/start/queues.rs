@@ -96,6 +96,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         links: Arc::clone(&hosts.links),
         metadata: boot.metadata.clone(),
         flags: Arc::clone(&boot.flags),
+        stats: Arc::default(),
         entries,
         settings: ClientSettings {
             consumer_timeout_ms: boot.config.consumer_timeout_ms,

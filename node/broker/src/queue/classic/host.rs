@@ -11,12 +11,13 @@ use warren_classic_store::{Recovered, Store, StoreConfig, StoreError, StoreStats
 use warren_metastore::records::Queue;
 use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queues::classic::{Config, Machine};
+use warren_queues::classic::{Assigned, Config, Machine};
 
 use super::context::{Context, now_ms};
 use super::queue::{ClassicQueue, State};
 use crate::policy;
-use crate::queue::protocol::{QueueEvent, ToQueue};
+use crate::queue::inspect::PEEK_BYTES;
+use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 use crate::random::random_u64;
 
 /// A peer that is unreachable for less than this costs publishers nothing but the wait.
@@ -151,6 +152,30 @@ impl ClassicHost {
             Some(queue) => queue.accept(to),
             None => Err(to),
         }
+    }
+
+    /// The stats of the running queues: all, or those among `only`.
+    pub(crate) fn stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
+        let queues: Vec<_> = match only {
+            Some(groups) => groups.iter().filter_map(|group| self.get(*group)).collect(),
+            None => self.queues.read().running.values().cloned().collect(),
+        };
+        let read = |queue: Arc<ClassicQueue>| {
+            let mut stats = super::stats::stats(&queue.state.lock().machine);
+            if stats.messages() > 0 {
+                (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(queue.record.group);
+            }
+            (queue.record.group, stats)
+        };
+        queues.into_iter().map(read).collect()
+    }
+
+    /// Up to `count` ready messages from `offset` on, which stay in the queue.
+    pub(crate) fn peek(&self, group: GroupId, offset: usize, count: usize) -> Option<Vec<Delivery>> {
+        let queue = self.get(group)?;
+        let (state, mut bodies, mut room) = (queue.state.lock(), queue.bodies(), Room::new(PEEK_BYTES));
+        let entries = state.machine.peek().skip(offset).take(count).take_while(|entry| room.take(entry.size()));
+        Some(entries.map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect())
     }
 
     /// Disk and memory that the messages of all classic queues take.

@@ -18,6 +18,8 @@ pub(super) fn stats(machine: &Machine) -> QueueStats {
             None => ConsumerStatus::Up,
         },
         priority: consumer.priority,
+        arguments: consumer.meta.args,
+        exclusive: consumer.exclusive,
         user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
     });
     let (transient, transient_bytes) = machine.transient();

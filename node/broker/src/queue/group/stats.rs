@@ -3,10 +3,24 @@
 use warren_queues::quorum::Mode;
 
 use super::QuorumMachine;
-use crate::queue::protocol::{ConsumerStats, QueueStats};
+use crate::queue::inspect::PEEK_BYTES;
+use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
 
 impl QuorumMachine {
-    pub(super) fn stats(&self) -> QueueStats {
+    pub(crate) fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
+        let mut room = Room::new(PEEK_BYTES);
+        let messages = self.queue.peek().skip(offset).take(count).take_while(|message| room.take(message.size));
+        messages
+            .map(|message| Delivery {
+                msg_id: 0,
+                acquired_count: message.acquired_count,
+                delivery_count: message.delivery_count,
+                body: Body::InLog(message.reference, message.annotations),
+            })
+            .collect()
+    }
+
+    pub(crate) fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
         QueueStats {
             ready: overview.ready,
@@ -39,6 +53,8 @@ impl QuorumMachine {
                     },
                     status: c.status,
                     priority: c.priority,
+                    arguments: c.meta.args.clone(),
+                    exclusive: false,
                     user: String::from_utf8_lossy(&c.meta.username).into_owned(),
                 })
                 .collect(),

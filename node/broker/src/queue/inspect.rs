@@ -1,0 +1,39 @@
+//! Reads this node's queues without sending them a request, so that no group wakes and no expiry is renewed.
+
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::GroupId;
+use warren_raft::machine::Role;
+
+use super::hosts::QueueHosts;
+use super::protocol::{Delivery, QueueStats, load_bodies};
+
+/// Bytes of messages that one peek reads, unless its first message alone has more.
+pub(super) const PEEK_BYTES: usize = 16 << 20;
+
+impl QueueHosts {
+    /// The stats of the queues that this node leads: all, or those among `only`.
+    pub async fn local_stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
+        let mut groups = only.map_or_else(|| self.quorum.groups(), <[_]>::to_vec);
+        groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));
+        let mut stats = self.quorum.inspect(&groups, |machine| machine.stats()).await;
+        stats.extend(self.classic.stats(only));
+        stats
+    }
+
+    /// Up to `count` ready messages from `offset` on. `None` if the queue does not run here.
+    pub async fn peek(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {
+        let (group, entries) = (queue.group, self.quorum.entry_reader());
+        let mut messages = match queue.kind {
+            QueueKind::Classic => self.classic.peek(group, offset, count)?,
+            QueueKind::Quorum => {
+                self.quorum.inspect(&[group], move |machine| machine.peek(offset, count)).await.pop()?.1
+            }
+        };
+        let load = move || {
+            load_bodies(group, &mut messages, &entries);
+            messages
+        };
+        tokio::task::spawn_blocking(load).await.ok()
+    }
+}

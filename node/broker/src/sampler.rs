@@ -1,0 +1,95 @@
+//! Feeds the statistics that no session counts: queue depths and churn, socket traffic, memory and disk.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use rustc_hash::FxHashMap;
+use warren_metastore::records::{Delta, Queue};
+use warren_proto::ids::{GroupId, NodeId};
+
+use crate::metadata::Observer;
+use crate::node::Broker;
+use crate::queue::protocol::QueueStats;
+use crate::stats::{INTERVAL_S, Metric, Stats, Subject};
+
+/// A connection gets a meter once it has moved this many bytes, so that idle ones cost nothing.
+const METERED_BYTES: u64 = 4096;
+
+/// Counts created and deleted queues, each on one node.
+pub(crate) struct QueueChurn(pub NodeId, pub Arc<Stats>);
+
+impl Observer for QueueChurn {
+    fn queue_changed(&self, delta: &Delta<Queue>) {
+        let QueueChurn(me, stats) = self;
+        stats.node().add(Metric::QueueCreated, delta.created().is_some_and(|queue| queue.home == *me).into());
+        stats.node().add(Metric::QueueDeleted, delta.removed().is_some_and(|queue| queue.home == *me).into());
+    }
+}
+
+pub(crate) async fn run(broker: Weak<Broker>) {
+    loop {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let next_s = (now.as_secs() / INTERVAL_S + 1) * INTERVAL_S;
+        tokio::time::sleep(Duration::from_secs(next_s) - now).await;
+        let Some(broker) = broker.upgrade() else { return };
+        let queues = broker.local_queue_stats(None).await;
+        let _ = tokio::task::spawn_blocking(move || sample(&broker, &queues, next_s)).await;
+    }
+}
+
+fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
+    set_depths(broker, queues);
+    add_traffic(broker);
+    let (stats, resources) = (broker.stats(), broker.alarms().figures());
+    stats.node().set(Metric::MemoryUsed, (broker.config().alarms.memory_used)().unwrap_or_default());
+    stats.node().set(Metric::DiskFree, resources.disk_free.unwrap_or_default());
+    let view = broker.metadata().projections().load();
+    stats.sample(now_s, |subject| match subject {
+        Subject::Node => true,
+        Subject::Vhost(name) => view.vhost(name).is_some(),
+        Subject::Queue(group) => view.queue_of_group(*group).is_some(),
+        Subject::Exchange(vhost, name) => {
+            view.vhost(vhost).is_some_and(|vhost| name.is_empty() || vhost.exchange(name).is_some())
+        }
+        // Its recorder holds the meter.
+        Subject::Session(_) => false,
+        Subject::Connection(id) => broker.connections().contains(*id),
+    });
+}
+
+/// Queues that are empty, or that another node leads now, go to zero.
+fn set_depths(broker: &Broker, queues: &[(GroupId, QueueStats)]) {
+    let view = broker.metadata().projections().load();
+    let metered = broker.stats().meters().into_iter().filter(|(_, meter)| meter.get(Metric::Messages) > 0);
+    let mut depths: FxHashMap<Subject, [u64; 3]> = metered.map(|(subject, _)| (subject, [0; 3])).collect();
+    for (group, stats) in queues.iter().filter(|(_, stats)| stats.messages() > 0) {
+        let Some(queue) = view.queue_of_group(*group) else { continue };
+        for subject in [Subject::Queue(*group), Subject::Vhost(queue.vhost.clone())] {
+            let sums = depths.entry(subject).or_default();
+            sums.iter_mut().zip([stats.messages(), stats.ready, stats.unacknowledged]).for_each(|(sum, n)| *sum += n);
+        }
+    }
+    for (subject, values) in depths {
+        let meter = broker.stats().meter(subject);
+        for (metric, value) in [Metric::Messages, Metric::Ready, Metric::Unacknowledged].into_iter().zip(values) {
+            meter.set(metric, value);
+        }
+    }
+}
+
+fn add_traffic(broker: &Broker) {
+    for connection in broker.connections().list() {
+        let traffic = &connection.info.traffic;
+        let (received, sent) = (traffic.received.load(Relaxed), traffic.sent.load(Relaxed));
+        if received + sent < METERED_BYTES {
+            continue;
+        }
+        let meter = broker.stats().meter(Subject::Connection(connection.id));
+        for (metric, total) in [(Metric::ReceivedBytes, received), (Metric::SentBytes, sent)] {
+            if let new @ 1.. = total.saturating_sub(meter.set(metric, total)) {
+                broker.stats().meter(Subject::Vhost(connection.info.vhost.as_str().into())).add(metric, new);
+            }
+        }
+    }
+}

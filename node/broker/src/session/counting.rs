@@ -1,0 +1,51 @@
+//! What a client's session adds to the node's statistics.
+
+use std::sync::Arc;
+
+use warren_metastore::projections::QueueTarget;
+
+use super::{PublishOptions, Session};
+use crate::route::Route;
+use crate::stats::{Metric, Protocol, Recorder};
+
+impl Session {
+    /// Counts the session's traffic from now on. The broker's own sessions are not counted.
+    pub fn count_as(&mut self, protocol: Protocol, vhost: &Arc<str>) {
+        let has_channels = matches!(protocol, Protocol::Amqp091 | Protocol::Amqp10);
+        let recorder = Recorder::new(&self.broker.stats, protocol, vhost, has_channels.then_some(self.me.id));
+        self.recorder = Some(Box::new(recorder));
+    }
+
+    #[inline]
+    pub(super) fn count_publish(&mut self, route: &Route, size: usize, options: PublishOptions) {
+        let Some(recorder) = &mut self.recorder else { return };
+        let (outcome, count) = match route.queues.len() + route.replies.len() {
+            0 if options.mandatory => (Metric::ReturnUnroutable, 1),
+            0 => (Metric::DropUnroutable, 1),
+            copies => (Metric::Routed, copies as u32),
+        };
+        recorder.published(route.exchange.as_ref(), size as u64, outcome, count);
+        recorder.add(Metric::PublishWithConfirm, options.token.is_some().into());
+        for queue in route.queues.iter() {
+            recorder.add_at(queue, Metric::Publish, 1);
+        }
+    }
+
+    pub(super) fn flush_counts(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.set_consumers(self.by_tag.len());
+            recorder.flush();
+        }
+    }
+}
+
+/// Counts one delivery, fetch or acknowledgement.
+#[inline]
+pub(super) fn count(recorder: &mut Option<Box<Recorder>>, queue: &QueueTarget, metric: Metric, redelivered: bool) {
+    if let Some(recorder) = recorder {
+        recorder.add_at(queue, metric, 1);
+        if redelivered {
+            recorder.add_at(queue, Metric::Redeliver, 1);
+        }
+    }
+}

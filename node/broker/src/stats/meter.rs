@@ -1,0 +1,155 @@
+//! The metrics of one object.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use super::history::{Retention, Series};
+
+/// A counter or a gauge. Those up to `Ack` count messages, and a [`Recorder`](super::Recorder) takes only them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Metric {
+    /// Messages from publishers; for a queue, those routed to it.
+    Publish,
+    /// Those whose publisher wants an outcome.
+    PublishWithConfirm,
+    /// Copies sent to queues.
+    Routed,
+    /// Publishes confirmed.
+    Confirm,
+    /// Unroutable messages that were returned.
+    ReturnUnroutable,
+    /// Unroutable messages that were dropped.
+    DropUnroutable,
+    /// Deliveries that need an acknowledgement.
+    Deliver,
+    /// Deliveries that need none.
+    DeliverNoAck,
+    /// Fetched messages that need an acknowledgement.
+    Get,
+    /// Fetched messages that need none.
+    GetNoAck,
+    /// Fetches from an empty queue.
+    GetEmpty,
+    /// Deliveries and fetches of a message that was handed out before.
+    Redeliver,
+    /// Acknowledgements.
+    Ack,
+    /// Queue depth at the last sample.
+    Messages,
+    /// Ready messages at the last sample.
+    Ready,
+    /// Unacknowledged messages at the last sample.
+    Unacknowledged,
+    /// Bytes from clients, up to the last sample.
+    ReceivedBytes,
+    /// Bytes to clients, up to the last sample.
+    SentBytes,
+    /// Connections opened.
+    ConnectionCreated,
+    /// Connections closed.
+    ConnectionClosed,
+    /// Channels opened.
+    ChannelCreated,
+    /// Channels closed.
+    ChannelClosed,
+    /// Queue declarations.
+    QueueDeclared,
+    /// Queues created with this node as their home.
+    QueueCreated,
+    /// Deletions of those queues.
+    QueueDeleted,
+    /// Bytes of memory at the last sample.
+    MemoryUsed,
+    /// Bytes of free disk space at the last sample.
+    DiskFree,
+}
+
+impl Metric {
+    /// The field name in the HTTP API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Metric::Publish => "publish",
+            Metric::PublishWithConfirm => "publish_with_confirm",
+            Metric::Routed => "publish_out",
+            Metric::Confirm => "confirm",
+            Metric::ReturnUnroutable => "return_unroutable",
+            Metric::DropUnroutable => "drop_unroutable",
+            Metric::Deliver => "deliver",
+            Metric::DeliverNoAck => "deliver_no_ack",
+            Metric::Get => "get",
+            Metric::GetNoAck => "get_no_ack",
+            Metric::GetEmpty => "get_empty",
+            Metric::Redeliver => "redeliver",
+            Metric::Ack => "ack",
+            Metric::Messages => "messages",
+            Metric::Ready => "messages_ready",
+            Metric::Unacknowledged => "messages_unacknowledged",
+            Metric::ReceivedBytes => "recv_oct",
+            Metric::SentBytes => "send_oct",
+            Metric::ConnectionCreated => "connection_created",
+            Metric::ConnectionClosed => "connection_closed",
+            Metric::ChannelCreated => "channel_created",
+            Metric::ChannelClosed => "channel_closed",
+            Metric::QueueDeclared => "queue_declared",
+            Metric::QueueCreated => "queue_created",
+            Metric::QueueDeleted => "queue_deleted",
+            Metric::MemoryUsed => "mem_used",
+            Metric::DiskFree => "disk_free",
+        }
+    }
+}
+
+/// Message counts that are not in a meter yet, by metric.
+pub(super) type Counts = [u32; Metric::Ack as usize + 1];
+
+/// The current values of an object's metrics, and the history of those that were ever above zero.
+#[derive(Debug, Default)]
+pub struct Meter {
+    values: [AtomicU64; Metric::DiskFree as usize + 1],
+    history: Mutex<Vec<(usize, Series)>>,
+}
+
+impl Meter {
+    /// The current value.
+    pub fn get(&self, metric: Metric) -> u64 {
+        self.values[metric as usize].load(Relaxed)
+    }
+
+    /// The sampled value at a time in seconds since the Unix epoch.
+    pub fn at(&self, metric: Metric, time_s: u64) -> u64 {
+        let history = self.history.lock();
+        history.iter().find(|(index, _)| *index == metric as usize).map_or(0, |(_, series)| series.at(time_s))
+    }
+
+    /// Raises a counter.
+    pub fn add(&self, metric: Metric, count: u64) {
+        self.values[metric as usize].fetch_add(count, Relaxed);
+    }
+
+    /// Returns the value before.
+    pub(crate) fn set(&self, metric: Metric, value: u64) -> u64 {
+        self.values[metric as usize].swap(value, Relaxed)
+    }
+
+    pub(super) fn add_all(&self, counts: &Counts) {
+        for (value, &count) in self.values.iter().zip(counts) {
+            if count > 0 {
+                value.fetch_add(count.into(), Relaxed);
+            }
+        }
+    }
+
+    pub(super) fn sample(&self, previous_s: u64, now_s: u64, retention: Retention) {
+        let mut history = self.history.lock();
+        for (index, value) in self.values.iter().enumerate() {
+            if value.load(Relaxed) > 0 && history.iter().all(|(known, _)| *known != index) {
+                history.push((index, Series::default()));
+            }
+        }
+        for (index, series) in history.iter_mut() {
+            series.record(previous_s, now_s, self.values[*index].load(Relaxed), retention);
+        }
+    }
+}

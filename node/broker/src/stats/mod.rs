@@ -1,0 +1,139 @@
+//! This node's counters and their recent history.
+//!
+//! Traffic is counted on the client's node, by a [`Recorder`] that adds to shared [`Meter`]s once per batch. Queue depths
+//! are sampled on the leader's node. So every cluster-wide figure is the sum of the nodes' figures. An object without
+//! traffic has no meter.
+
+mod history;
+mod meter;
+mod protocol;
+mod recorder;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use warren_proto::ids::GroupId;
+
+pub use history::{INTERVAL_S, Retention};
+pub use meter::{Meter, Metric};
+pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
+pub use recorder::Recorder;
+
+/// What a meter measures.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Subject {
+    /// Churn and resources of this node.
+    Node,
+    /// A virtual host.
+    Vhost(Arc<str>),
+    /// A queue.
+    Queue(GroupId),
+    /// An exchange, by virtual host and name.
+    Exchange(Arc<str>, Arc<str>),
+    /// A session, by its id on this node.
+    Session(u64),
+    /// A connection, by its id on this node.
+    Connection(u64),
+}
+
+impl Subject {
+    fn retention(&self) -> Retention {
+        match self {
+            Subject::Node | Subject::Vhost(_) => Retention::DAY,
+            Subject::Queue(_) | Subject::Exchange(..) => Retention::HOUR,
+            Subject::Session(_) | Subject::Connection(_) => Retention::TEN_MINUTES,
+        }
+    }
+}
+
+/// All meters of a node.
+#[derive(Debug)]
+pub struct Stats {
+    node: Arc<Meter>,
+    meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
+    protocols: [ProtocolStats; Protocol::ALL.len()],
+    sampled_at: AtomicU64,
+}
+
+impl Default for Stats {
+    fn default() -> Self {
+        let node = Arc::<Meter>::default();
+        let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
+        Stats { node, meters, protocols: Default::default(), sampled_at: AtomicU64::new(0) }
+    }
+}
+
+impl Stats {
+    /// The meter of [`Subject::Node`].
+    pub fn node(&self) -> &Meter {
+        &self.node
+    }
+
+    /// The totals of one protocol since the node started.
+    pub fn protocol(&self, protocol: Protocol) -> &ProtocolStats {
+        &self.protocols[protocol as usize]
+    }
+
+    /// Counts an authentication attempt.
+    pub fn login(&self, protocol: Protocol, succeeded: bool) {
+        let stats = self.protocol(protocol);
+        let counter = if succeeded { &stats.logins_succeeded } else { &stats.logins_failed };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    /// A subject's meter, if anything was counted for it.
+    pub fn find(&self, subject: &Subject) -> Option<Arc<Meter>> {
+        self.meters.lock().get(subject).cloned()
+    }
+
+    /// All meters, including those of objects that were deleted since the last sample.
+    pub fn meters(&self) -> Vec<(Subject, Arc<Meter>)> {
+        self.meters.lock().iter().map(|(subject, meter)| (subject.clone(), Arc::clone(meter))).collect()
+    }
+
+    /// The time of the last sample, in seconds since the Unix epoch.
+    pub fn sampled_at(&self) -> u64 {
+        self.sampled_at.load(Relaxed)
+    }
+
+    pub(crate) fn meter(&self, subject: Subject) -> Arc<Meter> {
+        Arc::clone(self.meters.lock().entry(subject).or_default())
+    }
+
+    /// Records every meter's values, and drops the meters that no recorder holds and whose object is gone.
+    pub(crate) fn sample(&self, now_s: u64, exists: impl Fn(&Subject) -> bool) {
+        let previous = Some(self.sampled_at()).filter(|at| (1..now_s).contains(at));
+        let previous = previous.unwrap_or(now_s.saturating_sub(INTERVAL_S));
+        for (subject, meter) in self.meters() {
+            meter.sample(previous, now_s, subject.retention());
+            let is_unused = || Arc::strong_count(&meter) == 2;
+            if is_unused() && !exists(&subject) {
+                let mut meters = self.meters.lock();
+                if is_unused() {
+                    meters.remove(&subject);
+                }
+            }
+        }
+        self.sampled_at.store(now_s, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_meter_goes_once_its_object_is_gone_and_nobody_holds_it() {
+        let (stats, queue) = (Stats::default(), Subject::Queue(GroupId(7)));
+        let held = stats.meter(queue.clone());
+        stats.sample(5, |_| false);
+        drop(held);
+        stats.sample(10, |_| true);
+        assert!(stats.find(&queue).is_some());
+        stats.sample(15, |_| false);
+        assert!(stats.find(&queue).is_none());
+    }
+}

@@ -1,0 +1,71 @@
+//! Totals by client protocol.
+
+use std::sync::atomic::AtomicU64;
+
+use warren_metastore::records::QueueKind;
+
+use super::Meter;
+
+/// Upper bounds of the message size histogram, in bytes.
+pub const SIZE_BUCKETS: [u64; 8] = [100, 1000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000];
+/// Room for every [`QueueKind`].
+const QUEUE_KINDS: usize = 4;
+
+/// A client protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "variants are the protocols' names")]
+pub enum Protocol {
+    Amqp091,
+    Amqp10,
+    Mqtt310,
+    Mqtt311,
+    Mqtt50,
+    Stream,
+    Http,
+}
+
+impl Protocol {
+    /// Every protocol.
+    pub const ALL: [Self; 7] =
+        [Self::Amqp091, Self::Amqp10, Self::Mqtt310, Self::Mqtt311, Self::Mqtt50, Self::Stream, Self::Http];
+
+    /// Its label in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Amqp091 => "amqp091",
+            Self::Amqp10 => "amqp10",
+            Self::Mqtt310 => "mqtt310",
+            Self::Mqtt311 => "mqtt311",
+            Self::Mqtt50 => "mqtt50",
+            Self::Stream => "stream",
+            Self::Http => "http",
+        }
+    }
+}
+
+/// What this node's clients of one protocol have done.
+#[derive(Debug, Default)]
+pub struct ProtocolStats {
+    /// Publishes and their outcomes.
+    pub publishes: Meter,
+    deliveries: [Meter; QUEUE_KINDS],
+    /// Open sessions that have published.
+    pub publishers: AtomicU64,
+    /// Current consumers.
+    pub consumers: AtomicU64,
+    /// Published messages by body size: one count for each of [`SIZE_BUCKETS`], then the rest. Not cumulative.
+    pub sizes: [AtomicU64; SIZE_BUCKETS.len() + 1],
+    /// Bytes of those bodies.
+    pub size_sum: AtomicU64,
+    /// Successful authentications.
+    pub logins_succeeded: AtomicU64,
+    /// Failed authentications.
+    pub logins_failed: AtomicU64,
+}
+
+impl ProtocolStats {
+    /// Deliveries, fetches and acknowledgements at queues of one type.
+    pub fn deliveries(&self, kind: QueueKind) -> &Meter {
+        &self.deliveries[kind as usize]
+    }
+}
