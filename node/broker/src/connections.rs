@@ -13,6 +13,7 @@ use warren_proto::table::{TableRef, ValueRef};
 
 use crate::alarms::Resources;
 use crate::metadata::now_ms;
+use crate::session_state::SessionState;
 use crate::stats::{Metric, Stats};
 
 /// What went through a connection's socket; the frontend counts at each read and write.
@@ -106,9 +107,20 @@ pub struct Channel {
     /// Its session.
     pub session: SessionRef,
     figures: Mutex<ChannelFigures>,
+    session_state: Mutex<Option<Box<SessionState>>>,
 }
 
 impl Channel {
+    /// The state of an AMQP 1.0 session, a moment ago.
+    pub fn session_state(&self) -> Option<SessionState> {
+        self.session_state.lock().as_deref().cloned()
+    }
+
+    /// To be kept current by the AMQP 1.0 frontend.
+    pub fn set_session_state(&self, state: SessionState) {
+        *self.session_state.lock() = Some(Box::new(state));
+    }
+
     /// How it stands, a moment ago.
     pub fn figures(&self) -> ChannelFigures {
         *self.figures.lock()
@@ -158,7 +170,7 @@ impl Connection {
 
     /// Adds a channel.
     pub fn open_channel(&self, number: u16, session: SessionRef) -> Arc<Channel> {
-        let channel = Arc::new(Channel { number, session, figures: Mutex::default() });
+        let channel = Arc::new(Channel { number, session, figures: Mutex::default(), session_state: Mutex::default() });
         self.stats.node().add(Metric::ChannelCreated, 1);
         self.channels.lock().insert(number, Arc::clone(&channel));
         channel

@@ -39,6 +39,7 @@ mod random;
 mod route;
 mod sampler;
 pub mod session;
+pub mod session_state;
 pub mod start;
 pub mod stats;
 mod tasks;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 use warren_broker::access::{Client, Principal};
+use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_net::Socket;
 use warren_proto::amqp091::{ConnectionStartOk, Credentials, ProtocolError, ReplyCode};
@@ -57,7 +58,9 @@ pub(super) async fn login(
 ) -> Result<(Mechanism, Arc<Principal>), Failed> {
     let (peer, name) = (socket.peer_addr(), start_ok.mechanism.as_str());
     if let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) {
-        match authenticate(broker, settings, socket, mechanism, &start_ok.response).await {
+        let attempt = authenticate(broker, settings, socket, mechanism, &start_ok.response).await;
+        broker.stats().login(Protocol::Amqp091, matches!(attempt, Some((_, Ok(_)))));
+        match attempt {
             Some((_, Ok(user))) => return Ok((mechanism, user)),
             Some((user, Err(error))) => {
                 warn!(%peer, user, mechanism = name, error = error.to_string(), "login refused");

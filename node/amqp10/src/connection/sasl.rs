@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
 use warren_broker::access::{Client, Principal};
+use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_net::Socket;
 use warren_proto::amqp10::{
@@ -32,6 +33,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     let frame = transport.read_frame(FrameKind::Sasl, HANDSHAKE_FRAME_SIZE).await?;
     let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
     let login = login(&offered, &init, &transport.socket, broker).await;
+    broker.stats().login(Protocol::Amqp10, login.is_ok());
     if let Err(error) = &login {
         let peer = transport.socket.peer_addr();
         tracing::warn!(%peer, mechanism = init.mechanism.0, error = error.to_string(), "login refused");

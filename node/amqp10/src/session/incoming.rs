@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use warren_broker::session_state::IncomingLink;
 use warren_proto::amqp10::{
     Attach, DeliveryCount, DeliveryId, ReceiverSettleMode, SenderSettleMode, Transfer, condition,
 };
 
+use super::label::Label;
 use super::publish::Prepared;
 use super::{LinkFlow, LinkId};
 use crate::context::Context;
@@ -74,6 +76,7 @@ impl Drop for Partial {
 }
 
 pub struct Incoming {
+    label: Label,
     pub id: LinkId,
     pub destination: Destination,
     mode: SenderSettleMode,
@@ -114,6 +117,7 @@ impl Incoming {
             confirmed: (0, 0),
             partial: None,
             prepared: Prepared::default(),
+            label: Label::of(attach),
             _temporary: temporary,
         }
     }
@@ -124,6 +128,23 @@ impl Incoming {
             delivery_count: self.delivery_count,
             credit: self.credit,
             ..LinkFlow::default()
+        }
+    }
+
+    pub fn state(&self, max_message_size: usize) -> IncomingLink {
+        IncomingLink {
+            handle: self.id.handle,
+            link_name: self.label.name.clone(),
+            target_address: self.label.address.clone(),
+            snd_settle_mode: match self.mode {
+                SenderSettleMode::Unsettled => "unsettled",
+                SenderSettleMode::Settled => "settled",
+                SenderSettleMode::Mixed => "mixed",
+            },
+            max_message_size: max_message_size as u64,
+            delivery_count: self.delivery_count.0,
+            credit: self.credit,
+            unconfirmed_messages: self.unconfirmed,
         }
     }
 

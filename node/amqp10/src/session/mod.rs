@@ -8,6 +8,7 @@ mod deliver;
 mod detach;
 mod events;
 mod incoming;
+mod label;
 mod outgoing;
 mod pairs;
 mod publish;
@@ -227,6 +228,17 @@ impl Session {
     }
 
     fn update_listing(&self) {
+        let mut state = self.windows.state();
+        state.handle_max = self.handle_max;
+        for link in self.links.values() {
+            match link {
+                Link::Incoming(link) => state.incoming_links.push(link.state(self.cx.settings.max_message_size)),
+                Link::Outgoing(link) => state.outgoing_links.push(link.state()),
+                Link::Attaching(_) | Link::Detached { .. } => {}
+            }
+        }
+        self.listing.set_session_state(state);
+
         self.listing.set_figures(ChannelFigures {
             confirm: true,
             consumers: self.queues.consumer_count() as u32,

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use warren_broker::session::CreditGrant;
+use warren_broker::session_state::OutgoingLink;
 use warren_proto::amqp10::{Attach, DeliveryCount, Encoded, Flow, condition};
 
 use super::deliver::Prefix;
+use super::label::Label;
 use super::windows::Envelope;
 use super::{Io, Link, LinkFlow, Session};
 use crate::fault::Fault;
@@ -27,6 +29,7 @@ impl From<&Flow<'_>> for Grant {
 }
 
 pub struct Outgoing {
+    label: Label,
     handle: u32,
     pub origin: Origin,
     settled: bool,
@@ -51,7 +54,21 @@ impl Outgoing {
             credit: 0,
             unsent_attach: None,
             prefix: Prefix::default(),
+            label: Label::of(attach),
             _temporary: temporary,
+        }
+    }
+
+    pub fn state(&self) -> OutgoingLink {
+        OutgoingLink {
+            handle: self.handle,
+            link_name: self.label.name.clone(),
+            source_address: self.label.address.clone(),
+            queue_name: if let Origin::Queue(queue) = &self.origin { Some(queue.name.to_string()) } else { None },
+            send_settled: self.settled,
+            max_message_size: Some(self.max_message_size).filter(|size| *size < u64::MAX),
+            delivery_count: self.delivery_count.0,
+            credit: self.credit,
         }
     }
 

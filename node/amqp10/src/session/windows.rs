@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 use warren_broker::session::Outstanding;
+use warren_broker::session_state::SessionState;
 use warren_broker::{Session as Queues, Settlement};
 use warren_proto::amqp10::{
     Begin, Binary, DeliveryCount, DeliveryId, Encoded, Flow, Symbol, Transfer, TransferId, condition, write_transfer,
@@ -88,6 +89,18 @@ pub fn delivery_id(number: u64) -> DeliveryId {
 }
 
 impl Windows {
+    pub fn state(&self) -> SessionState {
+        SessionState {
+            channel_number: self.channel,
+            next_incoming_id: self.next_incoming_id.0,
+            incoming_window: self.incoming,
+            next_outgoing_id: self.next_outgoing_id.0,
+            remote_incoming_window: self.remote_incoming,
+            outgoing_unsettled_deliveries: self.unsettled.len(),
+            ..SessionState::default()
+        }
+    }
+
     pub fn new(cx: &Context, channel: u16, begin: &Begin<'_>, closed: bool) -> Self {
         let max_size = cx.settings.tuning.max_incoming_window;
         let size = INITIAL_WINDOW.min(max_size);

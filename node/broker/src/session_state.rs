@@ -1,0 +1,42 @@
+//! The windows and links of an AMQP 1.0 session, as listings show them.
+
+#![allow(missing_docs, reason = "fields have the standard's names and meanings")]
+
+use serde::Serialize;
+
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct SessionState {
+    pub channel_number: u16,
+    pub handle_max: u32,
+    pub next_incoming_id: u32,
+    pub incoming_window: u32,
+    pub next_outgoing_id: u32,
+    pub remote_incoming_window: u32,
+    pub outgoing_unsettled_deliveries: usize,
+    pub incoming_links: Vec<IncomingLink>,
+    pub outgoing_links: Vec<OutgoingLink>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct IncomingLink {
+    pub handle: u32,
+    pub link_name: String,
+    pub target_address: Option<String>,
+    pub snd_settle_mode: &'static str,
+    pub max_message_size: u64,
+    pub delivery_count: u32,
+    pub credit: u32,
+    pub unconfirmed_messages: u32,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct OutgoingLink {
+    pub handle: u32,
+    pub link_name: String,
+    pub source_address: Option<String>,
+    pub queue_name: Option<String>,
+    pub send_settled: bool,
+    pub max_message_size: Option<u64>,
+    pub delivery_count: u32,
+    pub credit: u32,
+}
