@@ -18,7 +18,8 @@ pub fn object(table: &FieldTable) -> Value {
     Value::Object(fields)
 }
 
-fn value(field: &FieldValue) -> Value {
+/// One value.
+pub fn value(field: &FieldValue) -> Value {
     match field {
         FieldValue::Bool(flag) => Value::Bool(*flag),
         FieldValue::LongStr(_) => field.as_str().map_or(Value::Null, Value::from),

@@ -65,7 +65,7 @@ pub fn vhost_settings(request: &Request) -> Result<VhostChange> {
         description: request.optional("description").map(str::to_owned),
         tags: request.optional("tags").map(split_tags),
         default_queue_type: request.non_empty("default-queue-type").map(rules::default_queue_type).transpose()?,
-        protected_from_deletion: None,
+        ..VhostChange::default()
     })
 }
 

@@ -147,6 +147,11 @@ pub enum ExportError {
 
 /// Writes the definitions of the cluster, at one point of its history, into `sink`; false ends the export.
 pub fn export(view: &View, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
+    export_only(view, None, sink)
+}
+
+/// [`export`], leaving out all virtual hosts but `only` if that is given.
+pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
     let tree = view.tree();
     let name = Cluster::name(tree)?.unwrap_or_default();
     let explanation = format!("Definitions of cluster '{name}'");
@@ -164,6 +169,7 @@ pub fn export(view: &View, sink: impl FnMut(String) -> bool) -> Result<(), Expor
     }
     let vhosts: Vec<Arc<_>> = {
         let mut vhosts: Vec<_> = view.vhosts().cloned().collect();
+        vhosts.retain(|vhost| only.is_none_or(|only| *vhost.name == *only));
         vhosts.sort_by(|a, b| a.name.cmp(&b.name));
         vhosts
     };

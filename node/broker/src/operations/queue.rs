@@ -81,7 +81,17 @@ pub struct QueueDeclared {
 
 impl Broker {
     /// Declares a queue, or checks that it exists.
-    pub async fn queue_declare(&self, cx: &Context, mut spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
+    pub async fn queue_declare(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
+        self.queue_declare_on(cx, spec, None).await
+    }
+
+    /// The same, with the node that a new queue is to live on or be led by. That overrides the leader locator.
+    pub async fn queue_declare_on(
+        &self,
+        cx: &Context,
+        mut spec: QueueSpec,
+        home: Option<NodeId>,
+    ) -> Result<QueueDeclared, BrokerError> {
         spec.name = clean_name(&spec.name);
         let prefix = name_prefix(&mut spec)?;
         if spec.passive {
@@ -113,7 +123,7 @@ impl Broker {
         for _ in 0..DECLARE_ATTEMPTS {
             let declared = match self.metadata.queue_target(&cx.vhost, &spec.name) {
                 Some(existing) => self.redeclare(cx, &existing, kind, &spec).await?,
-                None => self.create_queue(cx, kind, &spec).await?,
+                None => self.create_queue(cx, kind, &spec, home).await?,
             };
             if let Some(declared) = declared {
                 return Ok(declared);
@@ -128,6 +138,7 @@ impl Broker {
         cx: &Context,
         kind: QueueKind,
         spec: &QueueSpec,
+        home: Option<NodeId>,
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
         arguments::check(kind, &spec.arguments, named)?;
@@ -150,7 +161,10 @@ impl Broker {
             incarnation: self.sessions.incarnation(),
             connection: cx.connection,
         });
-        let queue = self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner);
+        let queue = match home {
+            Some(home) => self.new_queue_on(home, &cx.vhost, &cx.user.name, kind, spec, owner),
+            None => self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner),
+        };
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let reply = match self.metadata.write(queue.create_or_get()).await {
             Ok(reply) => Ok(reply),
@@ -259,6 +273,18 @@ impl Broker {
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
         };
+        self.new_queue_on(home, vhost, user, kind, spec, owner)
+    }
+
+    fn new_queue_on(
+        &self,
+        home: NodeId,
+        vhost: &Arc<str>,
+        user: &Arc<str>,
+        kind: QueueKind,
+        spec: &QueueSpec,
+        owner: Option<SessionOwner>,
+    ) -> Queue {
         let members = match kind {
             QueueKind::Classic => Vec::new(),
             QueueKind::Quorum => self.place(home, arguments::initial_group_size(&spec.arguments)),

@@ -63,6 +63,38 @@ impl Broker {
         Ok(())
     }
 
+    /// Creates or changes a user in one write, and returns whether it existed. Without `password`, the old one stays.
+    pub async fn put_user(
+        &self,
+        actor: &Actor,
+        name: &str,
+        password: Option<Password<'_>>,
+        tags: &[String],
+    ) -> Result<bool, AdminError> {
+        actor.require_administrator()?;
+        rules::name(name)?;
+        rules::user_tags(tags)?;
+        let change = |user: &mut User| {
+            user.tags = tags.to_vec();
+            password.map_or(Ok(()), |password| password.apply(user))
+        };
+        if self.metadata().user(name).is_none() {
+            let mut user = User { name: name.into(), ..User::default() };
+            change(&mut user)?;
+            match self.metadata().write(user.create()).await {
+                Ok(_) => {
+                    tracing::info!(%actor, user = name, ?tags, "user created");
+                    return Ok(false);
+                }
+                Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.update_user(name, change).await?;
+        tracing::info!(%actor, user = name, ?tags, "user updated");
+        Ok(true)
+    }
+
     /// Replaces or clears a user's password. Open connections stay open.
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;

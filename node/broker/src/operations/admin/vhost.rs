@@ -22,6 +22,8 @@ pub struct VhostChange {
     pub default_queue_type: Option<QueueKind>,
     /// Whether deleting the virtual host is refused.
     pub protected_from_deletion: Option<bool>,
+    /// Whether the firehose is on.
+    pub tracing: Option<bool>,
 }
 
 impl VhostChange {
@@ -31,6 +33,7 @@ impl VhostChange {
             tags: self.tags.clone().unwrap_or(vhost.tags),
             default_queue_type: self.default_queue_type.map(|kind| kind.name().to_owned()).or(vhost.default_queue_type),
             protected_from_deletion: self.protected_from_deletion.unwrap_or(vhost.protected_from_deletion),
+            tracing: self.tracing.unwrap_or(vhost.tracing),
             ..vhost
         }
     }
