@@ -25,14 +25,23 @@ pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result
 }
 
 pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Response, ApiError> {
-    let key =
-        target.parameter("key")?.ok_or_else(|| ApiError::BadRequest("query parameter 'key' is missing".into()))?;
-    let spec = spec(target.parameter("src")?, target.parameter("dstq")?, target.parameter("dste")?, key)?;
+    let key = target.parameter("key")?;
+    let spec = spec(
+        target.parameter("src")?,
+        target.parameter("dstq")?,
+        target.parameter("dste")?,
+        key.clone().unwrap_or_default(),
+    )?;
     match broker.check_binding(caller, &spec) {
         Ok(()) | Err(BrokerError::ResourceLocked(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    let bindings = argument_sets(broker, caller, &spec)?.into_iter().map(|arguments| describe(&spec, arguments));
+    let all = between(broker, caller, &spec)?;
+    let matching = all.iter().filter(|binding| key.is_none() || *binding.key == *spec.key);
+    let bindings = matching.filter_map(|binding| {
+        let spec = BindingSpec { key: binding.key.to_vec(), ..spec.clone() };
+        Some(describe(&spec, FieldTable::decode_bare(&binding.arguments).ok()?))
+    });
     Ok(Response::ok(Document::List(bindings.collect())))
 }
 
@@ -86,11 +95,14 @@ fn parse_id(id: &str) -> Result<(BindingSpec, String), ApiError> {
     }
 }
 
+fn between(broker: &Broker, caller: &Context, spec: &BindingSpec) -> Result<Vec<Binding>, ApiError> {
+    Binding::list_between(&broker.metadata().tree(), &caller.vhost, &spec.source, spec.kind, &spec.destination)
+        .map_err(|error| ApiError::Internal(error.to_string()))
+}
+
 /// The arguments of each binding with this source, destination and key.
 fn argument_sets(broker: &Broker, caller: &Context, spec: &BindingSpec) -> Result<Vec<FieldTable>, ApiError> {
-    let tree = broker.metadata().tree();
-    let bindings = Binding::list_between(&tree, &caller.vhost, &spec.source, spec.kind, &spec.destination)
-        .map_err(|error| ApiError::Internal(error.to_string()))?;
+    let bindings = between(broker, caller, spec)?;
     let matching = bindings.iter().filter(|binding| *binding.key == *spec.key);
     Ok(matching.filter_map(|binding| FieldTable::decode_bare(&binding.arguments).ok()).collect())
 }
