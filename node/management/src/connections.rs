@@ -131,11 +131,11 @@ pub fn local_channels(broker: &Broker) -> Vec<ChannelInfo> {
     channels
 }
 
-fn pid(broker: &Broker, connection: &Connection) -> Pid {
+pub(crate) fn pid(broker: &Broker, connection: &Connection) -> Pid {
     Pid::new(broker.name(), broker.sessions().incarnation(), connection.id)
 }
 
-fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
+pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
     let info = &connection.info;
     let tls = info.tls.as_deref();
     let certificate = tls.and_then(|tls| tls.peer_certificate.as_ref());
@@ -176,7 +176,7 @@ fn connection_info(broker: &Broker, connection: &Connection) -> ConnectionInfo {
     }
 }
 
-fn channel_info(broker: &Broker, connection: &Connection, channel: &Channel) -> ChannelInfo {
+pub(crate) fn channel_info(broker: &Broker, connection: &Connection, channel: &Channel) -> ChannelInfo {
     let stats = channel.figures();
     ChannelInfo {
         pid: Pid::new(broker.name(), channel.session.incarnation, channel.session.id),

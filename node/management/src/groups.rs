@@ -39,7 +39,7 @@ pub enum RaftState {
 }
 
 impl RaftState {
-    fn of(status: &GroupStatus) -> Self {
+    pub(crate) fn of(status: &GroupStatus) -> Self {
         match (&status.stopped, status.role) {
             (Some(StopReason::BlockedOnVersion(_)), _) => RaftState::BlockedOnVersion,
             (Some(_), _) => RaftState::Stopped,
@@ -49,7 +49,7 @@ impl RaftState {
         }
     }
 
-    fn unreported(broker: &Broker, node: NodeId) -> Self {
+    pub(crate) fn unreported(broker: &Broker, node: NodeId) -> Self {
         if peers::is_up(broker, node) { RaftState::Noproc } else { RaftState::Nodedown }
     }
 
@@ -113,6 +113,10 @@ pub struct Replica {
     pub effective: u16,
     /// The oldest and the newest machine version that it supports.
     pub supported: (u16, u16),
+    /// The last index of its log. Older releases report neither this nor `voter`.
+    pub last_index: Option<u64>,
+    /// Whether it votes.
+    pub voter: Option<bool>,
 }
 
 /// The machine versions of one queue replica.
@@ -141,6 +145,8 @@ pub fn local_replicas(broker: &Broker) -> Vec<Replica> {
             state: RaftState::of(&status),
             log: status.last_index.saturating_sub(status.snapshot_index),
             effective: status.version.0,
+            last_index: Some(status.last_index),
+            voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
             supported: (status.supported.0.0, status.supported.1.0),
         })
         .collect()

@@ -8,6 +8,7 @@
 //! An interface parses its arguments, calls one function, and maps [`Code`] to its own statuses.
 
 pub mod access;
+pub mod any_node;
 pub mod cluster;
 pub mod connections;
 pub mod definitions;
@@ -20,6 +21,7 @@ pub mod lifecycle;
 pub mod listener_health;
 pub mod maintenance;
 pub mod members;
+pub mod messages;
 pub mod metrics;
 pub mod migration;
 pub mod node;
@@ -30,8 +32,12 @@ mod process;
 mod progress;
 pub mod prune;
 pub mod queues;
+pub mod raft;
 pub mod rebalance;
+pub mod replication;
+pub mod stats;
 pub mod topology;
+pub mod vhost_definitions;
 pub mod vhosts;
 pub mod wire;
 

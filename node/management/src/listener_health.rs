@@ -8,7 +8,7 @@ use warren_net::ConnectionLimit;
 use crate::{Code, Error, Process, Result};
 
 /// Protocols of listeners that carry no messages.
-const ADMINISTRATIVE: [&str; 5] = ["clustering", "http", "https", "http/prometheus", "https/prometheus"];
+pub const ADMINISTRATIVE: [&str; 5] = ["clustering", "http", "https", "http/prometheus", "https/prometheus"];
 
 /// A certificate that a listener uses and that expires soon or has expired.
 #[derive(Debug, Clone, Serialize)]

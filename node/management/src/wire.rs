@@ -141,6 +141,12 @@ pub const PLAN_FEATURE_FLAG: &str = "plan_feature_flag";
 
 /// A node's connections.
 pub const LOCAL_CONNECTIONS: &str = "local_connections";
+/// A node's statistics.
+pub const LOCAL_STATS: &str = "local_stats";
+/// Ready messages of a queue that a node leads.
+pub const LOCAL_PEEK: &str = "local_peek";
+/// Resets a node's counts of authentication attempts.
+pub const LOCAL_RESET_LOGINS: &str = "local_reset_logins";
 /// A node's channels.
 pub const LOCAL_CHANNELS: &str = "local_channels";
 /// Closes connections of a node.

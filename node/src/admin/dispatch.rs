@@ -215,6 +215,12 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
 
         // This node's part of a peer's cluster-wide operation.
         wire::LOCAL_CONNECTIONS => rows(management::connections::local(broker)),
+        wire::LOCAL_STATS => rows(management::stats::for_peer(state, request).await?),
+        wire::LOCAL_PEEK => rows(management::messages::peek_for_peer(broker, request).await?),
+        wire::LOCAL_RESET_LOGINS => {
+            management::stats::reset_logins(broker);
+            done()
+        }
         wire::LOCAL_CHANNELS => rows(management::connections::local_channels(broker)),
         wire::LOCAL_CLOSE => reply(management::connections::close_for_peer(broker, request)),
         wire::LOCAL_GROUPS => rows(groups::local_replicas(broker)),

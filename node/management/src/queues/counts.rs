@@ -135,7 +135,7 @@ impl QuorumCounts {
 }
 
 impl ConsumerInfo {
-    pub(super) fn new(broker: &Broker, queue: &str, consumer: &ConsumerStats) -> Self {
+    pub(crate) fn new(broker: &Broker, queue: &str, consumer: &ConsumerStats) -> Self {
         ConsumerInfo {
             queue_name: queue.to_owned(),
             channel_pid: channel_pid(broker, consumer),

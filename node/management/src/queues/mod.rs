@@ -188,7 +188,8 @@ async fn poll(
     targets.into_iter().zip(polled.into_iter().map(|polled| polled.unwrap_or(Polled::Unresponsive))).collect()
 }
 
-fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -> QueueInfo {
+/// The view of one queue. Without `stats` it has only what the metadata says.
+pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -> QueueInfo {
     let (record, hosts) = (target.record(), hosts(target));
     let online: Vec<NodeId> = hosts.iter().copied().filter(|node| peers::is_up(broker, *node)).collect();
     let leader = broker.leader_of(target).filter(|node| peers::is_up(broker, *node));

@@ -1,0 +1,50 @@
+//! Operations of one node, asked for through any node.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::wire::{LOCAL_RESET_LOGINS, Request};
+use crate::{Actor, Process, Progress, Result, maintenance, node, peers, stats};
+
+/// Draining transfers every leader of the node.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What the node is to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    /// [`node::memory_breakdown`].
+    MemoryBreakdown,
+    /// [`maintenance::drain`].
+    Drain,
+    /// [`maintenance::revive`].
+    Revive,
+    /// [`stats::reset_logins`].
+    ResetLogins,
+}
+
+/// Runs an operation on a running node, and returns its result as JSON.
+pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Operation) -> Result<Value> {
+    let broker = process.broker()?;
+    if operation != Operation::MemoryBreakdown {
+        actor.require_administrator()?;
+        tracing::info!(%actor, node, ?operation, "node operation requested");
+    }
+    if node != broker.name() {
+        let (command, timeout) = match operation {
+            Operation::MemoryBreakdown => ("memory_breakdown", peers::TIMEOUT),
+            Operation::Drain => ("drain", CHANGE_TIMEOUT),
+            Operation::Revive => ("revive", CHANGE_TIMEOUT),
+            Operation::ResetLogins => (LOCAL_RESET_LOGINS, peers::TIMEOUT),
+        };
+        let id = broker.running_node(node)?.id;
+        return peers::forward(broker, id, command, Request::default(), timeout, &Progress::default()).await;
+    }
+    match operation {
+        Operation::MemoryBreakdown => return Ok(json!(node::memory_breakdown(process).await?)),
+        Operation::Drain => return Ok(json!(maintenance::drain(process, actor).await?)),
+        Operation::Revive => maintenance::revive(process, actor).await?,
+        Operation::ResetLogins => stats::reset_logins(broker),
+    }
+    Ok(Value::Null)
+}

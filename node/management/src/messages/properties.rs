@@ -1,0 +1,58 @@
+//! AMQP 0-9-1 message properties as JSON.
+
+use serde_json::{Map, Value};
+use warren_broker::field_json;
+use warren_proto::amqp091::{Properties, ShortStr};
+
+use crate::{Code, Error, Result};
+
+fn texts(properties: &mut Properties) -> [(&'static str, &mut Option<ShortStr>); 10] {
+    [
+        ("content_type", &mut properties.content_type),
+        ("content_encoding", &mut properties.content_encoding),
+        ("correlation_id", &mut properties.correlation_id),
+        ("reply_to", &mut properties.reply_to),
+        ("expiration", &mut properties.expiration),
+        ("message_id", &mut properties.message_id),
+        ("type", &mut properties.kind),
+        ("user_id", &mut properties.user_id),
+        ("app_id", &mut properties.app_id),
+        ("cluster_id", &mut properties.cluster_id),
+    ]
+}
+
+/// Unknown keys are ignored.
+pub fn parse(json: &Value) -> Result<Properties> {
+    let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
+    let headers = json.get("headers").map(field_json::table).transpose();
+    let mut properties = Properties {
+        headers: headers.map_err(|why| Error::new(Code::Invalid, format!("properties.headers: {why}")))?,
+        delivery_mode: field(json, "delivery_mode", "an integer from 0 to 255", byte)?,
+        priority: field(json, "priority", "an integer from 0 to 255", byte)?,
+        timestamp: field(json, "timestamp", "a non-negative integer", Value::as_u64)?,
+        ..Properties::default()
+    };
+    for (name, text) in texts(&mut properties) {
+        *text = field(json, name, "a string of at most 255 bytes", |value| ShortStr::try_from(value.as_str()?).ok())?;
+    }
+    Ok(properties)
+}
+
+fn field<T>(json: &Value, name: &str, expected: &str, read: fn(&Value) -> Option<T>) -> Result<Option<T>> {
+    let invalid = || Error::new(Code::Invalid, format!("properties.{name} must be {expected}"));
+    json.get(name).filter(|value| !value.is_null()).map(|value| read(value).ok_or_else(invalid)).transpose()
+}
+
+/// No properties are an empty array, as in RabbitMQ.
+pub fn render(mut properties: Properties) -> Value {
+    let others = [
+        ("headers", properties.headers.as_ref().map(field_json::object)),
+        ("delivery_mode", properties.delivery_mode.map(Value::from)),
+        ("priority", properties.priority.map(Value::from)),
+        ("timestamp", properties.timestamp.map(Value::from)),
+    ];
+    let texts = texts(&mut properties).map(|(name, text)| (name, text.as_ref().map(|text| Value::from(text.as_str()))));
+    let present: Map<_, _> =
+        others.into_iter().chain(texts).filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    if present.is_empty() { Value::Array(Vec::new()) } else { Value::Object(present) }
+}

@@ -1,0 +1,146 @@
+//! Fetching messages, and looking at them where they are.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::{Bytes, BytesMut};
+use serde_json::{Value, json};
+use warren_broker::operations::Context;
+use warren_broker::queue::protocol::Body;
+use warren_broker::{Broker, Session, Settlement};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::amqp091::PropertiesRef;
+use warren_proto::message::{DeliveryCounts, Message};
+
+use super::{CONFIRM_TIMEOUT, open_session, properties};
+use crate::wire::{LOCAL_PEEK, Request};
+use crate::{Code, Error, Progress, Result, peers, queues};
+
+/// A fetch takes no further message once it holds this many bytes or has run this long.
+const GET_BYTES: usize = 32 << 20;
+const GET_TIME: Duration = Duration::from_secs(10);
+/// About what the view of an empty message takes.
+const VIEW_BYTES: usize = 1024;
+
+/// How payloads are shown.
+#[derive(Debug, Clone, Copy)]
+pub struct Rendering {
+    /// Use base64 even for UTF-8.
+    pub base64: bool,
+    /// Bytes to show at most.
+    pub truncate: usize,
+}
+
+/// Fetches up to `count` messages and then settles them all. After an error they are requeued instead.
+pub async fn get(
+    broker: &Broker,
+    caller: &Context,
+    queue: &str,
+    count: usize,
+    settlement: Settlement,
+    rendering: Rendering,
+) -> Result<Vec<Value>> {
+    let queue = broker.queue_to_read(caller, queue).await?;
+    let (mut session, _events) = open_session(broker, caller);
+    let fetched = fetch(&mut session, &queue, count, rendering).await;
+    let _ = session.settle(0, true, if fetched.is_ok() { settlement } else { Settlement::Requeue { failed: false } });
+    // The settlements may still be applied after the timeout, so the caller gets the messages in any case.
+    let _ = tokio::time::timeout(CONFIRM_TIMEOUT, session.close()).await;
+    fetched
+}
+
+async fn fetch(
+    session: &mut Session,
+    queue: &Arc<QueueTarget>,
+    count: usize,
+    rendering: Rendering,
+) -> Result<Vec<Value>> {
+    let (mut views, mut bytes, start) = (Vec::new(), 0, Instant::now());
+    while views.len() < count && bytes < GET_BYTES && start.elapsed() < GET_TIME {
+        let Some((message, behind)) = session.get(queue, false).await? else { break };
+        bytes += VIEW_BYTES + message.container.len();
+        let counts = (message.acquired_count, message.delivery_count);
+        views.push(view(message.container, message.redelivered, counts, behind, rendering)?);
+    }
+    Ok(views)
+}
+
+/// Reads up to `count` ready messages from `offset` on. Order, flags and delivery counts stay as they are.
+pub async fn peek(
+    broker: &Broker,
+    caller: &Context,
+    queue: &str,
+    offset: usize,
+    count: usize,
+    rendering: Rendering,
+) -> Result<Vec<Value>> {
+    let target = broker.queue_to_read(caller, queue).await?;
+    let leader = match broker.leader_of(&target) {
+        None => broker.router().answering_leader(&target, peers::TIMEOUT).await,
+        known => known,
+    };
+    let leader = leader.filter(|node| peers::is_up(broker, *node)).ok_or_else(unavailable)?;
+    let request = Request { vhost: caller.vhost.to_string(), ..Request::default() }
+        .with("queue", queue)
+        .with("offset", offset)
+        .with("count", count)
+        .with("base64", rendering.base64)
+        .with("truncate", rendering.truncate);
+    if leader == broker.me() {
+        return peek_for_peer(broker, &request).await;
+    }
+    peers::forward(broker, leader, LOCAL_PEEK, request, CONFIRM_TIMEOUT, &Progress::default()).await
+}
+
+/// Serves a [`peek`] on the queue's node.
+pub async fn peek_for_peer(broker: &Broker, request: &Request) -> Result<Vec<Value>> {
+    let queue = broker.existing_queue(&request.vhost, request.text("queue")?)?;
+    let (offset, count) = (request.integer("offset")?, request.integer("count")?);
+    let rendering = Rendering { base64: request.flag("base64"), truncate: request.integer("truncate")? as usize };
+    let (_, stats) = broker.local_queue_stats(Some(&[queue.group])).await.pop().ok_or_else(unavailable)?;
+    let messages = broker.peek_local(&queue, offset as usize, count as usize).await.ok_or_else(unavailable)?;
+    let mut views = Vec::new();
+    for (position, message) in (offset..).zip(messages) {
+        // Consumed while it was being read.
+        let Body::Here(container) = message.body else { continue };
+        let counts =
+            if queues::is_replicated(&queue) { (message.acquired_count, message.delivery_count) } else { (0, 0) };
+        let behind = stats.ready.saturating_sub(position + 1);
+        views.push(view(container, message.acquired_count > 0, counts, behind, rendering)?);
+    }
+    Ok(views)
+}
+
+fn unavailable() -> Error {
+    Error::new(Code::Timeout, "the queue has no reachable leader")
+}
+
+fn view(
+    container: Bytes,
+    redelivered: bool,
+    (acquired, failed): (u32, u32),
+    behind: u64,
+    rendering: Rendering,
+) -> Result<Value> {
+    let message = Message::parse(container).map_err(Error::internal)?.into_amqp091();
+    let mut block = BytesMut::new();
+    let counts = DeliveryCounts { acquired: acquired.into(), failed: (failed > 0).then_some(failed.into()) };
+    message.write_delivered_properties(counts, &mut block);
+    let properties = PropertiesRef::locate(&block).and_then(|found| found.to_properties()).map_err(Error::internal)?;
+    let body = message.body();
+    let (encoding, payload) = match std::str::from_utf8(body) {
+        Ok(text) if !rendering.base64 => ("string", text[..text.floor_char_boundary(rendering.truncate)].to_owned()),
+        _ => ("base64", BASE64_STANDARD.encode(&body[..body.len().min(rendering.truncate)])),
+    };
+    Ok(json!({
+        "exchange": message.exchange(),
+        "routing_key": message.routing_key_str(),
+        "redelivered": redelivered,
+        "message_count": behind,
+        "properties": properties::render(properties),
+        "payload": payload,
+        "payload_bytes": body.len(),
+        "payload_encoding": encoding,
+    }))
+}

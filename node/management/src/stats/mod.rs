@@ -1,0 +1,206 @@
+//! Statistics of the whole cluster, gathered with one call per node.
+//!
+//! Each node reports a [`Row`] for the objects that it knows something about. Rows with the same key are merged: fields
+//! come from the one node that owns the object, and readings add up.
+
+mod clients;
+mod node;
+mod queues;
+mod reading;
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use warren_broker::Broker;
+use warren_broker::stats::{Meter, Metric, Subject};
+
+use crate::wire::{LOCAL_STATS, Request};
+use crate::{Code, Error, Process, Result, peers};
+
+pub use node::reset_logins;
+pub use reading::{CHURN, DEPTHS, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
+
+/// The objects to report on, and what their rows are keyed by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// By name.
+    Nodes,
+    /// By name.
+    Vhosts,
+    /// By group id in decimal.
+    Queues,
+    /// By the queue's key, with one field: `consumer_details`.
+    Consumers,
+    /// By [`exchange_key`].
+    Exchanges,
+    /// By pid.
+    Connections,
+    /// By pid.
+    Channels,
+    /// By the connection's key, with one field: `sessions`.
+    Sessions,
+}
+
+/// What to gather.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Query {
+    /// The objects.
+    pub kind: Kind,
+    /// Only those with these keys.
+    pub keys: Option<HashSet<String>>,
+    /// Only these fields. Readings are always included.
+    pub fields: Option<Vec<String>>,
+    /// The history to include.
+    pub ranges: Ranges,
+}
+
+impl Query {
+    /// Everything about all objects of a kind, without history.
+    pub fn all(kind: Kind) -> Self {
+        Query { kind, keys: None, fields: None, ranges: Ranges::default() }
+    }
+
+    /// Narrows it to some objects.
+    pub fn only(self, keys: impl IntoIterator<Item = String>) -> Self {
+        Query { keys: Some(keys.into_iter().collect()), ..self }
+    }
+
+    /// Narrows it to some fields.
+    pub fn fields(self, fields: &[&str]) -> Self {
+        Query { fields: Some(fields.iter().map(|field| (*field).to_owned()).collect()), ..self }
+    }
+
+    fn wants(&self, key: &str) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains(key))
+    }
+
+    fn row(&self, key: String, view: Value) -> Row {
+        let mut fields = if let Value::Object(fields) = view { fields } else { Map::new() };
+        if let Some(wanted) = &self.fields {
+            fields.retain(|name, _| wanted.contains(name));
+        }
+        Row { key, fields, readings: BTreeMap::new() }
+    }
+
+    fn read(&self, broker: &Broker, meter: &Meter, metrics: &[Metric], row: &mut Row) {
+        for &metric in metrics {
+            let reading = Reading::of(meter, metric, broker.stats().sampled_at(), self.ranges.of(metric));
+            if !reading.is_zero() {
+                row.readings.insert(metric.name().to_owned(), reading);
+            }
+        }
+    }
+}
+
+/// What is known of one object.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Row {
+    /// See [`Kind`].
+    pub key: String,
+    /// Facts under RabbitMQ's names.
+    pub fields: Map<String, Value>,
+    /// By metric name. A missing one is zero.
+    pub readings: BTreeMap<String, Reading>,
+}
+
+impl Row {
+    /// Takes over another row's fields and adds its readings.
+    pub fn merge(&mut self, mut other: Row) {
+        self.fields.append(&mut other.fields);
+        for (name, reading) in other.readings {
+            self.readings.entry(name).or_default().add(&reading);
+        }
+    }
+
+    /// A text field; empty if it is missing.
+    pub fn text(&self, field: &str) -> &str {
+        self.fields.get(field).and_then(Value::as_str).unwrap_or_default()
+    }
+}
+
+/// The merged rows of all nodes that replied.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// By key.
+    pub rows: BTreeMap<String, Row>,
+    /// Names of the nodes that are down, too old, or did not reply within five seconds.
+    pub missing: Vec<String>,
+}
+
+/// The key of an exchange's row.
+pub fn exchange_key(vhost: &str, name: &str) -> String {
+    format!("{}:{vhost}{name}", vhost.len())
+}
+
+/// Asks all nodes at once.
+pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
+    let broker = process.broker()?;
+    let mut nodes = peers::all(broker);
+    let request = Request::default().with("query", serde_json::to_value(&query).map_err(Error::internal)?);
+    let (mut replies, own) =
+        tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query));
+    replies.push((broker.me(), own?));
+    nodes.retain(|node| replies.iter().all(|(replied, _)| replied != node));
+    let mut report = Report { rows: BTreeMap::new(), missing: peers::names(broker, &nodes) };
+    for mut row in replies.into_iter().flat_map(|(_, rows)| rows) {
+        report.rows.entry(std::mem::take(&mut row.key)).or_default().merge(row);
+    }
+    Ok(report)
+}
+
+/// Serves this node's part of a peer's [`gather`].
+pub async fn for_peer(process: &dyn Process, request: &Request) -> Result<Vec<Row>> {
+    let query = serde_json::from_value(request.args.get("query").cloned().unwrap_or_default());
+    local(process, query.map_err(|error| Error::new(Code::Invalid, error.to_string()))?).await
+}
+
+async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
+    let broker = Arc::clone(process.broker()?);
+    let led = match query.kind {
+        Kind::Nodes => return Ok(vec![node::row(process, &broker, &query)]),
+        Kind::Vhosts => broker.local_queue_stats(None).await,
+        Kind::Queues | Kind::Consumers => broker.local_queue_stats(queues::groups(&query).as_deref()).await,
+        Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions => Vec::new(),
+    };
+    let rows = move || {
+        let mut rows = match query.kind {
+            Kind::Vhosts => queues::totals(&broker, &query, &led),
+            Kind::Queues => queues::counts(&broker, &query, &led),
+            Kind::Consumers => queues::consumers(&broker, &query, &led),
+            Kind::Connections => clients::connections(&broker, &query),
+            Kind::Channels => clients::channels(&broker, &query),
+            Kind::Sessions => clients::sessions(&broker, &query),
+            Kind::Nodes | Kind::Exchanges => Vec::new(),
+        };
+        rows.extend(metered(&broker, &query));
+        rows
+    };
+    tokio::task::spawn_blocking(rows).await.map_err(Error::internal)
+}
+
+/// The readings of objects that clients of any node may use.
+fn metered(broker: &Broker, query: &Query) -> Vec<Row> {
+    let (mut rows, metrics) = (Vec::new(), [MESSAGES, DEPTHS, TRAFFIC].concat());
+    for (subject, meter) in broker.stats().meters() {
+        let key = match (query.kind, subject) {
+            (Kind::Vhosts, Subject::Vhost(name)) => name.to_string(),
+            (Kind::Queues, Subject::Queue(group)) => group.0.to_string(),
+            (Kind::Exchanges, Subject::Exchange(vhost, name)) => exchange_key(&vhost, &name),
+            _ => continue,
+        };
+        if query.wants(&key) {
+            let mut row = Row { key, ..Row::default() };
+            query.read(broker, &meter, &metrics, &mut row);
+            // Only their history counts: the queues report their current depths themselves.
+            for depth in DEPTHS {
+                row.readings.entry(depth.name().to_owned()).and_modify(|reading| reading.value = 0);
+            }
+            rows.push(row);
+        }
+    }
+    rows
+}

@@ -1,0 +1,104 @@
+//! A metric's value, rate and samples, in a form that adds up across nodes.
+
+use serde::{Deserialize, Serialize};
+use warren_broker::stats::Metric::*;
+use warren_broker::stats::{INTERVAL_S, Meter, Metric};
+
+/// Message counters.
+pub const MESSAGES: &[Metric] = &[
+    Publish,
+    Routed,
+    Confirm,
+    ReturnUnroutable,
+    DropUnroutable,
+    Deliver,
+    DeliverNoAck,
+    Get,
+    GetNoAck,
+    GetEmpty,
+    Redeliver,
+    Ack,
+];
+/// Queue depths.
+pub const DEPTHS: &[Metric] = &[Messages, Ready, Unacknowledged];
+/// Socket traffic.
+pub const TRAFFIC: &[Metric] = &[ReceivedBytes, SentBytes];
+/// Objects that come and go.
+pub const CHURN: &[Metric] =
+    &[ConnectionCreated, ConnectionClosed, ChannelCreated, ChannelClosed, QueueDeclared, QueueCreated, QueueDeleted];
+/// A node's memory and disk.
+pub const RESOURCES: &[Metric] = &[MemoryUsed, DiskFree];
+
+/// Evenly spaced times in the past.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Range {
+    /// The newest, in seconds since the Unix epoch.
+    pub end: u64,
+    /// Seconds between two of them.
+    pub step: u32,
+    /// Steps back from `end`.
+    pub steps: u16,
+}
+
+impl Range {
+    /// The times, newest first.
+    pub fn times(self) -> impl Iterator<Item = u64> {
+        (0..=self.steps).map(move |back| self.end.saturating_sub(u64::from(back) * u64::from(self.step)))
+    }
+}
+
+/// The history wanted for each family of metrics.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct Ranges {
+    pub lengths: Option<Range>,
+    pub msg_rates: Option<Range>,
+    pub data_rates: Option<Range>,
+    pub node_stats: Option<Range>,
+}
+
+impl Ranges {
+    /// The range that applies to a metric.
+    pub fn of(&self, metric: Metric) -> Option<Range> {
+        match metric {
+            _ if MESSAGES.contains(&metric) => self.msg_rates,
+            _ if DEPTHS.contains(&metric) => self.lengths,
+            _ if TRAFFIC.contains(&metric) => self.data_rates,
+            _ => self.node_stats.or(self.msg_rates),
+        }
+    }
+}
+
+/// One metric of one object.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reading {
+    /// The current value.
+    pub value: u64,
+    /// Change per second between the last two samples.
+    pub rate: f64,
+    /// Values at the times of the range, if one was asked for. Missing ones are zero.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<u64>,
+}
+
+impl Reading {
+    pub(super) fn of(meter: &Meter, metric: Metric, sampled_at: u64, range: Option<Range>) -> Self {
+        let value = meter.get(metric);
+        let at = |time| if time > sampled_at { value } else { meter.at(metric, time) };
+        let rate = (at(sampled_at) as f64 - at(sampled_at.saturating_sub(INTERVAL_S)) as f64) / INTERVAL_S as f64;
+        Reading { value, rate, samples: range.into_iter().flat_map(Range::times).map(at).collect() }
+    }
+
+    pub(super) fn is_zero(&self) -> bool {
+        self.value == 0 && self.rate == 0.0 && self.samples.iter().all(|sample| *sample == 0)
+    }
+
+    /// Adds a reading over the same range.
+    pub fn add(&mut self, other: &Reading) {
+        self.value += other.value;
+        self.rate += other.rate;
+        self.samples.resize(self.samples.len().max(other.samples.len()), 0);
+        self.samples.iter_mut().zip(&other.samples).for_each(|(sum, sample)| *sum += sample);
+    }
+}
