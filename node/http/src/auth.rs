@@ -1,0 +1,110 @@
+//! Who is calling: Basic credentials, a login token or an OAuth 2 token.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use aes_gcm::aead::Aead;
+use aes_gcm::{Aes256Gcm, KeyInit};
+use axum::http::{HeaderMap, StatusCode};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+use sha2::{Digest, Sha256};
+use warren_broker::access::{Client, Principal};
+use warren_broker::stats::Protocol;
+use warren_management::Error;
+use warren_metastore::records::User;
+
+use crate::api::Api;
+use crate::{ApiError, Peer, Result, Role};
+
+/// The `error` of a request without valid credentials.
+pub const NOT_AUTHENTICATED: &str = "not_authorized";
+/// Tells login tokens from OAuth 2 tokens.
+const TOKEN_PREFIX: &str = "warren.";
+const NONCE_BYTES: usize = 12;
+
+/// Login tokens: credentials and an expiry, encrypted with a key from the cluster secret. Any node accepts one and checks
+/// the credentials again, so it works with every backend and ends with a change of password.
+pub struct Tokens(Aes256Gcm);
+
+impl Tokens {
+    pub fn new(secret: &[u8]) -> Self {
+        Tokens(Aes256Gcm::new(&Sha256::new_with_prefix("warren login token\0").chain_update(secret).finalize()))
+    }
+
+    pub fn issue(&self, name: &str, password: &str, lifetime: Duration) -> Result<String> {
+        let mut nonce = [0; NONCE_BYTES];
+        getrandom::fill(&mut nonce).map_err(Error::internal)?;
+        let claims = serde_json::json!([now_s().saturating_add(lifetime.as_secs()), name, password]).to_string();
+        let sealed = self.0.encrypt(&nonce.into(), claims.as_bytes()).map_err(Error::internal)?;
+        Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())))
+    }
+
+    fn open(&self, token: &str) -> Option<(String, String)> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.strip_prefix(TOKEN_PREFIX)?).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_BYTES>()?;
+        let claims = self.0.decrypt(&(*nonce).into(), sealed).ok()?;
+        let (expiry, name, password): (u64, String, String) = serde_json::from_slice(&claims).ok()?;
+        (now_s() < expiry).then_some((name, password))
+    }
+}
+
+pub fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// The user of routes that need no credentials. No real user has an empty name.
+pub fn nobody() -> Arc<Principal> {
+    Principal::internal(&User::default())
+}
+
+pub async fn authenticate(api: &Api, peer: Peer, headers: &HeaderMap) -> Result<Arc<Principal>> {
+    let header = headers.get("authorization").and_then(|value| value.to_str().ok()?.split_once(' '));
+    let (scheme, value) = header.ok_or_else(|| unauthenticated("Not authenticated"))?;
+    let credentials = match (scheme.to_ascii_lowercase().as_str(), value.trim()) {
+        ("basic", encoded) => basic(encoded),
+        ("bearer", token) if token.starts_with(TOKEN_PREFIX) => api.tokens.open(token),
+        ("bearer", token) => Some((String::new(), token.to_owned())),
+        _ => None,
+    };
+    let Some((name, password)) = credentials else {
+        api.broker.stats().login(Protocol::Http, false);
+        return Err(unauthenticated("Login failed"));
+    };
+    login(api, peer, &name, &password).await
+}
+
+fn basic(encoded: &str) -> Option<(String, String)> {
+    let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    pair.split_once(':').map(|(name, password)| (name.to_owned(), password.to_owned()))
+}
+
+/// Checks a password, or with an empty name an OAuth 2 token.
+pub async fn login(api: &Api, peer: Peer, name: &str, password: &str) -> Result<Arc<Principal>> {
+    if api.settings.disable_basic_auth && !name.is_empty() {
+        return Err(ApiError::refused("HTTP access denied: basic auth disabled"));
+    }
+    let result =
+        api.broker.authenticate(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
+    api.broker.stats().login(Protocol::Http, result.is_ok());
+    result.map_err(|error| {
+        let error = ApiError::from(error);
+        tracing::warn!(peer = %peer.address, error = error.reason, "HTTP login refused");
+        if !peer.loopback && api.broker.config().loopback_users.iter().any(|user| user == name) {
+            return ApiError::refused("User can only log in via localhost");
+        }
+        unauthenticated("Login failed")
+    })
+}
+
+pub fn require(user: &Principal, role: Role) -> Result<()> {
+    match role {
+        _ if role.admits(user) => Ok(()),
+        _ if !Role::Management.admits(user) => Err(ApiError::refused("Not management user")),
+        Role::Monitoring => Err(ApiError::refused("Not monitor user")),
+        _ => Err(ApiError::refused(format!("Not {} user", role.name()))),
+    }
+}
+
+fn unauthenticated(reason: &str) -> ApiError {
+    ApiError::new(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED, reason)
+}

@@ -1,0 +1,69 @@
+//! Failed requests, with RabbitMQ's status codes and bodies.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::json;
+use warren_management::{Code, Error};
+
+/// Reasons may quote the request, so their length is limited.
+const MAX_REASON: usize = 4096;
+
+/// The result of a handler.
+pub type Result<T = Response> = std::result::Result<T, ApiError>;
+
+/// A response of the form `{"error": ..., "reason": ...}`.
+#[derive(Debug)]
+pub struct ApiError {
+    pub(crate) status: StatusCode,
+    pub(crate) error: &'static str,
+    pub(crate) reason: String,
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, error: &'static str, reason: impl ToString) -> Self {
+        let mut reason = reason.to_string();
+        reason.truncate(reason.floor_char_boundary(MAX_REASON));
+        ApiError { status, error, reason }
+    }
+
+    /// 400. The reason should name the field at fault.
+    pub fn bad_request(reason: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "bad_request", reason)
+    }
+
+    /// 404.
+    pub fn not_found() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Object Not Found", "Not Found")
+    }
+
+    /// The user is known and may not do this. RabbitMQ's clients expect 401, not 403.
+    pub fn refused(reason: impl ToString) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "not_authorised", reason)
+    }
+
+    /// The configuration forbids this to everybody.
+    pub(crate) fn restricted(what: &str) -> Self {
+        let reason = format!("management.restrictions forbids changes to {what}");
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
+    }
+
+    pub(crate) fn response(&self) -> Response {
+        crate::reply::json(self.status, &json!({"error": self.error, "reason": self.reason}))
+    }
+}
+
+impl<E: Into<Error>> From<E> for ApiError {
+    fn from(error: E) -> Self {
+        let Error { code, message } = error.into();
+        match code {
+            Code::NotFound | Code::NoSuchUser | Code::NoSuchVhost => {
+                Self::new(StatusCode::NOT_FOUND, "not_found", message)
+            }
+            // The API is served only by a running broker, so `Unavailable` means that an object's state forbids it.
+            Code::Invalid | Code::Exists | Code::Unavailable | Code::WrongState => Self::bad_request(message),
+            Code::AccessRefused => Self::refused(message),
+            Code::Timeout => Self::new(StatusCode::SERVICE_UNAVAILABLE, "timeout", message),
+            Code::Internal => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal_server_error", message),
+        }
+    }
+}

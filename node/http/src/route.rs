@@ -1,0 +1,114 @@
+//! A row of the route table, and matching a path against it.
+
+use futures_util::future::BoxFuture;
+use warren_broker::access::Principal;
+
+use crate::{Call, Result};
+
+/// The user tag that a route requires. Administrators have every role, and each tag includes `Management`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// No credentials are read.
+    Anyone,
+    /// The virtual hosts that the user has permissions in, and the user's own connections.
+    Management,
+    /// Policies and parameters of those virtual hosts.
+    Policymaker,
+    /// Reading nodes, and all virtual hosts and connections.
+    Monitoring,
+    /// Everything.
+    Administrator,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Role::Anyone => "anyone",
+            Role::Management => "management",
+            Role::Policymaker => "policymaker",
+            Role::Monitoring => "monitoring",
+            Role::Administrator => "administrator",
+        }
+    }
+
+    pub(crate) fn admits(self, user: &Principal) -> bool {
+        let tagged = |role: Role| user.has_tag(role.name());
+        match self {
+            Role::Anyone => true,
+            Role::Management => {
+                [self, Role::Policymaker, Role::Monitoring, Role::Administrator].into_iter().any(tagged)
+            }
+            Role::Policymaker | Role::Monitoring | Role::Administrator => tagged(self) || tagged(Role::Administrator),
+        }
+    }
+}
+
+/// One method on one path.
+pub struct Route {
+    pub(crate) method: &'static str,
+    pub(crate) path: &'static str,
+    pub(crate) segments: Vec<&'static str>,
+    pub(crate) role: Role,
+    pub(crate) summary: &'static str,
+    pub(crate) body: &'static [&'static str],
+    pub(crate) query: Vec<&'static str>,
+    pub(crate) handler: Box<dyn Fn(Call) -> BoxFuture<'static, Result> + Send + Sync>,
+}
+
+impl Route {
+    /// A route such as `GET /queues/{vhost}`, below `/api`. The handler runs only for a user with `role`, and only if
+    /// `{vhost}` exists and the user has access to it. It runs to its end even if the client leaves.
+    pub fn new<F>(
+        pattern: &'static str,
+        role: Role,
+        summary: &'static str,
+        handler: impl Fn(Call) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result> + Send + 'static,
+    {
+        Self::boxed(pattern, role, summary, Box::new(move |call| Box::pin(handler(call))))
+    }
+
+    fn boxed(
+        pattern: &'static str,
+        role: Role,
+        summary: &'static str,
+        handler: Box<dyn Fn(Call) -> BoxFuture<'static, Result> + Send + Sync>,
+    ) -> Self {
+        let (method, path) = pattern.split_once(' ').unwrap_or(("GET", pattern));
+        let segments = path.split('/').skip(1).collect();
+        Route { method, path, segments, role, summary, body: &[], query: Vec::new(), handler }
+    }
+
+    /// Documents the body's fields, each as `name:type` with a JSON Schema type, `any` or `a|b`; `?` ends an optional one.
+    pub fn body(self, body: &'static [&'static str]) -> Self {
+        Route { body, ..self }
+    }
+
+    /// Documents query parameters, in the same form.
+    pub fn query(mut self, parameters: &[&'static str]) -> Self {
+        self.query.extend(parameters);
+        self
+    }
+
+    /// Documents the parameters of [`Call::list`].
+    pub fn paged(self) -> Self {
+        self.query(crate::listing::PARAMETERS)
+    }
+
+    pub(crate) fn matches(&self, segments: &[&str]) -> bool {
+        self.segments.len() == segments.len()
+            && self.segments.iter().zip(segments).all(|(own, given)| own == given || parameter(own).is_some())
+    }
+
+    /// Of two routes that match, the one with the earlier literal segment wins.
+    pub(crate) fn specificity(&self) -> Vec<bool> {
+        self.segments.iter().map(|segment| parameter(segment).is_none()).collect()
+    }
+}
+
+/// The name in a segment of the form `{name}`.
+pub fn parameter(segment: &str) -> Option<&str> {
+    segment.strip_prefix('{')?.strip_suffix('}')
+}

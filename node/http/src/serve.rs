@@ -1,0 +1,63 @@
+//! Serves HTTP/1.1 on the sockets of a `warren_net` listener.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tower::ServiceExt;
+use tower_http::CompressionLevel;
+use tower_http::compression::CompressionLayer;
+use tower_http::compression::predicate::SizeAbove;
+use warren_net::{Handler, Socket};
+
+/// Bytes of a request's line and headers. OAuth 2 tokens can take tens of kilobytes.
+const MAX_HEAD: usize = 128 << 10;
+
+/// The client of a request. Every request has it as an extension.
+#[derive(Debug, Clone, Copy)]
+pub struct Peer {
+    /// Its address.
+    pub address: SocketAddr,
+    /// Whether it is on this machine.
+    pub loopback: bool,
+}
+
+/// How a listener treats its connections.
+#[derive(Debug, Clone, Copy)]
+pub struct ServeOptions {
+    /// How long a connection may take to send the headers of its next request.
+    pub idle_timeout: Duration,
+    /// Whether responses above 1 KiB are compressed for clients that accept gzip.
+    pub compress: bool,
+}
+
+impl Default for ServeOptions {
+    fn default() -> Self {
+        ServeOptions { idle_timeout: Duration::from_secs(60), compress: true }
+    }
+}
+
+/// A connection handler that answers requests with `router`.
+pub fn serve(router: Router, options: ServeOptions) -> Handler {
+    let compression = CompressionLayer::new().gzip(options.compress).quality(CompressionLevel::Fastest);
+    let router = router.layer(compression.compress_when(SizeAbove::new(1024)));
+    Handler::new(move |socket| connection(socket, router.clone(), options.idle_timeout))
+}
+
+async fn connection(socket: Socket, router: Router, idle_timeout: Duration) {
+    let peer = Peer { address: socket.peer_addr(), loopback: socket.is_loopback() };
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        router.clone().oneshot(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(MAX_HEAD).half_close(true);
+    if let Err(error) = builder.serve_connection(TokioIo::new(socket), service).await {
+        tracing::debug!(peer = %peer.address, %error, "HTTP connection ended");
+    }
+}

@@ -1,0 +1,69 @@
+//! The settings of the API (`management.*`).
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
+
+/// The settings of the API and the web UI.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// Empty, or a path with a leading slash and no trailing one.
+    pub path_prefix: String,
+    /// Bytes of a request's body.
+    pub max_body_size: usize,
+    /// Bytes of a published message's body.
+    pub max_message_size: usize,
+    /// Lifetime of a login token.
+    pub login_session_timeout: Duration,
+    /// Accept no passwords, only OAuth 2 tokens.
+    pub disable_basic_auth: bool,
+    /// Origins whose pages may call the API; `*` is any.
+    pub cors_origins: Vec<String>,
+    /// How long a browser may cache a preflight.
+    pub cors_max_age: Duration,
+    /// Added to every response.
+    pub headers: HeaderMap,
+    /// Uploaded definitions must be named `*.json`.
+    pub require_json_extension: bool,
+    /// Refuse changes to operator policies.
+    pub restrict_operator_policies: bool,
+    /// Refuse changes to the members of quorum queues.
+    pub restrict_replica_operations: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let headers = [
+            ("content-security-policy", CONTENT_SECURITY_POLICY),
+            ("x-frame-options", "DENY"),
+            ("x-content-type-options", "nosniff"),
+            ("referrer-policy", "same-origin"),
+            ("cache-control", "no-cache"),
+        ];
+        let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        Settings {
+            path_prefix: String::new(),
+            max_body_size: 20_000_000,
+            max_message_size: 16 << 20,
+            login_session_timeout: Duration::from_secs(8 * 3600),
+            disable_basic_auth: false,
+            cors_origins: Vec::new(),
+            cors_max_age: Duration::from_secs(1800),
+            headers: headers.into_iter().collect(),
+            require_json_extension: false,
+            restrict_operator_policies: false,
+            restrict_replica_operations: false,
+        }
+    }
+}
+
+impl Settings {
+    /// Sets a response header, given its lowercase name. Fails if the value has control characters.
+    pub fn set_header(&mut self, name: &'static str, value: &str) -> Result<(), axum::http::Error> {
+        self.headers.insert(name, HeaderValue::from_str(value)?);
+        Ok(())
+    }
+}

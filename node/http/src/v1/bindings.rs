@@ -1,0 +1,167 @@
+//! Bindings, including the implicit one from the default exchange to each queue.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use warren_broker::field_json::encoded;
+use warren_broker::operations::BindingSpec;
+use warren_metastore::projections::{QueueTarget, View};
+use warren_metastore::records::{Binding, DestinationKind};
+use warren_proto::table::FieldTable;
+
+use super::{exchanges, queues};
+use crate::Role::Management;
+use crate::listing::Listing;
+use crate::reply::with_header;
+use crate::{ApiError, Call, Result, Route, created, no_content};
+
+const ESCAPED_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
+const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_KEY.remove(b'~');
+
+pub fn routes() -> Vec<Route> {
+    let list = |pattern| Route::new(pattern, Management, "List bindings", list).paged();
+    let bind =
+        |pattern| Route::new(pattern, Management, "Bind", bind).body(&["routing_key:string?", "arguments:object?"]);
+    vec![
+        list("GET /bindings"),
+        list("GET /bindings/{vhost}"),
+        list("GET /queues/{vhost}/{queue}/bindings"),
+        list("GET /exchanges/{vhost}/{source}/bindings/source"),
+        list("GET /exchanges/{vhost}/{exchange}/bindings/destination"),
+        list("GET /bindings/{vhost}/e/{source}/q/{queue}"),
+        list("GET /bindings/{vhost}/e/{source}/e/{exchange}"),
+        bind("POST /bindings/{vhost}/e/{source}/q/{queue}"),
+        bind("POST /bindings/{vhost}/e/{source}/e/{exchange}"),
+        Route::new("GET /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Get a binding", get),
+        Route::new("GET /bindings/{vhost}/e/{source}/e/{exchange}/{props}", Management, "Get a binding", get),
+        Route::new("DELETE /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Unbind", unbind),
+        Route::new("DELETE /bindings/{vhost}/e/{source}/e/{exchange}/{props}", Management, "Unbind", unbind),
+    ]
+}
+
+fn destination(call: &Call) -> Option<(DestinationKind, &str)> {
+    let queue = call.optional_param("queue").map(|name| (DestinationKind::Queue, name));
+    queue.or(call.optional_param("exchange").map(|name| (DestinationKind::Exchange, name)))
+}
+
+/// The bindings of a virtual host with the source and destination in the path.
+fn selected(call: &Call, metadata: &View, name: &str) -> Result<Vec<Binding>> {
+    let (Some(vhost), tree) = (metadata.vhost(name), metadata.tree()) else { return Ok(Vec::new()) };
+    let mut queues: Vec<_> = match destination(call) {
+        _ if !call.selects("source", "") => Vec::new(),
+        Some((DestinationKind::Exchange, _)) => Vec::new(),
+        Some((DestinationKind::Queue, queue)) => vhost.queue(queue).into_iter().collect(),
+        None => vhost.queues().collect(),
+    };
+    queues.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let declared = match (call.optional_param("source"), destination(call)) {
+        (Some(""), _) | (_, Some((_, ""))) => Vec::new(),
+        (Some(source), Some((kind, to))) => Binding::list_between(tree, name, source, kind, to)?,
+        (Some(source), None) => Binding::list_from(tree, name, source)?,
+        (None, Some((kind, to))) => vhost.bindings_to(tree, kind, to)?,
+        (None, None) => Binding::list(tree, name)?,
+    };
+    Ok(queues.into_iter().map(|queue| implicit(queue)).chain(declared).collect())
+}
+
+fn implicit(queue: &QueueTarget) -> Binding {
+    Binding {
+        vhost: queue.vhost.clone(),
+        source: Arc::default(),
+        destination_kind: DestinationKind::Queue,
+        destination: queue.name.clone(),
+        key: queue.name.as_bytes().into(),
+        arguments: Arc::default(),
+    }
+}
+
+fn arguments(binding: &Binding) -> FieldTable {
+    FieldTable::decode_bare(&binding.arguments).unwrap_or_default()
+}
+
+/// Names a binding among those between two objects. Tools store it, so it must never change.
+fn properties_key(key: &[u8], arguments: &FieldTable) -> String {
+    let key = percent_encode(key, ESCAPED_IN_KEY).to_string();
+    match (key.is_empty(), arguments.is_empty()) {
+        (true, true) => "~".to_owned(),
+        (false, true) => key,
+        (_, false) => {
+            format!("{key}~{}", BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(arguments.sorted().to_bytes())[..12]))
+        }
+    }
+}
+
+fn view(binding: &Binding) -> Value {
+    json!({
+        "vhost": &*binding.vhost,
+        "source": &*binding.source,
+        "destination": &*binding.destination,
+        "destination_type": if binding.destination_kind == DestinationKind::Queue { "queue" } else { "exchange" },
+        "routing_key": String::from_utf8_lossy(&binding.key),
+        "arguments": encoded(&binding.arguments),
+        "properties_key": properties_key(&binding.key, &arguments(binding)),
+    })
+}
+
+async fn list(call: Call) -> Result {
+    match (call.optional_param("source"), destination(&call)) {
+        (None, Some((DestinationKind::Queue, _))) => drop(queues::existing(&call).await?),
+        (None, Some((DestinationKind::Exchange, name))) | (Some(name), None) => exchanges::require(&call, name).await?,
+        (None, None) | (Some(_), Some(_)) => {}
+    }
+    let (mut listing, metadata) = (Listing::parse(&call)?, call.broker.metadata().projections().load());
+    let mut all = Vec::new();
+    for vhost in call.vhosts() {
+        all.extend(tokio::task::block_in_place(|| selected(&call, &metadata, &vhost))?);
+    }
+    let names: Vec<&str> = all.iter().map(|binding| &*binding.destination).collect();
+    let page = listing.select(&names, &|at| view(&all[at]))?;
+    listing.respond(&mut page.into_iter().map(|at| view(&all[at])))
+}
+
+async fn existing(call: &Call) -> Result<Binding> {
+    let metadata = call.broker.metadata();
+    let look = || {
+        let named = |binding: &Binding| properties_key(&binding.key, &arguments(binding)) == call.param("props");
+        selected(call, &metadata.projections().load(), call.param("vhost"))
+            .map(|all| all.into_iter().find(named))
+            .transpose()
+    };
+    metadata.find(look).await.ok_or_else(ApiError::not_found)?
+}
+
+async fn get(call: Call) -> Result {
+    call.item(view(&existing(&call).await?))
+}
+
+fn spec(call: &Call, key: &[u8], arguments: FieldTable) -> Result<BindingSpec> {
+    let (kind, name) = destination(call).ok_or_else(ApiError::not_found)?;
+    Ok(BindingSpec {
+        source: call.param("source").to_owned(),
+        kind,
+        destination: name.to_owned(),
+        key: key.to_vec(),
+        arguments,
+    })
+}
+
+async fn bind(call: Call) -> Result {
+    let body = call.json()?;
+    let spec = spec(&call, body.short_text("routing_key")?.as_bytes(), body.table("arguments")?)?;
+    let segments = [&spec.destination, &properties_key(&spec.key, &spec.arguments)];
+    let location = segments.map(|segment| percent_encode(segment.as_bytes(), ESCAPED_IN_PATH).to_string()).join("/");
+    call.broker.bind(&call.context(), spec).await?;
+    Ok(with_header(created()?, "location", &location))
+}
+
+async fn unbind(call: Call) -> Result {
+    let binding = existing(&call).await?;
+    if binding.source.is_empty() {
+        return Err(ApiError::bad_request("bindings of the default exchange cannot be deleted"));
+    }
+    call.broker.unbind(&call.context(), spec(&call, &binding.key, arguments(&binding))?).await?;
+    no_content()
+}

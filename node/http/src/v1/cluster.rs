@@ -1,0 +1,59 @@
+//! The cluster's name, its Raft groups, and the migration of its metadata.
+
+use serde_json::json;
+use warren_management::{cluster, raft, replication};
+use warren_metastore::records::Cluster;
+
+use crate::Role::{Administrator, Management, Monitoring};
+use crate::listing::Listing;
+use crate::{Call, Result, Route, no_content};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /cluster-name", Management, "The cluster's name", name),
+        Route::new("PUT /cluster-name", Administrator, "Rename the cluster", rename).body(&["name:string"]),
+        Route::new("GET /cluster", Monitoring, "Leaders and lag by node, and which nodes are safe to stop", summary),
+        Route::new("GET /cluster/groups", Monitoring, "All Raft groups with their members, worst first", groups)
+            .paged(),
+        Route::new("GET /raft", Monitoring, "Log positions of this node's Raft members", members)
+            .paged()
+            .query(&["digest:boolean?"]),
+        Route::new("GET /migration", Management, "Progress of the migration from the legacy store", migration),
+    ]
+}
+
+async fn name(call: Call) -> Result {
+    call.item(json!({"name": Cluster::name(&call.broker.metadata().tree())?}))
+}
+
+async fn rename(call: Call) -> Result {
+    let body = call.json()?;
+    cluster::set_name(&call.broker, &call.actor(), body.text("name").and(body.short_text("name"))?).await?;
+    no_content()
+}
+
+async fn summary(call: Call) -> Result {
+    let groups = replication::groups(&call.broker).await;
+    call.item(json!({
+        "name": Cluster::name(&call.broker.metadata().tree())?,
+        "metadata_leader": groups.iter().find(|group| group.id.vhost.is_none()).map(|group| &group.leader),
+        "nodes": replication::nodes(&call.broker, &groups),
+    }))
+}
+
+async fn groups(call: Call) -> Result {
+    let mut listing = Listing::parse(&call)?;
+    let groups = replication::groups(&call.broker).await;
+    let names: Vec<&str> = groups.iter().map(|group| group.id.name.as_str()).collect();
+    let view = |at: usize| json!(groups[at]);
+    let page = listing.select(&names, &view)?;
+    listing.respond(&mut page.into_iter().map(view))
+}
+
+async fn members(call: Call) -> Result {
+    call.list(raft::local_members(&call.broker, call.flag("digest")?).await)
+}
+
+async fn migration(call: Call) -> Result {
+    call.item(json!(call.broker.migration_status().await))
+}

@@ -1,0 +1,128 @@
+//! Export and import of definitions.
+
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
+use axum::http::{Method, StatusCode};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use serde_json::json;
+use warren_broker::definitions::Document;
+use warren_broker::identity;
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_management::{Error, Progress, definitions, prune, vhost_definitions};
+
+use crate::Role::Administrator;
+use crate::body::{check_shape, missing};
+use crate::reply::with_header;
+use crate::{ApiError, Call, Result, Route, no_content, ok};
+
+const SECTIONS: &[&str] = &[
+    "users:array?",
+    "vhosts:array?",
+    "permissions:array?",
+    "topic_permissions:array?",
+    "parameters:array?",
+    "global_parameters:array?",
+    "policies:array?",
+    "queues:array?",
+    "exchanges:array?",
+    "bindings:array?",
+];
+
+pub fn routes() -> Vec<Route> {
+    let export =
+        |pattern| Route::new(pattern, Administrator, "Export definitions", export).query(&["download:string?"]);
+    let import = |pattern| {
+        Route::new(pattern, Administrator, "Import definitions", import).body(SECTIONS).query(&["summary:boolean?"])
+    };
+    vec![
+        export("GET /definitions"),
+        export("GET /definitions/{vhost}"),
+        export("GET /all-configuration"),
+        import("POST /definitions"),
+        import("POST /definitions/{vhost}"),
+        import("POST /all-configuration"),
+        Route::new("POST /prune/{vhost}/{kind}", Administrator, "Delete an exported object unless it is in use", prune)
+            .body(&["name:string?"]),
+    ]
+}
+
+async fn export(call: Call) -> Result {
+    let is_token =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+    let download = call.query("download").filter(|name| !name.is_empty());
+    if !download.is_none_or(is_token) {
+        return Err(ApiError::bad_request("download must be a file name without spaces or separators"));
+    }
+    // The generation is local to the process, so the tag names that too.
+    let (run, generation) = (call.broker.sessions().incarnation(), call.broker.metadata().projections().generation());
+    let etag = format!("\"{}-{run:x}-{generation}\"", identity::VERSION);
+    let mut response = if call.header("if-none-match").is_some_and(|known| known.contains(&etag)) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        ([("content-type", "application/json")], document(&call).await?).into_response()
+    };
+    if let Some(name) = download {
+        response = with_header(response, "content-disposition", &format!("attachment; filename={name}"));
+    }
+    Ok(with_header(response, "etag", &etag))
+}
+
+async fn document(call: &Call) -> Result<Body> {
+    if call.head.method == Method::HEAD {
+        return Ok(Body::empty());
+    }
+    if let Some(vhost) = call.optional_param("vhost") {
+        return Ok(vhost_definitions::export(&call.broker, &call.actor(), vhost).await?.into());
+    }
+    let mut chunks = definitions::export(&call.broker, &call.actor())?;
+    Ok(Body::from_stream(futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx))))
+}
+
+async fn import(call: Call) -> Result {
+    let (text, vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
+    let with_summary = call.flag("summary")?;
+    let parse = move || {
+        check_shape(&text, usize::MAX)?;
+        match vhost {
+            Some(vhost) => vhost_definitions::parse(&text, &vhost).map_err(ApiError::from),
+            None => Document::parse(&text).map_err(ApiError::bad_request),
+        }
+    };
+    let document = tokio::task::spawn_blocking(parse).await.map_err(Error::internal)??;
+    let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
+    if with_summary { ok(json!(summary)) } else { no_content() }
+}
+
+/// The body, or its multipart field `file`.
+async fn upload(call: &Call) -> Result<Bytes> {
+    if !call.header("content-type").is_some_and(|kind| kind.starts_with("multipart/form-data")) {
+        return Ok(call.body.clone());
+    }
+    let mut request = Request::from_parts(call.head.clone(), Body::from(call.body.clone()));
+    DefaultBodyLimit::disable().apply(&mut request);
+    let mut form = Multipart::from_request(request, &()).await.map_err(ApiError::bad_request)?;
+    while let Some(field) = form.next_field().await.map_err(ApiError::bad_request)? {
+        if field.name() != Some("file") {
+            continue;
+        }
+        let is_json = field.file_name().is_some_and(|name| name.to_lowercase().ends_with(".json"));
+        if call.api.settings.require_json_extension && !is_json {
+            return Err(ApiError::bad_request("file must have the extension .json"));
+        }
+        return field.bytes().await.map_err(ApiError::bad_request);
+    }
+    Err(missing("file"))
+}
+
+async fn prune(call: Call) -> Result {
+    let (broker, actor, vhost, body) = (&call.broker, &call.actor(), call.param("vhost"), call.json()?);
+    match call.param("kind") {
+        "vhost" => prune::vhost(broker, actor, vhost).await?,
+        "queue" => prune::queue(broker, actor, vhost, body.text("name")?, QUEUE_TIMEOUT).await?,
+        "exchange" => prune::exchange(broker, actor, vhost, body.text("name")?).await?,
+        "binding" => prune::binding(broker, actor, vhost, body.0.into()).await?,
+        _ => return Err(ApiError::bad_request("kind must be one of vhost, queue, exchange, binding")),
+    }
+    no_content()
+}

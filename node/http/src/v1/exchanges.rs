@@ -1,0 +1,98 @@
+//! Exchanges.
+
+use serde_json::{Value, json};
+use warren_broker::operations::ExchangeSpec;
+use warren_broker::stats::Metric;
+use warren_management::stats::{Kind, exchange_key};
+use warren_management::topology;
+
+use crate::Role::Management;
+use crate::rates::{self, Rates};
+use crate::reply::stored;
+use crate::{ApiError, Call, Result, Route, no_content};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /exchanges", Management, "List exchanges", list).paged(),
+        Route::new("GET /exchanges/{vhost}", Management, "List the exchanges of a virtual host", list).paged(),
+        Route::new("GET /exchanges/{vhost}/{exchange}", Management, "Get an exchange", get).query(rates::PARAMETERS),
+        Route::new("PUT /exchanges/{vhost}/{exchange}", Management, "Declare an exchange", put).body(&[
+            "type:string?",
+            "durable:boolean?",
+            "auto_delete:boolean?",
+            "internal:boolean?",
+            "arguments:object?",
+        ]),
+        Route::new("DELETE /exchanges/{vhost}/{exchange}", Management, "Delete an exchange", delete)
+            .query(&["if-unused:boolean?"]),
+    ]
+}
+
+/// Fails with 404 unless the exchange exists in `{vhost}`.
+pub async fn require(call: &Call, name: &str) -> Result<()> {
+    let metadata = call.broker.metadata();
+    let exists = name.is_empty() || metadata.find(|| metadata.exchange(call.param("vhost"), name)).await.is_some();
+    if exists { Ok(()) } else { Err(ApiError::not_found()) }
+}
+
+fn declared(call: &Call, vhost: &str) -> Result<Vec<Value>> {
+    let mut views = Vec::new();
+    for exchange in topology::exchanges(&call.broker, vhost)?.iter().filter(|one| call.selects("exchange", &one.name)) {
+        let user = call.broker.metadata().exchange(vhost, &exchange.name).map(|record| record.user.to_string());
+        let mut view = json!(exchange);
+        view["vhost"] = vhost.into();
+        view["user_who_performed_action"] = user.unwrap_or_default().into();
+        views.push(view);
+    }
+    Ok(views)
+}
+
+async fn views(call: &Call) -> Result<Vec<Value>> {
+    let rates = Rates::parse(call)?;
+    let mut views = call.in_vhosts(&|vhost| declared(call, vhost))?;
+    if call.flag("disable_stats")? {
+        return Ok(views);
+    }
+    let key = |view: &Value| {
+        exchange_key(view["vhost"].as_str().unwrap_or_default(), view["name"].as_str().unwrap_or_default())
+    };
+    let query = rates.query(Kind::Exchanges, views.iter().map(key).collect())?;
+    let rows = call.gather(query).await?;
+    for view in &mut views {
+        let Some(row) = rows.get(&key(view)) else { continue };
+        rates.add_sum(&mut view["message_stats"], row, "publish_in", &[Metric::Publish]);
+        rates.add(&mut view["message_stats"], row, &[Metric::Routed, Metric::ReturnUnroutable, Metric::DropUnroutable]);
+    }
+    Ok(views)
+}
+
+async fn list(call: Call) -> Result {
+    call.list(views(&call).await?)
+}
+
+async fn get(call: Call) -> Result {
+    require(&call, call.param("exchange")).await?;
+    call.only(views(&call).await?)
+}
+
+async fn put(call: Call) -> Result {
+    let body = call.json()?;
+    let spec = ExchangeSpec {
+        name: call.param("exchange").to_owned(),
+        kind: body.optional_text("type")?.unwrap_or("direct").to_owned(),
+        passive: false,
+        durable: body.flag("durable", true)?,
+        auto_delete: body.flag("auto_delete", false)?,
+        internal: body.flag("internal", false)?,
+        arguments: body.table("arguments")?,
+    };
+    let existed = call.broker.metadata().exchange(call.param("vhost"), &spec.name).is_some();
+    call.broker.exchange_declare(&call.context(), spec).await?;
+    stored(existed)
+}
+
+async fn delete(call: Call) -> Result {
+    require(&call, call.param("exchange")).await?;
+    call.broker.exchange_delete(&call.context(), call.param("exchange"), call.flag("if-unused")?).await?;
+    no_content()
+}

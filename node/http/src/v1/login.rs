@@ -1,0 +1,42 @@
+//! Logging in.
+
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+use warren_broker::access::Principal;
+
+use crate::Role::{Anyone, Management};
+use crate::body::missing;
+use crate::{Call, Result, Route, auth, no_content, ok};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /auth", Anyone, "How the web UI logs in", |_| async { ok(json!({"oauth_enabled": false})) }),
+        Route::new("POST /login", Anyone, "Exchange the form fields username and password for a bearer token", login),
+        Route::new("DELETE /login", Anyone, "Log out; the client discards its token", |_| async { no_content() }),
+        Route::new("GET /whoami", Management, "The current user", whoami),
+    ]
+}
+
+async fn login(call: Call) -> Result {
+    let form: HashMap<String, String> = url::form_urlencoded::parse(&call.body).into_owned().collect();
+    let field = |name: &str| form.get(name).ok_or_else(|| missing(name));
+    let (name, password) = (field("username")?, field("password")?);
+    let user = auth::login(&call.api, call.peer, name, password).await?;
+    auth::require(&user, Management)?;
+    let token = call.api.tokens.issue(name, password, call.api.settings.login_session_timeout)?;
+    ok(json!({"token": {"type": "bearer", "value": token}, "user": view(&call, &user)}))
+}
+
+async fn whoami(call: Call) -> Result {
+    call.item(view(&call, &call.user))
+}
+
+fn view(call: &Call, user: &Principal) -> Value {
+    json!({
+        "name": &*user.name,
+        "tags": user.tags,
+        "is_internal_user": user.is_internal(),
+        "login_session_timeout": call.api.settings.login_session_timeout.as_secs() / 60,
+    })
+}

@@ -1,0 +1,110 @@
+//! Publishing, fetching and peeking at messages.
+
+use axum::http::StatusCode;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
+use warren_broker::Settlement;
+use warren_management::messages::{self, Publication, Rendering};
+
+use super::{exchanges, queues};
+use crate::Role::Management;
+use crate::body::{choice, missing};
+use crate::{ApiError, Call, Json, Result, Route, ok};
+
+const DEFAULT_PEEK: usize = 10;
+const MAX_PEEK: usize = 100;
+/// The queue skips this many messages at most, and does nothing else meanwhile.
+const MAX_OFFSET: usize = 1_000_000;
+const ACK_MODES: &[(&str, Settlement)] = &[
+    ("ack_requeue_true", Settlement::Requeue { failed: false }),
+    ("ack_requeue_false", Settlement::Ack),
+    ("reject_requeue_true", Settlement::Requeue { failed: true }),
+    ("reject_requeue_false", Settlement::Discard { failed: true }),
+];
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("POST /exchanges/{vhost}/{exchange}/publish", Management, "Publish and await the confirm", publish)
+            .body(&["routing_key:string", "properties:object", "payload:string", "payload_encoding:string|base64"]),
+        Route::new("POST /queues/{vhost}/{queue}/get", Management, "Fetch messages", get).body(&[
+            "count:integer",
+            "ackmode:ack_requeue_true|ack_requeue_false|reject_requeue_true|reject_requeue_false",
+            "encoding:auto|base64",
+            "truncate:integer?",
+        ]),
+        Route::new("GET /queues/{vhost}/{queue}/peek", Management, "Read messages without changing the queue", peek)
+            .query(&["count:integer?", "offset:integer?", "encoding:auto|base64?", "truncate:integer?"]),
+    ]
+}
+
+async fn publish(call: Call) -> Result {
+    let (body, exchange) = (call.json()?, call.param("exchange"));
+    exchanges::require(&call, exchange).await?;
+    let publication = Publication {
+        exchange,
+        routing_key: body.text("routing_key").and(body.short_text("routing_key"))?,
+        properties: body.table("properties").and(body.value("properties"))?,
+        payload: payload(&body, call.api.settings.max_message_size)?.into(),
+    };
+    if !call.broker.alarms().now().is_empty() {
+        return Err(ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "service_unavailable",
+            "a resource alarm blocks publishers",
+        ));
+    }
+    let routed = messages::publish(&call.broker, &call.context(), publication).await?;
+    ok(json!({"routed": routed}))
+}
+
+fn payload(body: &Json, limit: usize) -> Result<Vec<u8>> {
+    let text = body.text("payload")?;
+    let bytes =
+        match choice("payload_encoding", body.text("payload_encoding")?, &[("string", false), ("base64", true)])? {
+            // Some encoders wrap lines.
+            true => BASE64_STANDARD
+                .decode(text.replace(['\r', '\n'], ""))
+                .map_err(|_| ApiError::bad_request("payload is not base64"))?,
+            false => text.into(),
+        };
+    if bytes.len() > limit {
+        return Err(ApiError::bad_request(format!("payload is larger than max_message_size ({limit} bytes)")));
+    }
+    Ok(bytes)
+}
+
+fn size(fields: &Json, key: &str, max: usize) -> Result<Option<usize>> {
+    let invalid = || ApiError::bad_request(format!("{key} must be from 0 to {max}"));
+    fields.integer(key)?.map(|n| usize::try_from(n).ok().filter(|n| *n <= max).ok_or_else(invalid)).transpose()
+}
+
+fn rendering(fields: &Json) -> Result<Rendering> {
+    Ok(Rendering {
+        base64: choice(
+            "encoding",
+            fields.optional_text("encoding")?.unwrap_or("auto"),
+            &[("auto", false), ("base64", true)],
+        )?,
+        truncate: size(fields, "truncate", usize::MAX)?.unwrap_or(usize::MAX),
+    })
+}
+
+async fn get(call: Call) -> Result {
+    let (body, queue) = (call.json()?, queues::existing(&call).await?);
+    let count = size(&body, "count", usize::MAX)?.ok_or_else(|| missing("count"))?;
+    let settlement = choice("ackmode", body.text("ackmode")?, ACK_MODES)?;
+    ok(messages::get(&call.broker, &call.context(), &queue.name, count, settlement, rendering(&body)?).await?.into())
+}
+
+async fn peek(call: Call) -> Result {
+    let query = Json(
+        ["count", "offset", "encoding", "truncate"]
+            .into_iter()
+            .map(|key| (key.to_owned(), call.query(key).into()))
+            .collect(),
+    );
+    let (queue, rendering) = (queues::existing(&call).await?, rendering(&query)?);
+    let offset = size(&query, "offset", MAX_OFFSET)?.unwrap_or_default();
+    let count = size(&query, "count", MAX_PEEK)?.unwrap_or(DEFAULT_PEEK);
+    ok(messages::peek(&call.broker, &call.context(), &queue.name, offset, count, rendering).await?.into())
+}

@@ -1,0 +1,50 @@
+//! API v1: RabbitMQ's management API, and Warren's additions to it.
+
+mod bindings;
+mod cluster;
+mod connections;
+mod consumers;
+mod definitions;
+mod exchanges;
+mod feature_flags;
+mod health;
+mod limits;
+mod login;
+mod messages;
+mod nodes;
+mod overview;
+mod parameters;
+mod permissions;
+mod policies;
+mod queues;
+mod replicas;
+mod users;
+mod vhosts;
+
+use crate::Route;
+
+pub fn routes() -> Vec<Route> {
+    let tables = [
+        login::routes(),
+        overview::routes(),
+        cluster::routes(),
+        nodes::routes(),
+        health::routes(),
+        feature_flags::routes(),
+        definitions::routes(),
+        vhosts::routes(),
+        users::routes(),
+        permissions::routes(),
+        limits::routes(),
+        policies::routes(),
+        parameters::routes(),
+        exchanges::routes(),
+        queues::routes(),
+        replicas::routes(),
+        bindings::routes(),
+        messages::routes(),
+        connections::routes(),
+        consumers::routes(),
+    ];
+    tables.into_iter().flatten().collect()
+}

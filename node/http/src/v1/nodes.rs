@@ -1,0 +1,119 @@
+//! Nodes, their memory, maintenance mode and authentication attempts.
+
+use axum::http::Method;
+use serde_json::{Value, json};
+use warren_management::any_node::{self, Operation};
+use warren_management::stats::{CHURN, Kind, RESOURCES};
+
+use crate::Role::{Administrator, Monitoring};
+use crate::rates::{self, Rates};
+use crate::{ApiError, Call, Result, Route, no_content, ok};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /nodes", Monitoring, "List nodes", list).paged(),
+        Route::new("GET /nodes/{node}", Monitoring, "Get a node", get)
+            .query(rates::PARAMETERS)
+            .query(&["memory:boolean?"]),
+        Route::new("GET /nodes/{node}/memory", Monitoring, "Memory by category, in bytes", memory),
+        Route::new("GET /nodes/{node}/memory/relative", Monitoring, "Memory by category, in percent", relative_memory),
+        Route::new("POST /nodes/{node}/maintenance", Administrator, "Drain a node", maintenance),
+        Route::new("DELETE /nodes/{node}/maintenance", Administrator, "Revive a node", maintenance),
+        Route::new("GET /auth/attempts/{node}", Monitoring, "Authentication attempts by protocol", attempts),
+        Route::new("DELETE /auth/attempts/{node}", Administrator, "Reset those counts", reset_attempts),
+        Route::new(
+            "GET /auth/attempts/{node}/source",
+            Monitoring,
+            "Always empty: sources are logged, not counted",
+            sources,
+        ),
+    ]
+}
+
+async fn views(call: &Call) -> Result<Vec<Value>> {
+    let rates = Rates::parse(call)?;
+    let (mut rows, drained) = (call.gather(rates.all(Kind::Nodes)).await?, call.broker.nodes_in_maintenance());
+    let mut views = Vec::new();
+    for node in call.broker.metadata().nodes().iter().filter(|node| call.selects("node", &node.name)) {
+        let mut view = json!({});
+        if let Some(row) = rows.remove(&*node.name) {
+            view = row.fields.clone().into();
+            rates.add(&mut view, &row, &[CHURN, RESOURCES].concat());
+        }
+        view["name"] = (*node.name).into();
+        view["type"] = "disc".into();
+        view["running"] = (node.id == call.broker.me() || call.broker.links().is_up(node.id)).into();
+        view["being_drained"] = drained.contains(&node.id).into();
+        views.push(view);
+    }
+    Ok(views)
+}
+
+async fn list(call: Call) -> Result {
+    call.list(views(&call).await?)
+}
+
+async fn get(call: Call) -> Result {
+    let mut view = views(&call).await?.pop().ok_or_else(ApiError::not_found)?;
+    if call.flag("memory")? {
+        view["memory"] = breakdown(&call).await?;
+    }
+    call.item(view)
+}
+
+pub fn existing(call: &Call) -> Result<&str> {
+    let name = call.param("node");
+    call.broker
+        .metadata()
+        .nodes()
+        .iter()
+        .any(|node| *node.name == *name)
+        .then_some(name)
+        .ok_or_else(ApiError::not_found)
+}
+
+async fn run(call: &Call, operation: Operation) -> Result<Value> {
+    Ok(any_node::run(&*call.process, &call.actor(), existing(call)?, operation).await?)
+}
+
+async fn breakdown(call: &Call) -> Result<Value> {
+    existing(call)?;
+    let Ok(mut memory) = run(call, Operation::MemoryBreakdown).await else { return Ok("not_available".into()) };
+    // Clients read it as the memory that the runtime has handed out.
+    memory["total"]["erlang"] = memory["total"]["allocated"].clone();
+    Ok(memory)
+}
+
+async fn memory(call: Call) -> Result {
+    ok(json!({"memory": breakdown(&call).await?}))
+}
+
+async fn relative_memory(call: Call) -> Result {
+    let mut memory = breakdown(&call).await?;
+    if let (Some(total @ 1..), Value::Object(categories)) = (memory["total"]["rss"].as_u64(), &mut memory) {
+        categories.retain(|_, bytes| bytes.is_u64());
+        categories.values_mut().for_each(|bytes| *bytes = bytes.as_u64().map(|n| (n * 100 + total / 2) / total).into());
+        categories.insert("total".to_owned(), 100.into());
+    }
+    ok(json!({"memory": memory}))
+}
+
+async fn maintenance(call: Call) -> Result {
+    run(&call, if call.head.method == Method::POST { Operation::Drain } else { Operation::Revive }).await?;
+    no_content()
+}
+
+async fn attempts(call: Call) -> Result {
+    let attempts = views(&call).await?.pop().and_then(|node| node["auth_attempts"].as_array().cloned());
+    call.list(attempts.ok_or_else(ApiError::not_found)?)
+}
+
+async fn reset_attempts(call: Call) -> Result {
+    run(&call, Operation::ResetLogins).await?;
+    no_content()
+}
+
+async fn sources(call: Call) -> Result {
+    existing(&call)?;
+    call.list(Vec::new())
+}

@@ -1,0 +1,92 @@
+//! Runtime parameters of virtual hosts and of the cluster.
+
+use serde_json::{Value, json};
+use warren_broker::operations::policy::OPERATOR_POLICY;
+use warren_broker::policy::Kind;
+use warren_management::policies;
+
+use crate::Role::{Administrator, Policymaker};
+use crate::reply::stored;
+use crate::{Call, Result, Route, no_content};
+
+pub fn routes() -> Vec<Route> {
+    let list = |pattern| Route::new(pattern, Policymaker, "List parameters", list).paged();
+    vec![
+        list("GET /parameters"),
+        list("GET /parameters/{component}"),
+        list("GET /parameters/{component}/{vhost}"),
+        Route::new("GET /parameters/{component}/{vhost}/{name}", Policymaker, "Get a parameter", get),
+        Route::new("PUT /parameters/{component}/{vhost}/{name}", Policymaker, "Set a parameter", put)
+            .body(&["value:any"]),
+        Route::new("DELETE /parameters/{component}/{vhost}/{name}", Policymaker, "Clear a parameter", delete),
+        Route::new("GET /global-parameters", Policymaker, "List global parameters", list_global).paged(),
+        Route::new("GET /global-parameters/{name}", Policymaker, "Get a global parameter", get_global),
+        Route::new("PUT /global-parameters/{name}", Administrator, "Set a global parameter", put_global)
+            .body(&["value:any"]),
+        Route::new("DELETE /global-parameters/{name}", Administrator, "Clear a global parameter", delete_global),
+    ]
+}
+
+fn selected(call: &Call) -> Result<Vec<Value>> {
+    call.in_vhosts(&|vhost| {
+        let mut all = policies::parameters(&call.broker, vhost)?;
+        all.retain(|one| call.selects("component", &one.component) && call.selects("name", &one.name));
+        Ok(all
+            .iter()
+            .map(|one| json!({"vhost": vhost, "component": one.component, "name": one.name, "value": one.value}))
+            .collect())
+    })
+}
+
+fn writable_component(call: &Call) -> Result<&str> {
+    if call.param("component") == OPERATOR_POLICY {
+        super::policies::check_unrestricted(call, Kind::Operator)?;
+    }
+    Ok(call.param("component"))
+}
+
+async fn list(call: Call) -> Result {
+    call.list(selected(&call)?)
+}
+
+async fn get(call: Call) -> Result {
+    call.only(selected(&call)?)
+}
+
+async fn put(call: Call) -> Result {
+    let (component, value) = (writable_component(&call)?, call.json()?.value("value")?.clone());
+    let existed = !selected(&call)?.is_empty();
+    call.broker.set_parameter(&call.actor(), call.param("vhost"), component, call.param("name"), value).await?;
+    stored(existed)
+}
+
+async fn delete(call: Call) -> Result {
+    let component = writable_component(&call)?;
+    selected(&call)?.first().ok_or_else(crate::ApiError::not_found)?;
+    call.broker.clear_parameter(&call.actor(), call.param("vhost"), component, call.param("name")).await?;
+    no_content()
+}
+
+fn selected_global(call: &Call) -> Result<Vec<Value>> {
+    let all = policies::global_parameters(&call.broker)?;
+    Ok(all.iter().filter(|one| call.selects("name", &one.name)).map(|one| json!(one)).collect())
+}
+
+async fn list_global(call: Call) -> Result {
+    call.list(selected_global(&call)?)
+}
+
+async fn get_global(call: Call) -> Result {
+    call.only(selected_global(&call)?)
+}
+
+async fn put_global(call: Call) -> Result {
+    let (value, existed) = (call.json()?.value("value")?.clone(), !selected_global(&call)?.is_empty());
+    call.broker.set_global_parameter(&call.actor(), call.param("name"), value).await?;
+    stored(existed)
+}
+
+async fn delete_global(call: Call) -> Result {
+    call.broker.clear_global_parameter(&call.actor(), call.param("name")).await?;
+    no_content()
+}

@@ -1,0 +1,77 @@
+//! Policies and operator policies.
+
+use serde_json::{Value, json};
+use warren_broker::operations::policy::PolicySpec;
+use warren_broker::policy::Kind;
+use warren_management::policies;
+
+use crate::Role::{Administrator, Policymaker};
+use crate::reply::stored;
+use crate::{ApiError, Call, Result, Route, no_content};
+
+const BODY: &[&str] = &["pattern:string", "definition:object", "priority:integer?", "apply-to:string?"];
+
+pub fn routes() -> Vec<Route> {
+    let list = |pattern, kind| Route::new(pattern, Policymaker, "List policies", move |call| list(call, kind)).paged();
+    let get = |pattern, kind| Route::new(pattern, Policymaker, "Get a policy", move |call| get(call, kind));
+    let put = |pattern, role, kind| Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).body(BODY);
+    let delete = |pattern, role, kind| Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind));
+    vec![
+        list("GET /policies", Kind::Policy),
+        list("GET /policies/{vhost}", Kind::Policy),
+        get("GET /policies/{vhost}/{name}", Kind::Policy),
+        put("PUT /policies/{vhost}/{name}", Policymaker, Kind::Policy),
+        delete("DELETE /policies/{vhost}/{name}", Policymaker, Kind::Policy),
+        list("GET /operator-policies", Kind::Operator),
+        list("GET /operator-policies/{vhost}", Kind::Operator),
+        get("GET /operator-policies/{vhost}/{name}", Kind::Operator),
+        put("PUT /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
+        delete("DELETE /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
+    ]
+}
+
+fn selected(call: &Call, kind: Kind) -> Result<Vec<Value>> {
+    call.in_vhosts(&|vhost| {
+        let all = policies::list(&call.broker, vhost, kind)?;
+        Ok(all.iter().filter(|policy| call.selects("name", &policy.name)).map(|policy| json!(policy)).collect())
+    })
+}
+
+pub fn check_unrestricted(call: &Call, kind: Kind) -> Result<()> {
+    match kind {
+        Kind::Operator if call.api.settings.restrict_operator_policies => {
+            Err(ApiError::restricted("operator policies"))
+        }
+        Kind::Operator | Kind::Policy => Ok(()),
+    }
+}
+
+async fn list(call: Call, kind: Kind) -> Result {
+    call.list(selected(&call, kind)?)
+}
+
+async fn get(call: Call, kind: Kind) -> Result {
+    call.only(selected(&call, kind)?)
+}
+
+async fn put(call: Call, kind: Kind) -> Result {
+    check_unrestricted(&call, kind)?;
+    let body = call.json()?;
+    let spec = PolicySpec {
+        vhost: call.param("vhost").to_owned(),
+        name: call.param("name").to_owned(),
+        pattern: body.text("pattern")?.to_owned(),
+        apply_to: body.optional_text("apply-to")?.unwrap_or("all").to_owned(),
+        priority: body.integer("priority")?.unwrap_or_default(),
+        definition: body.value("definition")?.clone(),
+    };
+    let existed = !selected(&call, kind)?.is_empty();
+    call.broker.set_policy(&call.actor(), kind, spec).await?;
+    stored(existed)
+}
+
+async fn delete(call: Call, kind: Kind) -> Result {
+    check_unrestricted(&call, kind)?;
+    call.broker.clear_policy(&call.actor(), kind, call.param("vhost"), call.param("name")).await?;
+    no_content()
+}

@@ -1,0 +1,161 @@
+//! Queues.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_broker::Capabilities;
+use warren_broker::operations::QueueSpec;
+use warren_broker::operations::admin::DeleteConditions;
+use warren_management::queues;
+use warren_management::stats::{DEPTHS, Kind, Query, Row};
+use warren_metastore::projections::QueueTarget;
+
+use super::consumers;
+use crate::Role::{Administrator, Management};
+use crate::listing::Listing;
+use crate::rates::{self, Rates};
+use crate::reply::stored;
+use crate::{ApiError, Call, Result, Route, no_content};
+
+/// How long a deletion waits for the queue's counts.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn routes() -> Vec<Route> {
+    let list = |pattern, role, summary| {
+        Route::new(pattern, role, summary, list)
+            .paged()
+            .query(&["disable_stats:boolean?", "enable_queue_totals:boolean?"])
+    };
+    vec![
+        list("GET /queues", Management, "List queues"),
+        list("GET /queues/detailed", Management, "List queues"),
+        list("GET /queues/{vhost}", Management, "List the queues of a virtual host"),
+        list("GET /users/{user}/queues", Administrator, "List the queues that a user declared"),
+        Route::new("GET /queues/{vhost}/{queue}", Management, "Get a queue with its consumers", get)
+            .query(rates::PARAMETERS),
+        Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).body(&[
+            "durable:boolean?",
+            "auto_delete:boolean?",
+            "arguments:object?",
+            "node:string?",
+        ]),
+        Route::new("DELETE /queues/{vhost}/{queue}", Management, "Delete a queue", delete)
+            .query(&["if-empty:boolean?", "if-unused:boolean?"]),
+        Route::new("DELETE /queues/{vhost}/{queue}/contents", Management, "Purge a queue", purge),
+    ]
+}
+
+/// The queue that the path names.
+pub async fn existing(call: &Call) -> Result<Arc<QueueTarget>> {
+    let metadata = call.broker.metadata();
+    metadata
+        .find(|| metadata.queue_target(call.param("vhost"), call.param("queue")))
+        .await
+        .ok_or_else(ApiError::not_found)
+}
+
+fn key(queue: &QueueTarget) -> String {
+    queue.group.0.to_string()
+}
+
+fn visible(call: &Call) -> Vec<Arc<QueueTarget>> {
+    let (metadata, mut all) = (call.broker.metadata().projections().load(), Vec::new());
+    for vhost in call.vhosts().iter().filter_map(|name| metadata.vhost(name)) {
+        let start = all.len();
+        all.extend(vhost.queues().cloned());
+        all[start..].sort_unstable_by(|a: &Arc<QueueTarget>, b| a.name.cmp(&b.name));
+    }
+    if let Some(user) = call.optional_param("user") {
+        all.retain(|queue| *queue.record().user == *user);
+    }
+    all
+}
+
+/// Without a reply from its leader a queue has no counts, rather than zeros.
+fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>) -> Value {
+    let (info, mut row) = (queues::info(&call.broker, queue, None), row.unwrap_or_default());
+    let mut view = json!(info);
+    view["vhost"] = (*queue.vhost).into();
+    view["node"] = json!(info.leader.as_ref().or(info.members.first()));
+    if let Some(leader) = row.fields.get("node") {
+        view["leader"] = leader.clone();
+        rates.add(&mut view, &row, DEPTHS);
+    }
+    rates.add_message_stats(&mut view, &row);
+    if let Value::Object(fields) = &mut view {
+        fields.append(&mut row.fields);
+        if !Capabilities::of(queue.kind).replicated {
+            fields.retain(|name, _| !matches!(name.as_str(), "leader" | "members" | "online"));
+        }
+    }
+    view
+}
+
+async fn list(call: Call) -> Result {
+    let (mut listing, rates, queues) = (Listing::parse(&call)?, Rates::parse(&call)?, visible(&call));
+    let with_stats = !call.flag("disable_stats")? || call.flag("enable_queue_totals")?;
+    let field = listing.sort_field();
+    let outlines = match field {
+        Some(field) if with_stats => call.gather(Query::all(Kind::Queues).fields(&[field, "node"])).await?,
+        _ => BTreeMap::new(),
+    };
+    let names: Vec<&str> = queues.iter().map(|queue| &*queue.name).collect();
+    let page = listing.select(&names, &|at| match outlines.get(&key(&queues[at])) {
+        Some(row) if field.is_some_and(|field| row.fields.contains_key(field)) => row.fields.clone().into(),
+        row => view(&call, &Rates::default(), &queues[at], row.cloned()),
+    })?;
+    let query = rates.query(Kind::Queues, page.iter().map(|at| key(&queues[*at])).collect())?;
+    let mut rows = if with_stats { call.gather(query).await? } else { BTreeMap::new() };
+    listing.respond(&mut page.into_iter().map(|at| view(&call, &rates, &queues[at], rows.remove(&key(&queues[at])))))
+}
+
+async fn get(call: Call) -> Result {
+    let (rates, queue) = (Rates::parse(&call)?, existing(&call).await?);
+    let query = |kind| rates.all(kind).only([key(&queue)]);
+    let (mut rows, consumers) =
+        tokio::try_join!(call.gather(query(Kind::Queues)), consumers::gather(&call, query(Kind::Consumers)))?;
+    let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)));
+    view["consumer_details"] = consumers::with_channels(&call, consumers).await?.into();
+    if let Some(owner) = view["owner_pid"].as_str().map(str::to_owned) {
+        let query = Query::all(Kind::Connections).only([owner]).fields(&["name", "peer_host", "peer_port"]);
+        view["owner_pid_details"] = call.gather(query).await?.pop_first().map(|(_, row)| row.fields).into();
+    }
+    call.item(view)
+}
+
+async fn put(call: Call) -> Result {
+    let (body, name) = (call.json()?, call.param("queue"));
+    if name.contains(['\r', '\n']) {
+        return Err(ApiError::bad_request("queue in the path has a line break"));
+    }
+    let spec = QueueSpec {
+        name: name.to_owned(),
+        passive: false,
+        durable: body.flag("durable", true)?,
+        exclusive: false,
+        auto_delete: body.flag("auto_delete", false)?,
+        nowait: false,
+        arguments: body.table("arguments")?,
+    };
+    if body.flag("exclusive", false)? {
+        return Err(ApiError::bad_request("exclusive must be false: no connection would own the queue"));
+    }
+    let node = body.optional_text("node")?.filter(|node| !node.is_empty());
+    let home = node.map(|node| call.broker.running_node(node)).transpose()?.map(|node| node.id);
+    stored(!call.broker.queue_declare_on(&call.context(), spec, home).await?.created)
+}
+
+async fn delete(call: Call) -> Result {
+    let queue = existing(&call).await?;
+    let conditions = DeleteConditions { if_empty: call.flag("if-empty")?, if_unused: call.flag("if-unused")? };
+    call.broker.delete_queue_as(&call.actor(), &queue.vhost, &queue.name, conditions, COUNT_TIMEOUT).await?;
+    no_content()
+}
+
+async fn purge(call: Call) -> Result {
+    let queue = existing(&call).await?;
+    call.broker.purge_queue_as(&call.actor(), &queue.vhost, &queue.name).await?;
+    no_content()
+}

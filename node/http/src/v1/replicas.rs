@@ -1,0 +1,110 @@
+//! Members and leaders of quorum queues.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use serde_json::json;
+use warren_broker::operations::members::Part;
+use warren_management::members::{self, Bulk, QueueOutcome, Strategy};
+use warren_management::queues::Selector;
+use warren_management::{Progress, groups, rebalance};
+
+use super::{nodes, queues};
+use crate::Role::{Administrator, Management};
+use crate::body::choice;
+use crate::{ApiError, Call, Json, Result, Route, no_content};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(3600);
+const MEMBERSHIP: &str = "membership:promotable|voter|non_voter?";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /queues/quorum/{vhost}/{queue}/status", Management, "List a queue's members", status),
+        Route::new("POST /queues/quorum/{vhost}/{queue}/replicas/add", Administrator, "Add a member", add)
+            .body(&["node:string", MEMBERSHIP]),
+        Route::new("DELETE /queues/quorum/{vhost}/{queue}/replicas/delete", Administrator, "Remove a member", delete)
+            .body(&["node:string"]),
+        Route::new("POST /queues/quorum/{vhost}/{queue}/leader", Administrator, "Transfer leadership", transfer)
+            .body(&["node:string"]),
+        Route::new("POST /queues/quorum/replicas/on/{node}/grow", Administrator, "Add members on a node", grow)
+            .body(&["vhost_pattern:string", "queue_pattern:string", "strategy:all|even", MEMBERSHIP]),
+        Route::new("DELETE /queues/quorum/replicas/on/{node}/shrink", Administrator, "Remove a node's members", shrink),
+        Route::new("POST /rebalance/queues", Administrator, "Start spreading leaders evenly", rebalance),
+    ]
+}
+
+/// The body of a change of members, unless those are restricted.
+fn change(call: &Call) -> Result<Json> {
+    if call.api.settings.restrict_replica_operations { Err(ApiError::restricted("replicas")) } else { call.json() }
+}
+
+fn membership(body: &Json) -> Result<Part> {
+    let part = body.optional_text("membership")?.map_or(Some(Part::default()), Part::from_name);
+    part.ok_or_else(|| ApiError::bad_request("membership must be one of promotable, voter, non_voter"))
+}
+
+async fn status(call: Call) -> Result {
+    let queue = queues::existing(&call).await?;
+    call.list(
+        groups::quorum_status(&call.broker, &queue, STATUS_TIMEOUT).await?.iter().map(|member| json!(member)).collect(),
+    )
+}
+
+async fn add(call: Call) -> Result {
+    let (body, queue) = (change(&call)?, queues::existing(&call).await?);
+    members::add(&call.broker, &call.actor(), &queue, body.text("node")?, membership(&body)?).await?;
+    no_content()
+}
+
+async fn delete(call: Call) -> Result {
+    let (body, queue) = (change(&call)?, queues::existing(&call).await?);
+    members::delete(&call.broker, &call.actor(), &queue, body.text("node")?).await?;
+    no_content()
+}
+
+async fn transfer(call: Call) -> Result {
+    let (body, queue) = (call.json()?, queues::existing(&call).await?);
+    members::transfer_leadership(&call.broker, &call.actor(), &queue, body.text("node")?).await?;
+    no_content()
+}
+
+async fn grow(call: Call) -> Result {
+    let (body, progress) = (change(&call)?, Progress::default());
+    let selector = Selector::new(Some(body.text("vhost_pattern")?), Some(body.text("queue_pattern")?))?;
+    let strategy = choice("strategy", body.text("strategy")?, &[("all", Strategy::All), ("even", Strategy::Even)])?;
+    let bulk = Bulk::new(&call.broker, &call.actor(), &selector, &progress)?;
+    all_succeeded(&bulk.grow(nodes::existing(&call)?, strategy, membership(&body)?).await?)?;
+    no_content()
+}
+
+async fn shrink(call: Call) -> Result {
+    change(&call)?;
+    let progress = Progress::default();
+    let bulk = Bulk::new(&call.broker, &call.actor(), &Selector::default(), &progress)?;
+    all_succeeded(&bulk.shrink(nodes::existing(&call)?).await)?;
+    Ok(StatusCode::ACCEPTED.into_response())
+}
+
+fn all_succeeded(outcomes: &[QueueOutcome]) -> Result<()> {
+    let describe = |queue: &QueueOutcome| {
+        Some(format!("'{}' in vhost '{}': {}", queue.name, queue.vhost, queue.result.as_ref().err()?))
+    };
+    let failed: Vec<String> = outcomes.iter().filter_map(describe).collect();
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!("{} of {} queues failed: {}", failed.len(), outcomes.len(), failed.join("; "))))
+}
+
+async fn rebalance(call: Call) -> Result {
+    tokio::spawn(async move {
+        let (all, progress) = (Selector::default(), Progress::default());
+        if let Err(error) = rebalance::rebalance(&call.broker, &call.actor(), &all, REBALANCE_TIMEOUT, &progress).await
+        {
+            tracing::warn!(%error, "failed to rebalance queues");
+        }
+    });
+    no_content()
+}

@@ -1,0 +1,108 @@
+//! Virtual hosts.
+
+use axum::http::{Method, StatusCode};
+use serde_json::{Value, json};
+use warren_broker::operations::admin::{AdminError, VhostChange};
+use warren_broker::operations::rules;
+use warren_management::stats::{DEPTHS, Kind, TRAFFIC};
+use warren_management::vhosts;
+use warren_metastore::records::Permission;
+
+use crate::Role::{Administrator, Management};
+use crate::body::MAX_TABLE;
+use crate::rates::{self, Rates};
+use crate::{ApiError, Call, Result, Route, created, no_content};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /vhosts", Management, "List virtual hosts", list).paged(),
+        Route::new("GET /vhosts/{vhost}", Management, "Get a virtual host", get).query(rates::PARAMETERS),
+        Route::new("PUT /vhosts/{any_vhost}", Administrator, "Create or change a virtual host", put).body(&[
+            "description:string?",
+            "tags:any?",
+            "default_queue_type:string?",
+            "tracing:boolean?",
+            "protected_from_deletion:boolean?",
+        ]),
+        Route::new("DELETE /vhosts/{vhost}", Administrator, "Delete a virtual host", delete),
+        Route::new("POST /vhosts/{vhost}/deletion/protection", Administrator, "Protect from deletion", protect),
+        Route::new("DELETE /vhosts/{vhost}/deletion/protection", Administrator, "Lift that protection", protect),
+    ]
+}
+
+async fn views(call: &Call) -> Result<Vec<Value>> {
+    let rates = Rates::parse(call)?;
+    let mut views = call.in_vhosts(&|name| Ok(vec![json!(vhosts::get(&call.broker, name)?)]))?;
+    if call.flag("disable_stats")? || call.query("columns") == Some("name") && call.query("sort").is_none() {
+        return Ok(views);
+    }
+    let name = |view: &Value| view["name"].as_str().unwrap_or_default().to_owned();
+    let query = rates.query(Kind::Vhosts, views.iter().map(name).collect())?;
+    let mut rows = call.gather(query).await?;
+    for view in &mut views {
+        let row = rows.remove(&name(view)).unwrap_or_default();
+        rates.add(view, &row, &[DEPTHS, TRAFFIC].concat());
+        rates.add_message_stats(view, &row);
+    }
+    Ok(views)
+}
+
+async fn list(call: Call) -> Result {
+    call.list(views(&call).await?)
+}
+
+async fn get(call: Call) -> Result {
+    call.only(views(&call).await?)
+}
+
+fn change(call: &Call) -> Result<VhostChange> {
+    if call.body.len() > MAX_TABLE {
+        return Err(ApiError::bad_request(format!("description and tags are larger than {MAX_TABLE} bytes")));
+    }
+    let body = call.json()?;
+    let kind = body.optional_text("default_queue_type")?.or(body.optional_text("defaultqueuetype")?);
+    Ok(VhostChange {
+        description: body.optional_text("description")?.map(str::to_owned),
+        tags: body.list("tags")?,
+        default_queue_type: kind
+            .filter(|kind| !matches!(*kind, "" | "undefined"))
+            .map(rules::default_queue_type)
+            .transpose()?,
+        protected_from_deletion: body.optional_flag("protected_from_deletion")?,
+        tracing: body.optional_flag("tracing")?,
+    })
+}
+
+async fn put(call: Call) -> Result {
+    let (broker, actor, name, change) = (&call.broker, &call.actor(), call.param("any_vhost"), change(&call)?);
+    if broker.metadata().vhost(name).is_some() {
+        broker.update_vhost(actor, name, &change).await?;
+        return no_content();
+    }
+    broker.add_vhost(actor, name, &change).await?;
+    // As in RabbitMQ, the creator may use it at once.
+    if call.user.is_internal() {
+        broker.set_permissions(actor, Permission::full(&call.user.name, name)).await?;
+    }
+    created()
+}
+
+async fn delete(call: Call) -> Result {
+    let name = call.param("vhost");
+    if call.broker.existing_vhost(name)?.protected_from_deletion {
+        return Err(ApiError::new(
+            StatusCode::PRECONDITION_FAILED,
+            "precondition_failed",
+            AdminError::VhostProtected(name.to_owned()),
+        ));
+    }
+    vhosts::delete(&call.broker, &call.actor(), name).await?;
+    no_content()
+}
+
+async fn protect(call: Call) -> Result {
+    let change =
+        VhostChange { protected_from_deletion: Some(call.head.method == Method::POST), ..VhostChange::default() };
+    call.broker.update_vhost(&call.actor(), call.param("vhost"), &change).await?;
+    no_content()
+}
