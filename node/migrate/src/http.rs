@@ -1,4 +1,4 @@
-//! RabbitMQ's management API as a source. Credentials are split from the URL first, so no message can have them.
+//! A client of the management API, and RabbitMQ's as a source. Credentials are split from the URL first, so no message can have them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,17 +33,35 @@ pub struct SourceOptions {
     ca_file: Option<PathBuf>,
 }
 
-pub struct Source {
+/// The options that a connection's settings came from, for error messages.
+pub struct Flags {
+    pub url: &'static str,
+    pub password_file: &'static str,
+    pub ca_file: &'static str,
+}
+
+pub struct Api {
     /// Without credentials.
     pub url: String,
     authorization: String,
     agent: ureq::Agent,
 }
 
-impl Source {
-    pub fn new(options: &SourceOptions, timeout: Duration) -> Result<Self> {
-        let invalid = || Error::usage("--from", "expected http[s]://USER[:PASSWORD]@HOST[:PORT][/PREFIX]");
-        let Some((scheme @ ("http" | "https"), rest)) = options.from.split_once("://") else { return Err(invalid()) };
+impl Api {
+    pub fn source(options: &SourceOptions, timeout: Duration) -> Result<Self> {
+        let flags = Flags { url: "--from", password_file: "--password-file", ca_file: "--ca-file" };
+        Self::new(&flags, &options.from, options.password_file.as_deref(), options.ca_file.as_deref(), timeout)
+    }
+
+    pub fn new(
+        flags: &Flags,
+        url: &str,
+        password_file: Option<&Path>,
+        ca_file: Option<&Path>,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let invalid = || Error::usage(flags.url, "expected http[s]://USER[:PASSWORD]@HOST[:PORT][/PREFIX]");
+        let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else { return Err(invalid()) };
         // At the last `@`, so that no part of an unescaped password is taken for the host or path.
         let (credentials, address) = rest.rsplit_once('@').ok_or_else(invalid)?;
         let address = address.trim_end_matches('/').trim_end_matches("/api/definitions").trim_end_matches("/api");
@@ -60,13 +78,13 @@ impl Source {
             // The credentials go to the named host only.
             .max_redirects(0)
             .proxy(None);
-        match (scheme, &options.ca_file) {
-            ("https", ca_file) => config = config.tls_config(tls(ca_file.as_deref())?),
-            (_, Some(_)) => return Err(Error::usage("--ca-file", "needs an https URL")),
+        match (scheme, ca_file) {
+            ("https", ca_file) => config = config.tls_config(tls(flags, ca_file)?),
+            (_, Some(_)) => return Err(Error::usage(flags.ca_file, "needs an https URL")),
             (_, None) => {}
         }
-        let authorization = authorization(credentials, options.password_file.as_deref())?;
-        Ok(Source { url, authorization, agent: config.build().into() })
+        let authorization = authorization(flags, credentials, password_file)?;
+        Ok(Api { url, authorization, agent: config.build().into() })
     }
 
     pub fn fetch(&self) -> Result<Definitions> {
@@ -83,6 +101,19 @@ impl Source {
             }
         }
         Ok(definitions)
+    }
+
+    /// Sends a request and returns the response's status and body.
+    pub fn send(&self, method: &str, resource: &str, body: &str) -> Result<(u16, Vec<u8>), ureq::Error> {
+        let request = ureq::http::Request::builder()
+            .method(method)
+            .uri(format!("{}/api/{resource}", self.url))
+            .header("Authorization", &self.authorization);
+        let mut response = match body {
+            "" => self.agent.run(request.body(())?)?,
+            _ => self.agent.run(request.header("Content-Type", "application/json").body(body)?)?,
+        };
+        Ok((response.status().as_u16(), response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec()?))
     }
 
     fn get(&self, resource: &str) -> Result<Vec<u8>> {
@@ -102,7 +133,7 @@ impl Source {
     }
 }
 
-fn authorization(credentials: &str, password_file: Option<&Path>) -> Result<String> {
+fn authorization(flags: &Flags, credentials: &str, password_file: Option<&Path>) -> Result<String> {
     let mut pair: Vec<u8> = percent_decode_str(credentials).collect();
     match (credentials.contains(':'), password_file) {
         (true, None) => {}
@@ -110,12 +141,17 @@ fn authorization(credentials: &str, password_file: Option<&Path>) -> Result<Stri
             pair.push(b':');
             pair.extend(file::read(path, file::SMALL)?.into_iter().take_while(|byte| !b"\r\n".contains(byte)));
         }
-        _ => return Err(Error::usage("--from", "give the password either in the URL or with --password-file")),
+        _ => {
+            return Err(Error::usage(
+                flags.url,
+                format!("give the password either in the URL or with {}", flags.password_file),
+            ));
+        }
     }
     Ok(format!("Basic {}", STANDARD.encode(pair)))
 }
 
-fn tls(ca_file: Option<&Path>) -> Result<TlsConfig> {
+fn tls(flags: &Flags, ca_file: Option<&Path>) -> Result<TlsConfig> {
     let roots: Vec<Certificate<'static>> = match ca_file {
         Some(path) => ureq::tls::parse_pem(&file::read(path, file::SMALL)?)
             .map_while(Result::ok)
@@ -127,7 +163,7 @@ fn tls(ca_file: Option<&Path>) -> Result<TlsConfig> {
         }
     };
     if roots.is_empty() {
-        return Err(Error::usage("--ca-file", "found no trusted certificates; name a PEM file that has some"));
+        return Err(Error::usage(flags.ca_file, "found no trusted certificates; name a PEM file that has some"));
     }
     #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds much faster than aws-lc")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -10,6 +10,7 @@ pub mod erlang;
 mod error;
 mod file;
 mod http;
+mod http_target;
 mod mnesia;
 mod progress;
 mod report;

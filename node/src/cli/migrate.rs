@@ -68,7 +68,7 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Calls the node of `--to`, or `via`, which is `NODE` or `NODE,HOST:PORT`.
     fn call(&self, via: Option<&str>, command: &str, args: &Value) -> Result<Answer, TargetError> {
-        let TargetOptions { to, address, data_dir, cookie_file, timeout } = self.options;
+        let TargetOptions { to, address, data_dir, cookie_file, timeout, .. } = self.options;
         let (node, address) = match via.filter(|node| Some(*node) != to.as_deref()) {
             Some(via) => via.split_once(',').map_or((Some(via), None), |(node, address)| (Some(node), Some(address))),
             None => (to.as_deref(), address.as_deref()),

@@ -10,7 +10,7 @@ use super::{Console, TargetOptions};
 use crate::Target;
 use crate::definitions::{Key, Kind, Transform, diff};
 use crate::error::{Error, Result, Status};
-use crate::http::{Source, SourceOptions};
+use crate::http::{Api, SourceOptions};
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::sync::{self, Follower, Placement};
@@ -40,7 +40,7 @@ pub struct Options {
 
 impl Options {
     pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>, report: &mut Report) -> Result<()> {
-        let source = Source::new(&self.source, self.destination.target.timeout)?;
+        let source = Api::source(&self.source, self.destination.target.timeout)?;
         report.source.clone_from(&source.url);
         let definitions = self.transform.apply(source.fetch()?, report)?;
         self.destination.deliver(definitions, &Placement::new(), target, console, report)
@@ -48,7 +48,7 @@ impl Options {
 
     /// The first poll must succeed. After it, outages of either side are reported and outlasted.
     pub(super) fn follow(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<()> {
-        let source = Source::new(&self.source, self.destination.target.timeout)?;
+        let source = Api::source(&self.source, self.destination.target.timeout)?;
         let mut follower = Follower::new(&self.transform, self.destination.on_conflict, self.state.as_deref())?;
         // A warning is printed when it appears, not at every poll.
         let mut standing = HashSet::new();
@@ -85,7 +85,7 @@ impl Options {
 
     fn poll(
         &self,
-        source: &Source,
+        source: &Api,
         follower: &mut Follower<'_>,
         target: &mut dyn Target,
         console: &mut Console<'_>,
@@ -115,7 +115,7 @@ pub struct DiffOptions {
 
 impl DiffOptions {
     pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>) -> Result<Status> {
-        let source = Source::new(&self.source, self.target.timeout)?.fetch()?;
+        let source = Api::source(&self.source, self.target.timeout)?.fetch()?;
         let mut source = self.transform.apply(source, &mut Report::default())?;
         take_cluster_id(&mut source);
         let mut found = sync::export(target)?;

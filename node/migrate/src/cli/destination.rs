@@ -16,7 +16,7 @@ use crate::{Target, file};
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Target")]
 pub struct TargetOptions {
-    /// A running Warren node, named as for `warren ctl -n`
+    /// A running Warren node, named as for `warren ctl -n`, or its HTTP API as a URL like that of --from
     #[arg(long, visible_alias = "import", value_name = "NODE")]
     pub to: Option<String>,
     /// The node's peer address, if its name does not lead there
@@ -28,9 +28,22 @@ pub struct TargetOptions {
     /// A file with the Warren cluster's secret
     #[arg(long, value_name = "FILE", requires = "to")]
     pub cookie_file: Option<PathBuf>,
+    /// Reads the password of a --to URL from a file
+    #[arg(long, value_name = "FILE", requires = "to")]
+    pub to_password_file: Option<PathBuf>,
+    /// Trusts these PEM certificates for a --to URL
+    #[arg(long, value_name = "FILE", requires = "to")]
+    pub to_ca_file: Option<PathBuf>,
     /// Time limit for each request to the source or the target
     #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = seconds)]
     pub timeout: Duration,
+}
+
+impl TargetOptions {
+    /// `--to` if it is a URL. No node name has a slash.
+    pub(crate) fn url(&self) -> Option<&str> {
+        self.to.as_deref().filter(|to| to.contains('/'))
+    }
 }
 
 pub fn seconds(text: &str) -> Result<Duration, &'static str> {
@@ -123,6 +136,9 @@ impl Destination {
         }
         if self.target.to.is_none() {
             return Ok(());
+        }
+        if self.target.url().is_some() && !placement.is_empty() {
+            return Err(Error::usage("--to", "must be a node name to place queues on other nodes"));
         }
         let before = sync::export(target)?;
         let plan = Plan::new(&definitions, &before, self.on_conflict, |_, _| false, report)?;

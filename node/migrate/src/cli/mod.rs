@@ -11,7 +11,8 @@ pub use console::Console;
 pub use destination::TargetOptions;
 
 use crate::Target;
-use crate::error::{Error, Result, Status};
+use crate::error::{Result, Status};
+use crate::http_target::HttpTarget;
 
 /// The subcommands of `warren migrate`.
 #[derive(clap::Subcommand)]
@@ -39,7 +40,7 @@ impl Command {
         matches!(self, Command::Definitions(options) if options.follow)
     }
 
-    /// Runs the command and returns its exit status. `target` is used only with `--to`. A message on `stop` ends
+    /// Runs the command and returns its exit status. `target` is used only with `--to NODE`. A message on `stop` ends
     /// `--follow` after the current poll.
     pub fn run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Status {
         self.try_run(target, stop, console).unwrap_or_else(|error| {
@@ -50,9 +51,11 @@ impl Command {
 
     fn try_run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<Status> {
         // Checked here because clap would print the value, with any password in it.
-        if self.target().to.as_ref().is_some_and(|node| node.contains('/')) {
-            return Err(Error::usage("--to", "expected a node name, as for `warren ctl -n`, not a URL"));
-        }
+        let mut http = HttpTarget::new(self.target())?;
+        let target: &mut dyn Target = match &mut http {
+            Some(http) => http,
+            None => target,
+        };
         match self {
             Command::Mnesia(options) => {
                 options.check_outputs()?;

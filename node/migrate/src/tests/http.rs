@@ -104,7 +104,7 @@ fn a_bad_url_and_a_silent_server_show_no_credentials() {
         (format!("--dry-run --from http://admin:x@{at}/?token=s3cr"), 64, "expected http"),
         (format!("--dry-run --from http://admin@{at}"), 64, "--password-file"),
         (format!("--dry-run --from http://admin:s3cr@{at} --ca-file f"), 64, "needs an https URL"),
-        (format!("--from http://admin:x@{at} --to http://admin:s3cr@{at}"), 64, "not a URL"),
+        (format!("--from http://admin:x@{at} --to ftp://admin:s3cr@{at}"), 64, "--to: expected http"),
         (format!("--dry-run --timeout 0.1 --from http://admin:s3cr@s3cr/s3cr@{at}"), 69, "timeout"),
     ] {
         without_secrets(run(&format!("definitions {options}"))).expect(status, message);
