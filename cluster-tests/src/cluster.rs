@@ -23,6 +23,7 @@ const LEADER_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub struct Setup {
     extra: Vec<String>,
+    http: bool,
     faulty_disks: bool,
     own_disks: Option<u64>,
     tested: bool,
@@ -37,6 +38,12 @@ impl Setup {
     /// Adds a line to every node's configuration file.
     pub fn line(mut self, line: &str) -> Setup {
         self.extra.push(line.to_owned());
+        self
+    }
+
+    /// Serves the HTTP API of every node, on [`Cluster::http_port`].
+    pub fn http(mut self) -> Setup {
+        self.http = true;
         self
     }
 
@@ -66,6 +73,7 @@ impl Setup {
         let folder =
             tempfile::Builder::new().prefix("warren-cluster-").tempdir().expect("a temporary folder can be made");
         let ports = Claim::new();
+        let http_ports = self.http.then(Claim::new);
         let binary = if self.tested { tested_binary() } else { warren_binary() };
         let names: Vec<String> = (1..=count).map(|n| format!("w{n}@localhost")).collect();
         let mut peers = String::from("cluster_formation.peer_discovery_backend = classic_config\n");
@@ -84,6 +92,9 @@ impl Setup {
                     "listeners.tcp.1 = 127.0.0.1:{amqp}\npeer.ip = 127.0.0.1\npeer.port = {peer}\n{peers}{}\n",
                     self.extra.join("\n")
                 );
+                let http = http_ports.as_ref().map_or("none".to_owned(), |ports| ports.amqp(index).to_string());
+                let configuration =
+                    format!("management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http}\n{configuration}");
                 let home = folder.path().join(format!("w{}", index + 1));
                 let mut node = Node::lay_out(name, (amqp, peer), home, &configuration, &secret, &binary)
                     .expect("a node's folder can be laid out");
@@ -99,7 +110,7 @@ impl Setup {
             Some(LoopDisk::mount(&image, megabytes, node.data_dir()))
         };
         let disks = nodes.iter().filter_map(mount).collect();
-        Cluster { nodes, disks, folder: Some(folder), _ports: ports }
+        Cluster { nodes, disks, folder: Some(folder), _ports: ports, http_ports }
     }
 
     /// Lays out `count` nodes, and one more that they do not know: it joins them when it starts.
@@ -129,6 +140,7 @@ pub struct Cluster {
     disks: Vec<LoopDisk>,
     folder: Option<TempDir>,
     _ports: Claim,
+    http_ports: Option<Claim>,
 }
 
 impl Cluster {
@@ -206,6 +218,11 @@ impl Cluster {
     /// Gives the space back that [`fill_disk`](Self::fill_disk) took.
     pub fn release_disk(&self, index: usize) {
         self.disks[index].release();
+    }
+
+    /// The HTTP port of a node.
+    pub fn http_port(&self, index: usize) -> u16 {
+        self.http_ports.as_ref().expect("the setup asked for HTTP").amqp(index)
     }
 
     /// The AMQP ports of all nodes, as the client programs take them.

@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use warren_broker::Broker;
 use warren_broker::plugins::{Plugin, Plugins};
 use warren_management::Listening;
+use warren_management::listener_health::ADMINISTRATIVE;
 use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions, TcpOptions};
 
 use crate::config::settings::Settings;
@@ -26,18 +27,20 @@ pub enum ListenError {
 }
 
 /// One protocol with or without TLS, and the addresses that serve it.
-struct Service {
-    addresses: Vec<Listen>,
+pub struct Service {
+    pub addresses: Vec<Listen>,
     /// As listings name it, such as `amqp/ssl`.
-    protocol: &'static str,
-    purpose: &'static str,
-    options: ListenerOptions,
-    handler: Handler,
+    pub protocol: &'static str,
+    pub purpose: &'static str,
+    pub options: ListenerOptions,
+    pub handler: Handler,
 }
 
 /// The client listeners of a node.
 pub struct ClientListeners {
     services: Vec<Service>,
+    /// Protocols that the node starts without if their port is taken.
+    optional: Vec<&'static str>,
     plugins: tokio::sync::watch::Receiver<Plugins>,
     open: Mutex<Vec<(Listening, JoinHandle<()>)>>,
     /// Whether clients are served. Held during a change.
@@ -86,7 +89,23 @@ impl ClientListeners {
                 handler: amqp,
             });
         }
-        ClientListeners { services, plugins, open: Mutex::default(), turn: tokio::sync::Mutex::default() }
+        ClientListeners {
+            services,
+            optional: Vec::new(),
+            plugins,
+            open: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Adds a listener, which is not open yet.
+    pub fn add(&mut self, service: Service) {
+        self.services.push(service);
+    }
+
+    /// Lets the node start without a protocol whose default port is taken, as it is when a host runs several nodes.
+    pub fn make_optional(&mut self, protocol: &'static str) {
+        self.optional.push(protocol);
     }
 
     /// Opens them unless they are. All are bound before the first one serves.
@@ -107,7 +126,13 @@ impl ClientListeners {
         let mut bound = Vec::new();
         for service in self.services.iter().filter(is_missing) {
             for listen in &service.addresses {
-                let listener = bind(listen, &service.options)?;
+                let listener = match bind(listen, &service.options) {
+                    Err(error) if self.optional.contains(&service.protocol) => {
+                        tracing::warn!(%error, "not serving {}: configure a free port for it", service.purpose);
+                        continue;
+                    }
+                    bound => bound?,
+                };
                 let address =
                     listener.local_addr().map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
                 bound.push((service, address, listener));
@@ -122,11 +147,12 @@ impl ClientListeners {
         Ok(())
     }
 
-    /// Closes them: nobody can connect once this returns. Connections stay.
+    /// Closes those that carry messages: no client can connect once this returns. Connections stay.
     pub async fn close(&self) {
         let mut serving = self.turn.lock().await;
         *serving = false;
-        let open = std::mem::take(&mut *self.open.lock());
+        let open: Vec<_> =
+            self.open.lock().extract_if(.., |(open, _)| !ADMINISTRATIVE.contains(&open.protocol)).collect();
         for (_, task) in open {
             task.abort();
             // The socket is closed with its task.

@@ -398,7 +398,7 @@ impl Server {
     /// Opens the client listeners, and closes them when the node is told to stop.
     async fn serve_clients(
         &self,
-        state: &NodeState,
+        state: &Arc<NodeState>,
         broker: &Arc<Broker>,
         signals: &mut Signals,
         hangup: &mut Signal,
@@ -408,7 +408,9 @@ impl Server {
             Refused::new(exit_of(&error), format!("failed to mark the node as initialized: {error}"))
         })?;
         let amqp091 = amqp091_settings(settings, broker);
-        let listeners = Arc::new(ClientListeners::new(settings, amqp091, Arc::clone(broker)));
+        let mut listeners = ClientListeners::new(settings, amqp091, Arc::clone(broker));
+        crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
+        let listeners = Arc::new(listeners);
         listeners.open().await?;
         state.set_clients(Arc::clone(&listeners));
         state.set_ready(true);

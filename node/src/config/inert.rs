@@ -31,9 +31,6 @@ fn size(text: &str) -> Result<(), String> {
 fn time(text: &str) -> Result<(), String> {
     value::milliseconds(text).map(drop)
 }
-fn file(text: &str) -> Result<(), String> {
-    value::readable_file(text).map(drop)
-}
 fn port(text: &str) -> Result<(), String> {
     value::port(text).map(drop)
 }
@@ -88,11 +85,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("classic_queue.**", any, Why::NoMeaning),
     ("collect_statistics", any, Why::NotYet),
     ("collect_statistics_interval", time, Why::NotYet),
-    ("management.tcp.port", port, Why::NotYet),
-    ("management.ssl.port", port, Why::NotYet),
-    ("management.ssl.cacertfile", file, Why::NotYet),
-    ("management.ssl.certfile", file, Why::NotYet),
-    ("management.ssl.keyfile", file, Why::NotYet),
     ("management.**", any, Why::NotYet),
     ("management_agent.**", any, Why::NotYet),
     ("prometheus.tcp.port", port, Why::NotYet),

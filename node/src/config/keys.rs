@@ -4,6 +4,7 @@ use warren_broker::legacy_store::PartitionHandling;
 
 use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
+use super::management::{self, ManagementDraft};
 use super::new_vhosts::NewVhosts;
 use super::settings::{
     DefinitionsHash, LeaderLocator, LogFormat, LogLevel, LogOutput, Mechanism, MemoryStrategy, NodeName, QueueType,
@@ -26,6 +27,8 @@ pub struct Draft {
     pub ssl_listeners: ListenerList,
     /// TLS options.
     pub tls: TlsDraft,
+    /// `management.*`.
+    pub management: ManagementDraft,
     /// Set by a key to warn that its line has no effect, and why.
     pub no_effect: Option<&'static str>,
     /// Ignored keys that resemble a known one.
@@ -173,6 +176,40 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("load_definitions", load_definitions),
     ("management.load_definitions", load_definitions),
+    ("management.tcp|ssl.port|ip|compress|idle_timeout", management::endpoint),
+    ("management.ssl.*", management::tls_option),
+    ("management.ssl.*.*", management::tls_option),
+    ("management.listener.port|ip|ssl", management::endpoint),
+    ("management.listener.ssl_opts.*", management::tls_option),
+    ("management.listener.ssl_opts.*.*", management::tls_option),
+    ("management.path_prefix", |d, _, v| set(&mut d.settings.management.api.path_prefix, management::path_prefix(v))),
+    ("management.http.max_body_size", |d, _, v| {
+        set(&mut d.settings.management.api.max_body_size, value::bytes(v).map(|n| n as usize))
+    }),
+    ("management.login_session_timeout", |d, _, v| {
+        set(
+            &mut d.settings.management.api.login_session_timeout,
+            value::duration(v, std::time::Duration::from_secs(60)),
+        )
+    }),
+    ("management.disable_basic_auth", |d, _, v| {
+        set(&mut d.settings.management.api.disable_basic_auth, value::boolean(v))
+    }),
+    ("management.cors.allow_origins.*", management::allow_origin),
+    ("management.cors.max_age", |d, _, v| {
+        set(&mut d.settings.management.api.cors_max_age, value::duration(v, std::time::Duration::from_secs(1)))
+    }),
+    ("management.csp|hsts.policy", management::header),
+    ("management.headers.content_type_options|frame_options|referrer_policy|xss_protection", management::header),
+    ("management.definitions.require_json_extension", |d, _, v| {
+        set(&mut d.settings.management.api.require_json_extension, value::boolean(v))
+    }),
+    ("management.restrictions.operator_policy_changes.disabled", |d, _, v| {
+        set(&mut d.settings.management.api.restrict_operator_policies, value::boolean(v))
+    }),
+    ("management.restrictions.quorum_queue_replica_operations.disabled", |d, _, v| {
+        set(&mut d.settings.management.api.restrict_replica_operations, value::boolean(v))
+    }),
     ("definitions.import_backend", |_, _, v| {
         let known = [
             ("local_filesystem", ()),

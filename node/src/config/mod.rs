@@ -13,6 +13,7 @@ mod identity;
 mod inert;
 pub mod keys;
 mod listener_list;
+pub mod management;
 mod new_vhosts;
 mod node_name;
 mod passwords;
@@ -210,6 +211,7 @@ fn ordered<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
 /// Turns what the lines said into settings.
 fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
     let mut settings = draft.settings;
+    draft.management.finish(&mut settings.management, problems, warnings);
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
     settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
     if draft.discovery == discovery::Backend::Dns {

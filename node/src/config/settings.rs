@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::management::Management;
 use super::tls::Tls;
 use super::value::Listen;
 
@@ -21,6 +22,8 @@ pub struct Settings {
     pub listeners: Listeners,
     /// TLS for clients and between nodes.
     pub tls: Tls,
+    /// The HTTP API and the web UI.
+    pub management: Management,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
     /// What only AMQP 1.0 has.
@@ -434,6 +437,7 @@ impl Default for Settings {
         let output = |enabled| LogOutput { enabled, level: LogLevel::Info, format: LogFormat::Plain };
         Settings {
             tls: Tls::default(),
+            management: Management::default(),
             listeners: Listeners {
                 tcp: None,
                 ssl: Vec::new(),

@@ -76,7 +76,7 @@ impl Broker {
         rules::user_tags(tags)?;
         let change = |user: &mut User| {
             user.tags = tags.to_vec();
-            password.map_or(Ok(()), |password| password.apply(user))
+            password.map_or(Ok(()), |password| password.apply(user, &self.config.passwords))
         };
         if self.metadata().user(name).is_none() {
             let mut user = User { name: name.into(), ..User::default() };

@@ -1,0 +1,53 @@
+//! The HTTP listeners. They stay open while the node is drained.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use warren_broker::Broker;
+use warren_http::Route;
+use warren_net::{ConnectionLimit, ListenerOptions, reserved_descriptors};
+
+use crate::admin::state::NodeState;
+use crate::config::settings::Settings;
+use crate::config::value::Listen;
+use crate::listeners::{ClientListeners, Service};
+
+/// Adds the listeners of the API and the web UI. `routes` makes the routes of other crates.
+pub fn add_listeners(
+    listeners: &mut ClientListeners,
+    state: &Arc<NodeState>,
+    broker: &Arc<Broker>,
+    routes: &dyn Fn() -> Vec<Route>,
+) {
+    let settings = &state.configuration.settings;
+    let management = &settings.management;
+    let api =
+        warren_http::Settings { max_message_size: settings.limits.max_message_size as usize, ..management.api.clone() };
+    // Operators must get in when clients have taken all their sockets.
+    let limit = ConnectionLimit::new(reserved_descriptors() / 4);
+    let plain =
+        ListenerOptions { limit, handshake_timeout: settings.tls.handshake_timeout, ..ListenerOptions::default() };
+    for (protocol, purpose, address, endpoint, tls) in [
+        ("http", "HTTP API", management.http(default_ip(settings)), &management.tcp, None),
+        ("https", "HTTP API over TLS", management.https(), &management.ssl, management.tls.clone()),
+    ] {
+        let Some(address) = address else { continue };
+        let handler = warren_http::handler(state.clone(), Arc::clone(broker), api.clone(), endpoint.options, routes());
+        let options = ListenerOptions { tls, ..plain.clone() };
+        listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
+    }
+    if !management.names_http_port() {
+        listeners.make_optional("http");
+    }
+}
+
+/// A node that serves AMQP only on loopback opens no wider port unasked.
+fn default_ip(settings: &Settings) -> Option<IpAddr> {
+    let loopback = |listen: &Listen| match listen {
+        Listen::Tcp { ip, .. } => ip.filter(IpAddr::is_loopback),
+        Listen::Unix(_) => None,
+    };
+    let ips: Option<Vec<IpAddr>> =
+        settings.listeners.amqp().iter().chain(&settings.listeners.ssl).map(loopback).collect();
+    ips?.first().copied()
+}
