@@ -19,6 +19,7 @@ mod documents;
 mod feature_flags;
 mod foreign_data;
 mod forget;
+mod http_api;
 mod idle;
 mod limits;
 mod local_cluster;

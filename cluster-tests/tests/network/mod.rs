@@ -2,6 +2,7 @@
 
 mod auth_backends;
 mod client_tls;
+mod https;
 mod listeners;
 mod peer_tls;
 mod pki;

@@ -1,0 +1,127 @@
+"""Who may do what."""
+
+import re
+from dataclasses import replace
+
+from .case import Case, basic, becomes, equal, has
+
+TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
+# The first match gives the tag that a route must require. Stated here, so that the server's table is not its own judge.
+RULES = [
+    (r"GET /(auth|openapi.json)$|\w+ /login$|GET /health/checks/(is-in-|below-|ready-|reached-)", "anyone"),
+    (r"GET /(nodes|cluster$|cluster/|raft|auth/attempts|shovels|federation-links)", "monitoring"),
+    (r"\w+ /(policies|parameters|shovels|federation-links)|GET /(operator-policies|global-parameters)", "policymaker"),
+    (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),
+    (r"DELETE /connections/username/", "administrator"),  # Of another user.
+    (r"GET |\w+ /(queues|exchanges|bindings|connections|v2|stream)/", "management"),
+    (r"", "administrator"),
+]
+
+
+def routes(case: Case) -> list[tuple[str, str, str]]:
+    paths = case.expect(200, "GET openapi.json", authorization="")["paths"]
+    pairs = [(method.upper(), path) for path, methods in paths.items() for method in methods]
+    return [(*pair, next(tag for rule, tag in RULES if re.match(rule, " ".join(pair)))) for pair in pairs]
+
+
+def fill(path: str, vhost: str) -> str:
+    return re.sub(r"{\w+}", "absent", path[1:].replace("{vhost}", vhost))
+
+
+def admits(required: str, tag: str) -> bool:
+    return required in ("anyone", tag) or tag == "administrator" or (required == "management" and tag in TAGS[1:])
+
+
+def test_every_route_requires_its_tag(case: Case) -> None:
+    users = {tag: case.user(tag, tag) for tag in TAGS} | {"nobody": replace(case.on(0), authorization="")}
+    wrong, table = [], routes(case)
+    for method, path, required in table:
+        for tag, user in users.items():
+            # Nothing changes: the objects are absent and the body is invalid.
+            status = user.send(method, fill(path, "absent" if required == "administrator" else "$"), b"x").status
+            if (status not in (401, 403)) != admits(required, tag) or status == 500:
+                wrong.append((method, path, tag, status))
+    assert len(table) > 150
+    equal(wrong, [])
+
+
+def test_every_route_requires_access_to_its_vhost(case: Case) -> None:
+    users = {tag: case.user(tag, tag, None) for tag in TAGS[1:4]}
+    for method, path, _ in routes(case):
+        for tag, user in users.items():
+            if "{vhost}" in path and (tag, method) != ("monitoring", "GET"):
+                user.expect(403 if path.startswith("/v2") else 401, f"{method} {fill(path, '$')}")
+
+
+def test_no_listing_shows_a_foreign_vhost(case: Case) -> None:
+    outsider, monitor = case.user("o", "policymaker", None), case.user("m", "monitoring", None)
+    case.queue("hidden")
+    case.expect(201, "PUT policies/$/hidden", {"pattern": "x", "definition": {"max-length": 1}})
+    case.expect(204, "PUT vhost-limits/$/max-queues", {"value": 9})
+    case.channel().basic_consume("hidden", print)
+    for method, path, _ in routes(case):
+        if method == "GET" and "{" not in path:
+            assert f'"{case.vhost}"'.encode() not in outsider.send(method, path[1:]).body, path
+    equal(set(outsider.get("overview")["object_totals"].values()), {0})
+    assert "hidden" in monitor.names("queues")
+    monitor.expect(401, "GET queues/$/hidden/peek")
+
+
+def test_permissions_bind_administrators_too(case: Case) -> None:
+    case.queue("q")
+    user = case.user("a", "administrator", {"configure": "", "write": "", "read": ""})
+    for request in [
+        "PUT queues/$/n",
+        "DELETE queues/$/q",
+        "DELETE queues/$/q/contents",
+        "GET queues/$/q/peek",
+        "PUT exchanges/$/n",
+        "POST bindings/$/e/amq.topic/q/q",
+        "POST queues/$/q/get",
+    ]:
+        user.expect(401, request, {"count": 1, "ackmode": "ack_requeue_true"})
+    user.publish("q", status=401)
+    user.expect(403, "PUT v2/vhosts/$/queues/n")
+
+
+def test_policymakers_cannot_lift_limits(case: Case) -> None:
+    user = case.user("p", "policymaker")
+    user.expect(401, "PUT parameters/vhost-limits/$/limits", {"value": {"max-queues": -1}})
+    policy = {"pattern": ".", "priority": 1, "definition": {"max-length": 1}}
+    user.expect(401, "PUT parameters/operator_policy/$/p", {"value": policy})
+    user.expect(201, "PUT policies/$/p", policy)
+
+
+def test_refusals_say_why(case: Case) -> None:
+    assert "Basic" in case.send("GET", "whoami", authorization="").headers["www-authenticate"]
+    assert "www-authenticate" not in case.send("GET", "whoami", authorization="", x_requested_with="ui").headers
+    attempts = f"auth/attempts/{case.nodes[0]['name']}"
+    case.on(1).expect(204, f"DELETE {attempts}")
+    for wrong in [basic("guest", "x"), "Basic !", "Bearer warren.AAAA", "Bearer x"]:
+        has(case.expect(401, "GET whoami", authorization=wrong), error="not_authorized", reason="Login failed")
+    has(case.user("m", "management").expect(401, "GET users"), error="not_authorised", reason="Not administrator user")
+    case.channel()
+    counts = {row["protocol"]: row for row in case.get(attempts)}
+    equal((counts["http"]["auth_attempts_failed"], counts["amqp091"]["auth_attempts_succeeded"]), (4, 1))
+
+
+def test_a_token_works_on_all_nodes_until_the_password_changes(case: Case) -> None:
+    case.user("u", "management")
+    session = case.login(f"{case.vhost}-u", "secret")
+    becomes(lambda: replace(session, port=case.on(2).port).send("GET", "whoami").status, 200)
+    case.expect(204, "PUT users/$-u", {"tags": ["monitoring"]})
+    has(session.get("whoami"), tags=["monitoring"])
+    case.expect(204, "PUT users/$-u", {"tags": "management", "password": "new"})
+    session.expect(401, "GET whoami")
+
+
+def test_other_sites_cannot_write(case: Case) -> None:
+    for headers in [{"origin": "http://other.example"}, {"origin": "null"}, {"sec_fetch_site": "same-site"}]:
+        case.expect(403, "POST definitions", {}, content_type="text/plain", **headers)
+    case.expect(204, "POST definitions", {}, origin=f"http://127.0.0.1:{case.port}")
+    assert "access-control-allow-origin" not in case.send("OPTIONS", "users", origin="http://other.example").headers
+    page = case.send("GET", "/", authorization="")
+    assert b"<html" in page.body
+    assert "default-src 'self'" in page.headers["content-security-policy"]
+    case.expect(304, "GET /", if_none_match=page.headers["etag"])
+    case.expect(404, "GET /../../Cargo.toml")

@@ -1,0 +1,65 @@
+"""Connections, channels, sessions and consumers."""
+
+from contextlib import closing
+from unittest import TestCase
+from urllib.parse import quote
+
+from pika.exceptions import ConnectionClosedByBroker
+from proton import Message
+from proton.utils import BlockingConnection
+
+from .case import Case, becomes, equal, has
+
+
+def test_a_consumer_is_shown_with_its_channel(case: Case) -> None:
+    channel = case.channel(1)
+    channel.queue_declare("q", exclusive=True)
+    channel.basic_consume("q", print, exclusive=True, consumer_tag="t", arguments={"note": "n"})
+    (connection,) = case.get("vhosts/$/connections")
+    has(connection, node=case.nodes[1]["name"], protocol="AMQP 0-9-1", user="guest", channels=1)
+    (consumer,) = case.get("consumers/$")
+    has(consumer, consumer_tag="t", exclusive=True, arguments={"note": "n"}, consumer_timeout=1_800_000)
+    has(consumer["channel_details"], number=1, connection_name=connection["name"], peer_port=connection["peer_port"])
+    (name,) = case.names(f"connections/{quote(connection['name'])}/channels")
+    has(case.get(f"channels/{quote(name)}"), state="running", consumer_details=[consumer])
+    queue = case.get("queues/$/q")
+    has(queue, consumer_details=[consumer], exclusive_consumer_tag="t")
+    has(queue["owner_pid_details"], name=connection["name"])
+    case.expect(400, f"GET connections/{quote(connection['name'])}/sessions")
+    equal(case.get("vhosts/$/connections?protocol=mqtt"), [])
+
+
+def test_users_close_only_their_own_connections(case: Case) -> None:
+    owner, other, monitor = case.user("a", "management"), case.user("b", "management"), case.user("m", "monitoring")
+    channel = case.channel(0, "a")
+    path = f"connections/{quote(owner.names('connections')[0])}"
+    other.expect(401, f"GET {path}")
+    equal(other.get("connections/username/$-a") + other.get("vhosts/$/channels"), [])
+    monitor.get(path)
+    monitor.expect(401, f"DELETE {path}")
+    monitor.expect(401, "DELETE connections/username/$-a")
+    owner.expect(204, f"DELETE {path}", x_reason="bye")
+    with TestCase().assertRaisesRegex(ConnectionClosedByBroker, "320.*bye"):
+        channel.connection.sleep(30)
+    channel = case.channel(0, "a")
+    case.on(1).expect(204, "DELETE connections/username/$-a")
+    with TestCase().assertRaises(ConnectionClosedByBroker):
+        channel.connection.sleep(30)
+
+
+def test_amqp10_links(case: Case) -> None:
+    case.queue("q")
+    with closing(
+        BlockingConnection(f"127.0.0.1:{case.nodes[1]['amqp']}", virtual_host=f"vhost:{case.vhost}")
+    ) as client:
+        client.create_sender("/queues/q", name="in").send(Message(body="m"))
+        receiver = client.create_receiver("/queues/q", name="out")
+        receiver.receive()
+        path = f"connections/{quote(case.names('vhosts/$/connections')[0])}/sessions"
+        becomes(lambda: [session["outgoing_unsettled_deliveries"] for session in case.get(path)], [1])
+        (session,) = case.get(path)
+        has(session["incoming_links"][0], link_name="in", target_address="/queues/q", delivery_count=1)
+        has(session["outgoing_links"][0], link_name="out", queue_name="q")
+        has(case.get("queues/$/q")["message_stats"], publish=1, deliver=1)
+        has(case.get("consumers/$")[0], arguments={})
+        receiver.close()

@@ -1,0 +1,46 @@
+"""Export and import."""
+
+from dataclasses import replace
+
+from .case import Case, becomes, equal, has
+
+SECTIONS = ["queues", "exchanges", "bindings", "policies", "parameters"]
+
+
+def fill(case: Case) -> None:
+    case.queue("q", "quorum")
+    case.expect(201, "PUT exchanges/$/x", {"type": "topic"})
+    case.expect(201, "POST bindings/$/e/x/q/q", {"routing_key": "k", "arguments": {"n": 1}})
+    case.expect(201, "PUT policies/$/p", {"pattern": "q", "definition": {"max-length": 5}})
+    case.expect(204, "PUT vhost-limits/$/max-queues", {"value": 5})
+
+
+def test_a_deleted_vhost_comes_back_from_an_export(case: Case) -> None:
+    fill(case)
+    export = case.send("GET", "definitions?download=all.json")
+    equal(export.headers["content-disposition"], "attachment; filename=all.json")
+    case.expect(204, "DELETE vhosts/$")
+    case.expect(200, "GET definitions", if_none_match=export.headers["etag"])
+    case.expect(204, "POST definitions", b"\xef\xbb\xbf" + export.body)
+    equal(case.get("definitions"), export.json())
+    becomes(
+        lambda: case.send("GET", "definitions", if_none_match=case.send("HEAD", "definitions").headers["etag"]).status,
+        304,
+    )
+
+
+def test_a_vhost_is_copied_by_upload(case: Case) -> None:
+    fill(case)
+    document, copy = case.get("definitions/$"), replace(case.on(0), vhost=f"{case.vhost}-copy")
+    copy.expect(201, "PUT vhosts/$")
+    copy.upload(204, "defs.json", document)
+    equal([len(document[section]) for section in SECTIONS], [1] * 5)
+    has(copy.get("definitions/$"), **{section: document[section] for section in SECTIONS})
+
+
+def test_an_import_overwrites_only_what_is_mutable(case: Case) -> None:
+    fill(case)
+    policy = {"name": "p", "pattern": "new", "definition": {"max-length": 1}}
+    case.expect(204, "POST definitions/$", {"exchanges": [{"name": "x", "type": "fanout"}], "policies": [policy]})
+    has(case.get("exchanges/$/x"), type="topic")
+    has(case.get("policies/$/p"), **policy)

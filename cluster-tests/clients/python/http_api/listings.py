@@ -1,0 +1,90 @@
+"""Paging, sorting and statistics."""
+
+import gzip
+import json
+from urllib.parse import quote
+
+from .case import Case, becomes, equal, has
+
+
+def test_pages_filters_and_columns(case: Case) -> None:
+    has(case.get("queues/$?page=1"), items=[], page_count=0)
+    long = "a" * 250 + "b"
+    for node, name in enumerate([long, "Orders-1", "orders-2"]):
+        case.queue(name, node=case.nodes[node]["name"])
+    case.publish("Orders-1")
+    items = [{"name": "orders-2", "messages": 0}, {"name": long, "messages": 0}]
+    counts = {"filtered_count": 3, "item_count": 2, "page": 1, "page_count": 2, "page_size": 2, "total_count": 3}
+    equal(
+        case.get("queues/$?page=1&page_size=2&columns=name,messages&sort=name&sort_reverse=true"),
+        {**counts, "items": items},
+    )
+    for key in ["messages", "message_stats.publish"]:
+        equal(case.names(f"queues/$?page=3&page_size=1&sort={key}"), ["Orders-1"])
+    equal(case.names("queues/$?sort=node"), [long, "Orders-1", "orders-2"])
+    has(case.expect(400, "GET queues/$?page=9"), error="page_out_of_range")
+    equal(case.names("queues/$?page=1&name=."), [])
+    for pattern, found in [("^orders-(?!2)[0-9]+$", ["Orders-1"]), ("(a+)+$", []), (r"(a+)+\1(?=c)", [])]:
+        equal(case.names(f"queues/$?page=1&use_regex=true&name={quote(pattern)}"), found)
+    equal(case.get("queues/$/Orders-1?columns=message_stats.publish"), {"message_stats": {"publish": 1}})
+    assert "messages" not in case.get("queues/$?disable_stats=true")[0]
+    has(case.get("queues/$?disable_stats=true&enable_queue_totals=true")[0], messages=1)
+    equal(len(json.loads(gzip.decompress(case.send("GET", "queues/$", accept_encoding="gzip").body))), 3)
+
+
+def test_counts_add_up_over_nodes(case: Case) -> None:
+    case.queue("q", "quorum")
+    for node in range(3):
+        channel = case.channel(node)
+        channel.queue_declare("q", passive=True)
+        channel.confirm_delivery()
+        for key in ["q", "q", "q", "nowhere"]:
+            channel.basic_publish("", key, b"m")
+    has(case.get("queues/$/q"), messages=9, messages_ready=9, message_bytes=9)
+    channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
+    channel.basic_get("q", auto_ack=True)
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_ack(next(channel.consume("q"))[0].delivery_tag)
+    becomes(lambda: case.get("queues/$/q")["message_stats"]["deliver"], 2)
+    has(case.get("queues/$/q")["message_stats"], publish=9, get=1, get_no_ack=1, redeliver=1, ack=1, deliver_get=4)
+    has(case.get("exchanges/$/amq.default")["message_stats"], publish_in=12, publish_out=9)
+    equal([row["message_stats"]["publish"] for row in case.get("vhosts/$/channels")], [4, 4, 4])
+    overview = case.user("m", "management").get("overview")
+    has(overview["message_stats"], publish=12, confirm=12, drop_unroutable=3)
+    has(overview["queue_totals"], messages=7, messages_unacknowledged=1)
+    has(overview["object_totals"], queues=1, consumers=1, exchanges=len(case.get("exchanges/$")))
+
+    def history() -> list[int]:
+        queue = case.get("queues/$/q?lengths_age=600&lengths_incr=5&msg_rates_age=600&msg_rates_incr=5")
+        details = [queue["messages_details"], queue["message_stats"]["publish_details"]]
+        return [series["samples"][at]["sample"] for series in details for at in (0, 120)]
+
+    becomes(history, [7, 0, 9, 0])
+    becomes(lambda: case.publish("q") and case.get("vhosts/$")["message_stats"]["publish_details"]["rate"] > 0, True)
+
+
+def test_listing_wakes_no_group(case: Case) -> None:
+    case.queue("sleeper", "quorum")
+
+    def asleep() -> list[bool]:
+        return [
+            row["hibernating"] for node in range(3) for row in case.on(node).get("raft") if row["vhost"] == case.vhost
+        ]
+
+    def asleep_after_listing() -> list[bool]:
+        for path in ["queues", "queues/$/sleeper", "queues/$/sleeper/peek", "overview", "consumers", "cluster"]:
+            case.on(1).get(path)
+        return asleep()
+
+    becomes(asleep_after_listing, [True] * 3)
+    equal(
+        len(
+            {
+                row["digest"]
+                for node in range(3)
+                for row in case.on(node).get("raft?digest=true")
+                if row["vhost"] == case.vhost
+            }
+        ),
+        1,
+    )

@@ -1,0 +1,53 @@
+"""Queues, exchanges and bindings."""
+
+from .case import Case, equal, has
+
+
+def test_queues(case: Case) -> None:
+    path = "queues/$/a%2Fb+c"
+    case.expect(201, f"PUT {path}", {"durable": "true", "arguments": []}, content_type="text/plain")
+    case.expect(204, f"PUT {path}")
+    assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}", {"durable": False})["reason"]
+    case.expect(404, "PUT queues/absent/q")
+    has(
+        case.on(1).get(path), name="a/b+c", type="classic", exclusive=False, state="running", node=case.nodes[0]["name"]
+    )
+    assert "a/b+c" in case.names("users/guest/queues")
+    case.publish("a/b+c")
+    case.expect(400, f"DELETE {path}?if-empty=true")
+    case.expect(204, f"DELETE {path}/contents")
+    case.expect(204, f"DELETE {path}?if-empty=true")
+    case.expect(404, f"DELETE {path}")
+
+
+def test_exchanges(case: Case) -> None:
+    for status, kind in [(201, "topic"), (204, "topic"), (400, "fanout")]:
+        case.expect(status, "PUT exchanges/$/x", {"type": kind})
+    case.expect(201, "POST bindings/$/e/x/e/amq.fanout")
+    (binding,) = case.get("exchanges/$/x/bindings/source")
+    has(binding, destination="amq.fanout", destination_type="exchange", properties_key="~")
+    equal(case.get("exchanges/$/amq.fanout/bindings/destination"), [binding])
+    case.expect(400, "DELETE exchanges/$/x?if-unused=true")
+    case.expect(204, "DELETE exchanges/$/x")
+    case.expect(404, "DELETE exchanges/$/x")
+
+
+def test_a_bindings_location_names_it_on_every_node(case: Case) -> None:
+    case.queue("q")
+    base = "bindings/$/e/amq.direct/q/"
+    for arguments, location in [({}, "q/a%257Eb"), ({"n": 1}, "q/a%257Eb~N1VD3MwuvkoFDakH")]:
+        reply = case.send("POST", base + "q", {"routing_key": "a~b", "arguments": arguments})
+        equal((reply.status, reply.headers["location"]), (201, location))
+        has(case.on(1).get(base + location), routing_key="a~b", arguments=arguments)
+        case.expect(204, f"DELETE {base}{location}")
+        case.expect(404, f"DELETE {base}{location}")
+    equal([binding["source"] for binding in case.get("queues/$/q/bindings")], [""])
+    case.expect(400, "DELETE bindings/$/e/amq.default/q/q/q")
+
+
+def test_a_clients_binding_is_deleted_whatever_its_types(case: Case) -> None:
+    case.queue("q")
+    case.channel().queue_bind("q", "amq.headers", "", {"z": 1, "a": b"\xff"})
+    path = "bindings/$/e/amq.headers/q/q"
+    case.expect(204, f"DELETE {path}/{case.get(path)[0]['properties_key']}")
+    equal(case.get(path), [])

@@ -1,0 +1,25 @@
+"""API v2."""
+
+from .case import Case, equal, has
+
+
+def test_queues_and_bindings(case: Case) -> None:
+    base, arguments = "v2/vhosts/$", {"b": {"$binary": "/w=="}, "t": [{"$timestamp": 5000}]}
+    has(case.expect(201, f"PUT {base}/queues/q1"), name="q1", message_count=0)
+    for status, body in [(200, {}), (409, {"auto_delete": True}), (400, {"exclusive": True}), (400, {"typo": 1})]:
+        case.expect(status, f"PUT {base}/queues/q1", body)
+    case.expect(204, f"PUT {base}/exchanges/e1")
+    case.expect(
+        204,
+        f"POST {base}/bindings",
+        {"source": "e1", "destination_queue": "q1", "binding_key": "a;b", "arguments": arguments},
+    )
+    (binding,) = case.get(f"{base}/bindings?src=e1&dstq=q1")
+    has(binding, binding_key="a;b", arguments=arguments)
+    equal(case.get(f"{base}/bindings?src=e1&dstq=q1&key=other"), [])
+    for _ in range(2):
+        case.expect(204, f"DELETE {binding['location']}")
+    equal(case.get(f"{base}/bindings?src=e1&dstq=q1"), [])
+    case.publish("q1")
+    equal(case.expect(200, f"DELETE {base}/queues/q1"), {"message_count": 1})
+    case.expect(404, f"GET {base}/queues/q1")

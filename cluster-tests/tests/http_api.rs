@@ -1,0 +1,58 @@
+//! The HTTP API. The cases are in `clients/python/http_api`.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Cluster, Program, Setup, warren_binary};
+
+fn describe(cluster: &Cluster) -> Value {
+    let nodes = cluster.iter().enumerate().map(|(index, node)| {
+        let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+        let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
+        json!({
+            "name": node.name(), "pid": node.pid(), "amqp": node.amqp_port(), "http": cluster.http_port(index),
+            "warren": ["env", secret, data, warren_binary()],
+        })
+    });
+    nodes.collect()
+}
+
+/// The program that runs these modules against the cluster.
+pub fn suite(cluster: &Cluster, modules: &str) -> Program {
+    Program::python("http_suite.py")
+        .arg("--ports", cluster.ports())
+        .arg("--nodes", describe(cluster))
+        .arg("--modules", modules)
+}
+
+#[test]
+fn the_api_answers_as_rabbitmqs_clients_expect() {
+    let cluster = Setup::new().http().start(3);
+    suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,v2").pass();
+    assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
+}
+
+#[test]
+fn the_api_shows_and_survives_lost_nodes() {
+    let cluster = Setup::new().http().line("metadata_store.khepri.default_timeout = 5000").start(3);
+    suite(&cluster, "operations").pass();
+}
+
+#[test]
+fn migrate_takes_a_url_as_its_target() {
+    let [source, target] = [(); 2].map(|()| Setup::new().http().start(1));
+    suite(&source, "migrate").arg("--other-port", target.http_port(0)).pass();
+}
+
+#[test]
+fn a_taken_port_stops_the_boot_only_if_the_configuration_names_it() {
+    // If this fails, the port is taken anyway.
+    let _default = TcpListener::bind("127.0.0.1:15672");
+    let mut cluster = Setup::new().http().lay_out(1);
+    let _named = TcpListener::bind(("127.0.0.1", cluster.http_port(0))).unwrap();
+    assert_eq!(cluster[0].refused_start(Duration::from_secs(60)).0, Some(69));
+    cluster[0].configure(|text| text.replace("management.", "# management."));
+    cluster.start_all();
+    assert!(cluster[0].log().contains("not serving HTTP API"));
+}
