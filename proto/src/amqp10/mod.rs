@@ -7,6 +7,7 @@ pub mod address;
 mod composite;
 pub mod condition;
 mod encode;
+pub mod filter;
 mod frame;
 mod messaging;
 mod performative;
