@@ -6,5 +6,6 @@ pub mod batch;
 pub mod ids;
 pub mod message;
 pub mod peer;
+pub mod stream;
 pub mod table;
 pub mod test_service;

@@ -12,6 +12,7 @@ mod convert;
 mod expiration;
 mod head;
 mod keys;
+mod stream;
 
 use bytes::{Bytes, BytesMut};
 
@@ -22,6 +23,7 @@ pub use amqp10::CC_ANNOTATION;
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
 pub use head::{Format, head_is_durable};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
+pub use stream::{Record, RecordPrefix};
 
 /// The protocol's own section of a message, as it was published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

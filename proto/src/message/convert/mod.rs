@@ -5,6 +5,6 @@ mod amqp10;
 mod from_amqp10;
 
 /// The AMQP 0-9-1 `type` of a message whose body is encoded AMQP 1.0 sections.
-const ENCODED_BODY: &str = "amqp-1.0";
+pub(super) const ENCODED_BODY: &str = "amqp-1.0";
 /// The AMQP 1.0 annotation for the `type` property.
 const TYPE_ANNOTATION: &str = "x-basic-type";
