@@ -6,6 +6,7 @@
 
 pub mod classic;
 pub mod quorum;
+pub mod stream;
 
 mod checked_out;
 mod consumer;

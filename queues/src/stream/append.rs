@@ -1,0 +1,67 @@
+//! Deduplicates publishes and packs them into chunks.
+
+use warren_proto::stream::{ChunkBuilder, Entry, PublishedEntries};
+
+use super::command::{Publish, decode_append};
+use super::state::{Effect, Stream};
+use crate::enqueuer::FIRST_SEQ;
+
+/// One log entry while it is applied.
+pub(super) struct Round<'a> {
+    pub chunk: ChunkBuilder<'a>,
+    pub timestamp_ms: u64,
+    pub term: u64,
+    pub writes: Vec<Effect>,
+    pub replies: Vec<Effect>,
+}
+
+impl Stream {
+    pub(super) fn append<'a>(&mut self, command: &'a [u8], round: &mut Round<'a>) {
+        let Some((session, first_seq, publishes)) = decode_append(command) else { return };
+        let expected = self.enqueuers.get(&session).copied().unwrap_or(FIRST_SEQ);
+        let in_sequence = first_seq <= expected;
+        let mut seq = first_seq;
+        for publish in publishes {
+            match publish {
+                _ if !in_sequence || seq < expected => {}
+                Publish::Message { filter_value, entry } => self.push(entry, filter_value, round),
+                Publish::Frame { reference, entries } => self.push_frame(reference, entries, round),
+            }
+            seq = seq.saturating_add(1);
+        }
+        if in_sequence {
+            self.enqueuers.insert(session, seq.max(expected));
+        }
+        if seq > first_seq {
+            round.replies.push(Effect::Enqueued { session, first_seq, last_seq: seq - 1, in_sequence });
+        }
+    }
+
+    fn push_frame<'a>(&mut self, reference: &str, entries: PublishedEntries<'a>, round: &mut Round<'a>) {
+        let mut highest = self.sequences.get(reference);
+        for published in entries {
+            if reference.is_empty() || Some(published.id) > highest {
+                highest = Some(published.id);
+                self.push(published.entry, published.filter_value, round);
+            }
+        }
+        if let Some(highest) = highest.filter(|_| !reference.is_empty()) {
+            self.sequences.set(reference, highest, round.timestamp_ms);
+        }
+    }
+
+    #[inline]
+    fn push<'a>(&mut self, entry: Entry<'a>, filter_value: &[u8], round: &mut Round<'a>) {
+        if !round.chunk.has_room(entry) {
+            self.close_chunk(round);
+        }
+        round.chunk.push(entry, filter_value, self.config.filter_bytes as u8);
+    }
+
+    pub(super) fn close_chunk(&mut self, round: &mut Round<'_>) {
+        if let Some(chunk) = round.chunk.finish(self.extent().next_offset, round.timestamp_ms, round.term) {
+            let after = self.segments.push(&chunk, self.config.segment_bytes);
+            round.writes.push(Effect::Write { after, chunk });
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The encoding of commands. An append holds consecutive publishes of one session; everything else is protobuf.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message as _;
+use warren_proto::ids::SessionRef;
+use warren_proto::message::RecordPrefix;
+use warren_proto::peer::StreamCommand;
+use warren_proto::stream::{Entry, PublishedEntries};
+
+use crate::wire::{Reader, put_bytes, put_session, put_varint};
+
+pub(super) const APPEND: u8 = 1;
+pub(super) const CONTROL: u8 = 2;
+
+// Kinds of publishes. Those of frames also begin a head, where they differ from every message format.
+const MESSAGE: u8 = 0;
+const FRAME: u8 = 0xf1;
+const FILTERED_FRAME: u8 = 0xf2;
+
+/// What takes one sequence number of a session.
+pub(super) enum Publish<'a> {
+    Message { filter_value: &'a [u8], entry: Entry<'a> },
+    Frame { reference: &'a str, entries: PublishedEntries<'a> },
+}
+
+/// The head under which a session publishes the entries of a `Publish` frame as one body.
+pub fn frame_head(reference: &str, filtered: bool) -> Bytes {
+    [&[if filtered { FILTERED_FRAME } else { FRAME }], reference.as_bytes()].concat().into()
+}
+
+/// Writes a command other than an append.
+pub fn encode_control(command: &StreamCommand, out: &mut BytesMut) {
+    out.put_u8(CONTROL);
+    out.extend_from_slice(&command.encode_to_vec());
+}
+
+/// Begins an append; [`encode_publish`] adds to it.
+pub fn begin_append(session: SessionRef, first_seq: u64, out: &mut BytesMut) {
+    out.put_u8(APPEND);
+    put_session(out, &session);
+    put_varint(out, first_seq);
+}
+
+/// Adds a message container or a [frame](frame_head). Of a container with an unreadable head, the body is kept.
+#[inline]
+pub fn encode_publish(head: &Bytes, body: &Bytes, prefix: &mut RecordPrefix, out: &mut BytesMut) {
+    if let [kind @ (FRAME | FILTERED_FRAME), reference @ ..] = &head[..] {
+        out.put_u8(*kind);
+        put_bytes(out, reference);
+        return put_bytes(out, body);
+    }
+    if prefix.update(head, body).is_err() {
+        *prefix = RecordPrefix::default();
+    }
+    let len = prefix.sections.len() + body.len();
+    out.put_u8(MESSAGE);
+    put_bytes(out, &prefix.filter_value);
+    put_varint(out, 4 + len as u64);
+    out.put_u32(len as u32);
+    out.extend_from_slice(&prefix.sections);
+    out.extend_from_slice(body);
+}
+
+/// The session, first sequence number and publishes of an append without its tag.
+pub(super) fn decode_append(data: &[u8]) -> Option<(SessionRef, u64, impl Iterator<Item = Publish<'_>>)> {
+    let mut reader = Reader::new(data);
+    let (session, first_seq) = (reader.session().ok()?, reader.varint().ok()?);
+    let publishes = std::iter::from_fn(move || {
+        let (kind, label, mut rest) = (reader.u8().ok()?, &data[reader.bytes().ok()?], &data[reader.bytes().ok()?]);
+        match kind {
+            MESSAGE => Some(Publish::Message { filter_value: label, entry: Entry::read(&mut rest)? }),
+            FRAME | FILTERED_FRAME => Some(Publish::Frame {
+                reference: std::str::from_utf8(label).ok()?,
+                entries: PublishedEntries { rest, filtered: kind == FILTERED_FRAME },
+            }),
+            _ => None,
+        }
+    });
+    Some((session, first_seq, publishes))
+}

@@ -1,0 +1,21 @@
+//! The state machine of a stream.
+//!
+//! [`Stream`] turns log entries into chunks and decides their offsets, their segments and what retention deletes, so the
+//! files of all replicas are identical. It holds one record per segment and none per message or chunk.
+//!
+//! | machine version | change |
+//! |---|---|
+//! | 1 to 3 | the first; streams share their version numbers with quorum queues |
+
+mod append;
+mod command;
+mod consumers;
+mod segments;
+mod state;
+#[cfg(test)]
+mod tests;
+mod tracking;
+
+pub use command::{begin_append, encode_control, encode_publish, frame_head};
+pub use state::{Effect, Stream};
+pub use warren_proto::peer::stream_command::Operation;

@@ -1,0 +1,52 @@
+//! The list of segments, and retention.
+
+use std::collections::VecDeque;
+
+use warren_proto::peer::{StreamConfig, StreamSegment};
+use warren_proto::stream::Chunk;
+
+/// Bounds a segment's index.
+const MAX_CHUNKS: u64 = 256_000;
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Segments {
+    /// Oldest first. None is empty, and the last is never deleted.
+    pub list: VecDeque<StreamSegment>,
+    /// All of them as one.
+    pub extent: StreamSegment,
+}
+
+impl Segments {
+    /// Places a chunk. Returns its segment as it was before.
+    pub fn push(&mut self, chunk: &Chunk, segment_bytes: u64) -> StreamSegment {
+        let open = self.list.pop_back_if(|last| last.bytes < segment_bytes && last.chunks < MAX_CHUNKS);
+        let before = open.unwrap_or_else(|| StreamSegment::starting_at(chunk.first_offset()));
+        let mut segment = before;
+        segment.push(chunk);
+        self.list.push_back(segment);
+        self.extent.push(chunk);
+        before
+    }
+
+    pub fn expires_at(&self, config: &StreamConfig) -> Option<u64> {
+        let oldest = self.list.front().filter(|_| self.list.len() > 1)?;
+        Some(oldest.last_timestamp_ms.saturating_add(config.max_age_ms?))
+    }
+
+    /// Drops the segments that retention no longer keeps. Returns whether there were any.
+    pub fn trim(&mut self, config: &StreamConfig, now_ms: u64) -> bool {
+        let count = self.list.len();
+        while self.list.len() > 1 {
+            let oldest = self.list[0];
+            let surplus = config.max_bytes.is_some_and(|max| self.extent.bytes - oldest.bytes >= max);
+            if !surplus && self.expires_at(config).is_none_or(|at| at > now_ms) {
+                break;
+            }
+            self.list.pop_front();
+            self.extent.first_offset = oldest.next_offset;
+            self.extent.bytes -= oldest.bytes;
+            self.extent.chunks -= oldest.chunks;
+        }
+        self.list.len() < count
+    }
+}

@@ -1,0 +1,221 @@
+//! The replicated state, and how commands change it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message as _;
+use warren_proto::batch::Batch;
+use warren_proto::ids::SessionRef;
+use warren_proto::peer::{
+    StreamCommand, StreamConfig, StreamConsumer, StreamEnqueuer, StreamReply, StreamSegment, StreamSnapshot,
+};
+use warren_proto::stream::{Chunk, ChunkBuilder};
+
+use super::Operation;
+use super::append::Round;
+use super::command::{APPEND, CONTROL};
+use super::consumers::Consumers;
+use super::segments::Segments;
+use super::tracking::Tracking;
+use crate::DecodeError;
+
+const SNAPSHOT_FORMAT: u8 = 1;
+
+/// What follows from a log entry. Every member changes its files; the leader tells the sessions.
+#[derive(Debug)]
+pub enum Effect {
+    /// Append a chunk.
+    Write {
+        /// Its segment without it.
+        after: StreamSegment,
+        /// The chunk.
+        chunk: Chunk,
+    },
+    /// Delete the segments below this offset.
+    Trim(u64),
+    /// The outcome of publishes.
+    Enqueued {
+        /// The publisher.
+        session: SessionRef,
+        /// The first sequence number.
+        first_seq: u64,
+        /// The last one.
+        last_seq: u64,
+        /// If not, nothing was appended.
+        in_sequence: bool,
+    },
+    /// The reply to a command.
+    Reply {
+        /// Its sender.
+        session: SessionRef,
+        /// The sender's number for it.
+        correlation: u64,
+        /// The reply.
+        reply: Box<StreamReply>,
+    },
+    /// A consumer became active or has to step down.
+    ActivityChanged {
+        /// Its session.
+        session: SessionRef,
+        /// Its tag.
+        tag: Bytes,
+    },
+}
+
+/// A stream without its messages.
+#[derive(Debug, Default, PartialEq)]
+pub struct Stream {
+    pub(super) config: StreamConfig,
+    pub(super) segments: Segments,
+    /// The next sequence number of each publishing session.
+    pub(super) enqueuers: BTreeMap<SessionRef, u64>,
+    pub(super) sequences: Tracking,
+    offsets: Tracking,
+    consumers: Consumers,
+}
+
+impl Stream {
+    /// An empty stream.
+    pub fn new(config: StreamConfig) -> Self {
+        Stream { config, ..Stream::default() }
+    }
+
+    /// Applies a log entry of `term`. Changes to files come first in the result. Undecodable commands change nothing.
+    pub fn apply(&mut self, batch: &Batch, term: u64) -> Vec<Effect> {
+        let commands: Vec<Bytes> = batch.iter().collect();
+        let mut round = Round {
+            chunk: ChunkBuilder::default(),
+            timestamp_ms: batch.ts_ms(),
+            term,
+            writes: Vec::new(),
+            replies: Vec::new(),
+        };
+        for command in &commands {
+            match &command[..] {
+                [APPEND, append @ ..] => self.append(append, &mut round),
+                [CONTROL, control @ ..] => self.control(StreamCommand::decode(control).unwrap_or_default(), &mut round),
+                _ => {}
+            }
+        }
+        self.close_chunk(&mut round);
+        if self.segments.trim(&self.config, round.timestamp_ms) {
+            round.writes.push(Effect::Trim(self.extent().first_offset));
+        }
+        round.writes.append(&mut round.replies);
+        round.writes
+    }
+
+    fn control(&mut self, command: StreamCommand, round: &mut Round<'_>) {
+        let StreamCommand { session, correlation, operation: Some(operation) } = command else { return };
+        let (session, effects) = (SessionRef::from(session), &mut round.replies);
+        match &operation {
+            Operation::Configure(config) => self.config = *config,
+            Operation::StoreOffset(offset) => self.offsets.set(&offset.reference, offset.value, round.timestamp_ms),
+            Operation::Subscribe(consumer) => self.consumers.add(session, consumer, effects),
+            Operation::Unsubscribe(tag) => self.consumers.remove(|of, c| of == session && c.tag == *tag, effects),
+            Operation::StepDown(tag) => self.consumers.step_down(session, tag, effects),
+            Operation::SessionGone(gone) => self.forget(|session| *gone == session.into(), effects),
+            Operation::NodeLeft(node) => self.forget(|session| session.node.0 == *node, effects),
+            Operation::NodeLost(node) => {
+                self.consumers.remove(|of, c| of.node.0 == *node && !c.group.is_empty(), effects)
+            }
+            Operation::QueryOffset(_)
+            | Operation::QuerySequence(_)
+            | Operation::QueryStatus(_)
+            | Operation::QueryActivity(_) => {}
+        }
+        if correlation != 0 {
+            effects.push(Effect::Reply { session, correlation, reply: Box::new(self.reply(session, &operation)) });
+        }
+    }
+
+    fn forget(&mut self, gone: impl Fn(SessionRef) -> bool, effects: &mut Vec<Effect>) {
+        self.enqueuers.retain(|session, _| !gone(*session));
+        self.consumers.remove(|session, _| gone(session), effects);
+    }
+
+    /// The reply to a query, or to an operation that was just applied.
+    pub fn reply(&self, session: SessionRef, operation: &Operation) -> StreamReply {
+        let mut reply = StreamReply { extent: Some(self.extent()), ..StreamReply::default() };
+        match operation {
+            Operation::QueryOffset(reference) => reply.value = self.offsets.get(reference),
+            Operation::QuerySequence(reference) => reply.value = self.sequences.get(reference),
+            Operation::QueryStatus(true) => {
+                (reply.offsets, reply.sequences) = (self.offsets.rows(), self.sequences.rows());
+                reply.consumers = self.consumers().to_vec();
+            }
+            Operation::QueryActivity(tag)
+            | Operation::StepDown(tag)
+            | Operation::Subscribe(StreamConsumer { tag, .. }) => {
+                reply.set_activity(self.consumers.activity(session, tag));
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    /// The configuration in force.
+    pub fn config(&self) -> StreamConfig {
+        self.config
+    }
+
+    /// All segments as one.
+    pub fn extent(&self) -> StreamSegment {
+        self.segments.extent
+    }
+
+    /// The segments, oldest first.
+    pub fn segments(&self) -> Vec<StreamSegment> {
+        self.segments.list.iter().copied().collect()
+    }
+
+    /// From when on any log entry deletes the oldest segment for its age, in ms since 1970.
+    pub fn expires_at(&self) -> Option<u64> {
+        self.segments.expires_at(&self.config)
+    }
+
+    /// The consumers, in order of registration.
+    pub fn consumers(&self) -> &[StreamConsumer] {
+        &self.consumers.0
+    }
+
+    /// The number of sessions that publish.
+    pub fn publishers(&self) -> usize {
+        self.enqueuers.len()
+    }
+
+    /// The sessions that publish or consume.
+    pub fn sessions(&self) -> BTreeSet<SessionRef> {
+        self.enqueuers.keys().copied().chain(self.consumers().iter().map(|consumer| consumer.session.into())).collect()
+    }
+
+    /// The snapshot.
+    pub fn encode(&self) -> Vec<u8> {
+        let enqueuers = self.enqueuers.iter();
+        let snapshot = StreamSnapshot {
+            config: Some(self.config),
+            segments: self.segments(),
+            enqueuers: enqueuers
+                .map(|(&id, &next_seq)| StreamEnqueuer { session: Some(id.into()), next_seq })
+                .collect(),
+            offsets: self.offsets.rows(),
+            sequences: self.sequences.rows(),
+            consumers: self.consumers().to_vec(),
+        };
+        [vec![SNAPSHOT_FORMAT], snapshot.encode_to_vec()].concat()
+    }
+
+    /// Reads a snapshot.
+    pub fn decode(state: &[u8]) -> Result<Self, DecodeError> {
+        let [SNAPSHOT_FORMAT, state @ ..] = state else { return Err(DecodeError::Value("snapshot format")) };
+        let snapshot = StreamSnapshot::decode(state).map_err(|_| DecodeError::Value("stream snapshot"))?;
+        Ok(Stream {
+            config: snapshot.config.ok_or(DecodeError::Truncated)?,
+            segments: Segments { extent: StreamSegment::spanning(&snapshot.segments), list: snapshot.segments.into() },
+            enqueuers: snapshot.enqueuers.iter().map(|enqueuer| (enqueuer.session.into(), enqueuer.next_seq)).collect(),
+            sequences: Tracking::from_rows(&snapshot.sequences),
+            offsets: Tracking::from_rows(&snapshot.offsets),
+            consumers: Consumers(snapshot.consumers),
+        })
+    }
+}

@@ -1,0 +1,85 @@
+use bytes::{Bytes, BytesMut};
+use warren_proto::batch::{Batch, BatchBuilder};
+use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
+use warren_proto::peer::{StreamActivity, StreamCommand, StreamConfig, StreamConsumer};
+
+use super::tracking::{MAX_REFERENCES, Tracking};
+use super::*;
+
+fn session(id: u64) -> SessionRef {
+    SessionRef { node: NodeId(id), incarnation: 1, id }
+}
+
+/// Applies one command, and checks that the state survives a snapshot.
+fn apply(stream: &mut Stream, now_ms: u64, encode: impl FnOnce(&mut BytesMut)) {
+    let mut batch = BatchBuilder::new(MachineVersion(1));
+    batch.push(MachineVersion(1), encode).unwrap();
+    stream.apply(&Batch::parse(batch.finish(now_ms)).unwrap(), 1);
+    assert_eq!(Stream::decode(&stream.encode()).unwrap(), *stream);
+}
+
+/// Publishes empty messages, one frame each. Returns the next offset.
+fn publish(stream: &mut Stream, first_seq: u64, reference: &str, ids: impl IntoIterator<Item = u64>) -> u64 {
+    apply(stream, first_seq, |out| {
+        begin_append(session(1), first_seq, out);
+        for id in ids {
+            let body = [&id.to_be_bytes()[..], &[0; 4]].concat().into();
+            encode_publish(&frame_head(reference, false), &body, &mut Default::default(), out);
+        }
+    });
+    stream.extent().next_offset
+}
+
+#[test]
+fn resends_gaps_and_old_publishing_ids_append_nothing() {
+    let stream = &mut Stream::default();
+    assert_eq!(publish(stream, 2, "", [0]), 0);
+    assert_eq!(publish(stream, 1, "", [0, 0]), 2);
+    assert_eq!(publish(stream, 2, "", [0, 0]), 3);
+    assert_eq!(publish(stream, 4, "named", [0, 5, 5, 3, 6]), 6);
+}
+
+#[test]
+fn a_chunk_has_at_most_65535_entries() {
+    let stream = &mut Stream::default();
+    assert_eq!(publish(stream, 1, "", 0..70_000), 70_000);
+    assert_eq!(stream.extent().last_chunk, 65_535);
+}
+
+#[test]
+fn retention_keeps_the_size_limit_and_the_last_segment() {
+    let stream = &mut Stream::new(StreamConfig { max_bytes: Some(150), max_age_ms: Some(100), ..Default::default() });
+    for seq in 1..=10 {
+        publish(stream, seq, "", [0]);
+    }
+    assert_eq!((stream.extent().first_offset, stream.expires_at()), (7, Some(108)));
+    apply(stream, 1000, |_| {});
+    assert_eq!((stream.extent().first_offset, stream.expires_at()), (9, None));
+}
+
+#[test]
+fn a_consumer_becomes_active_only_after_the_last_has_stepped_down_or_is_lost() {
+    use StreamActivity::{Active, SteppingDown, Waiting};
+    let mut stream = Stream::default();
+    let mut run = |id, operation| {
+        let command = StreamCommand { session: Some(session(id).into()), correlation: 0, operation: Some(operation) };
+        apply(&mut stream, 0, |out| encode_control(&command, out));
+        stream.consumers().iter().map(StreamConsumer::activity).collect::<Vec<_>>()
+    };
+    let subscribe = || Operation::Subscribe(StreamConsumer { group: "g".into(), partition: 1, ..Default::default() });
+    assert_eq!(run(1, subscribe()), [Active]);
+    assert_eq!(run(2, subscribe()), [SteppingDown, Waiting]);
+    assert_eq!(run(2, subscribe()), [SteppingDown, Waiting]);
+    assert_eq!(run(1, Operation::StepDown(Bytes::new())), [Waiting, Active]);
+    assert_eq!(run(0, Operation::NodeLost(2)), [Active]);
+}
+
+#[test]
+fn a_full_table_forgets_the_least_recently_updated_reference() {
+    let mut table = Tracking::default();
+    for n in 0..MAX_REFERENCES as u64 {
+        table.set("busy", n, n);
+        table.set(&n.to_string(), n, n);
+    }
+    assert!(table.get("0").is_none() && table.get("1").is_some() && table.get("busy").is_some());
+}

@@ -1,0 +1,45 @@
+//! Numbers that clients keep in a stream under a reference.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use warren_proto::peer::StreamTracked;
+
+/// References of up to 255 bytes in one table. Beyond it the least recently updated is forgotten.
+pub(super) const MAX_REFERENCES: usize = 16_384;
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Tracking {
+    /// Value and time of the last update.
+    values: BTreeMap<String, (u64, u64)>,
+    by_age: BTreeSet<(u64, String)>,
+}
+
+impl Tracking {
+    pub fn from_rows(rows: &[StreamTracked]) -> Self {
+        let mut tracking = Self::default();
+        rows.iter().for_each(|row| tracking.set(&row.reference, row.value, row.updated_ms));
+        tracking
+    }
+
+    pub fn rows(&self) -> Vec<StreamTracked> {
+        self.values
+            .iter()
+            .map(|(name, &(value, updated_ms))| StreamTracked { reference: name.clone(), value, updated_ms })
+            .collect()
+    }
+
+    pub fn get(&self, reference: &str) -> Option<u64> {
+        self.values.get(reference).map(|(value, _)| *value)
+    }
+
+    pub fn set(&mut self, reference: &str, value: u64, now_ms: u64) {
+        if let Some((_, before)) = self.values.insert(reference.to_owned(), (value, now_ms)) {
+            self.by_age.remove(&(before, reference.to_owned()));
+        } else if self.values.len() > MAX_REFERENCES
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.values.remove(&oldest);
+        }
+        self.by_age.insert((now_ms, reference.to_owned()));
+    }
+}
