@@ -1,0 +1,118 @@
+//! A replica's directory. Files are named after their segment's first offset.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use bytes::{Buf, BufMut};
+use warren_proto::peer::StreamSegment;
+use warren_proto::stream::Chunk;
+
+pub const SEGMENT: &str = "segment";
+pub const INDEX: &str = "index";
+/// An empty file that marks its segment for repair.
+pub const MARK: &str = "repair";
+
+const INDEX_RECORD: u64 = 28;
+
+/// The index record of a chunk.
+pub struct Indexed {
+    pub next_offset: u64,
+    pub timestamp_ms: u64,
+    pub position: u64,
+}
+
+impl Indexed {
+    pub fn read(index: &File, number: u64) -> io::Result<Self> {
+        let mut record = [0; INDEX_RECORD as usize];
+        index.read_exact_at(&mut record, number * INDEX_RECORD)?;
+        let (mut fields, mut crc) = record.split_at(24);
+        if crc.get_u32() != crc32fast::hash(fields) {
+            return Err(io::Error::other("index is corrupt"));
+        }
+        Ok(Indexed { next_offset: fields.get_u64(), timestamp_ms: fields.get_u64(), position: fields.get_u64() })
+    }
+}
+
+pub struct Files(pub PathBuf);
+
+impl Files {
+    pub fn path(&self, segment: u64, kind: &str) -> PathBuf {
+        self.0.join(format!("{segment:020}.{kind}"))
+    }
+
+    pub fn open_to_write(&self, segment: u64, kind: &str) -> io::Result<File> {
+        let open = || File::options().write(true).create(true).truncate(false).open(self.path(segment, kind));
+        open().or_else(|_| fs::create_dir_all(&self.0).and_then(|()| open()))
+    }
+
+    pub fn write_chunks(&self, after: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
+        let (file, mut position) = (self.open_to_write(after.first_offset, SEGMENT)?, after.bytes);
+        for chunk in chunks {
+            file.write_all_at(chunk.stored(), position)?;
+            position += chunk.stored().len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Returns the segment with the chunks.
+    pub fn write_index(&self, after: &StreamSegment, chunks: &[Chunk]) -> io::Result<StreamSegment> {
+        let (mut segment, mut records) = (*after, Vec::new());
+        for chunk in chunks {
+            let start = records.len();
+            records.put_u64(chunk.next_offset());
+            records.put_u64(chunk.timestamp_ms());
+            records.put_u64(segment.bytes);
+            records.put_u32(crc32fast::hash(&records[start..]));
+            segment.push(chunk);
+        }
+        self.open_to_write(after.first_offset, INDEX)?.write_all_at(&records, after.chunks * INDEX_RECORD)?;
+        Ok(segment)
+    }
+
+    /// Cuts what lies behind the segment's end. Returns whether both files reach that end.
+    pub fn cut(&self, segment: &StreamSegment) -> io::Result<bool> {
+        let mut complete = true;
+        for (kind, expected) in [(SEGMENT, segment.bytes), (INDEX, segment.chunks * INDEX_RECORD)] {
+            let len = if_exists(fs::metadata(self.path(segment.first_offset, kind)))?.map_or(0, |file| file.len());
+            if len > expected {
+                self.open_to_write(segment.first_offset, kind)?.set_len(expected)?;
+            }
+            complete &= len >= expected;
+        }
+        Ok(complete)
+    }
+
+    pub fn sync(&self, segment: u64) -> io::Result<()> {
+        for kind in [SEGMENT, INDEX] {
+            if_exists(File::open(self.path(segment, kind)).and_then(|file| file.sync_data()))?;
+        }
+        Ok(())
+    }
+
+    /// Syncs the directory, and the two above it that may have been created with it.
+    pub fn sync_directory(&self) -> io::Result<()> {
+        self.0
+            .ancestors()
+            .take(3)
+            .try_for_each(|path| if_exists(File::open(path).and_then(|dir| dir.sync_all())).map(drop))
+    }
+
+    pub fn remove(&self, unwanted: impl Fn(u64) -> bool) -> io::Result<()> {
+        for file in if_exists(fs::read_dir(&self.0))?.into_iter().flatten() {
+            let path = file?.path();
+            if path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()).is_some_and(&unwanted) {
+                if_exists(fs::remove_file(path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,20 @@
+//! The segment files of a stream's replica.
+//!
+//! The state machine decides where each chunk goes, so all replicas have identical files and a replayed write changes
+//! nothing. The Raft log keeps an entry until [`Store::sync`] has covered its chunks.
+//!
+//! A segment with missing or corrupt bytes is *marked*, whether the replica is new, fell behind or has a bad disk. Appends
+//! go on behind the hole while [`Store::verify`] and [`Store::fill`] close it. Every read verifies checksums.
+//!
+//! All calls block. No file stays open between them, so idle streams hold no descriptors.
+
+mod files;
+mod read;
+mod repair;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use read::Chunks;
+pub use repair::Repair;
+pub use store::Store;

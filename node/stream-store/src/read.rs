@@ -1,0 +1,119 @@
+//! Finds and reads chunks.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+
+use bytes::Bytes;
+use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
+use warren_proto::stream::{Chunk, ChunkError};
+
+use crate::Store;
+use crate::files::{Files, INDEX, Indexed, SEGMENT};
+
+/// Bytes of one read, unless its only chunk is larger.
+const READ_BYTES: u64 = 1 << 20;
+
+/// Verified, consecutive chunks of one segment.
+#[derive(Debug)]
+pub struct Chunks {
+    /// Empty at the end of the stream.
+    pub chunks: Vec<Chunk>,
+    /// Where to go on.
+    pub next: StreamCursor,
+}
+
+impl Chunks {
+    /// The form for another node.
+    pub fn encode(&self) -> StreamChunks {
+        let stored: Vec<&[u8]> = self.chunks.iter().map(|chunk| &chunk.stored()[..]).collect();
+        StreamChunks { stored: stored.concat().into(), next: Some(self.next) }
+    }
+
+    /// Verifies what another node sent.
+    pub fn decode(StreamChunks { mut stored, next }: StreamChunks) -> Option<Self> {
+        let chunks = std::iter::from_fn(|| Chunk::split_from(&mut stored).ok()).collect();
+        stored.is_empty().then_some(Chunks { chunks, next: next? })
+    }
+}
+
+impl Store {
+    /// Reads from the cursor, or from the oldest chunk if retention has passed it. A failure marks the segment.
+    pub fn read(&self, cursor: &StreamCursor) -> io::Result<Chunks> {
+        loop {
+            let Some(segment) = self.segment_at(cursor) else {
+                return Ok(Chunks { chunks: Vec::new(), next: *cursor });
+            };
+            let error = match self.files.read(&segment, cursor) {
+                Ok(chunks) => return Ok(chunks),
+                Err(error) => error,
+            };
+            if self.state.lock().segment(segment.first_offset).is_some() {
+                self.mark(segment.first_offset, &error)?;
+                return Err(error);
+            }
+        }
+    }
+
+    fn segment_at(&self, cursor: &StreamCursor) -> Option<StreamSegment> {
+        let segments = &self.state.lock().segments;
+        segments.get(segments.partition_point(|s| precedes(s.next_offset, s.last_timestamp_ms, cursor))).copied()
+    }
+}
+
+fn precedes(next_offset: u64, timestamp_ms: u64, cursor: &StreamCursor) -> bool {
+    next_offset <= cursor.offset || timestamp_ms < cursor.timestamp_ms
+}
+
+impl Files {
+    /// Reads at least one chunk, and stops before one that is corrupt.
+    pub fn read(&self, segment: &StreamSegment, cursor: &StreamCursor) -> io::Result<Chunks> {
+        let (mut offset, mut position) = self.locate(segment, cursor)?;
+        let mut stored = self.read_bytes(segment, position, READ_BYTES)?;
+        let mut parsed = Chunk::split_from(&mut stored);
+        if let Err(ChunkError::Truncated(len)) = parsed {
+            stored = self.read_bytes(segment, position, len as u64)?;
+            parsed = Chunk::split_from(&mut stored);
+        }
+        let mut chunks = Vec::new();
+        while let Some(chunk) = parsed.ok().filter(|chunk| chunk.first_offset() == offset) {
+            (offset, position) = (chunk.next_offset(), position + chunk.stored().len() as u64);
+            chunks.push(chunk);
+            parsed = Chunk::split_from(&mut stored);
+        }
+        if chunks.is_empty() {
+            return Err(io::Error::other(format!("the chunk at byte {position} is missing or corrupt")));
+        }
+        Ok(Chunks { chunks, next: StreamCursor { offset, timestamp_ms: 0, position: Some(position) } })
+    }
+
+    fn read_bytes(&self, segment: &StreamSegment, position: u64, len: u64) -> io::Result<Bytes> {
+        let len = len.min(segment.bytes.saturating_sub(position));
+        let mut file = File::open(self.path(segment.first_offset, SEGMENT))?;
+        file.seek(SeekFrom::Start(position))?;
+        let mut bytes = Vec::with_capacity(len as usize);
+        file.take(len).read_to_end(&mut bytes)?;
+        Ok(bytes.into())
+    }
+
+    /// The first offset and the position of the cursor's chunk.
+    fn locate(&self, segment: &StreamSegment, cursor: &StreamCursor) -> io::Result<(u64, u64)> {
+        if cursor.offset <= segment.first_offset && cursor.timestamp_ms == 0 {
+            return Ok((segment.first_offset, 0));
+        }
+        if let Some(position) = cursor.position {
+            return Ok((cursor.offset, position));
+        }
+        let index = File::open(self.path(segment.first_offset, INDEX))?;
+        let (mut low, mut high, mut found) = (0, segment.chunks, (segment.first_offset, 0));
+        while low < high {
+            let middle = u64::midpoint(low, high);
+            let record = Indexed::read(&index, middle)?;
+            if precedes(record.next_offset, record.timestamp_ms, cursor) {
+                (low, found.0) = (middle + 1, record.next_offset);
+            } else {
+                (high, found.1) = (middle, record.position);
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,84 @@
+//! Repairs a marked segment front to back, one read at a time, and rebuilds its index on the way.
+
+use std::{fs, io};
+
+use warren_proto::peer::{StreamCursor, StreamSegment};
+use warren_proto::stream::Chunk;
+
+use crate::Store;
+use crate::files::{MARK, SEGMENT, if_exists};
+
+/// The outcome of a step of repair.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Repair {
+    /// The segment is no longer marked.
+    Done,
+    /// There is more to verify.
+    Progressed,
+    /// The chunks from here on have to come from another replica.
+    Missing(StreamCursor),
+}
+
+impl Store {
+    /// The first offsets of the marked segments.
+    pub fn marked(&self) -> Vec<u64> {
+        self.state.lock().marked.keys().copied().collect()
+    }
+
+    pub(crate) fn mark(&self, first: u64, error: &io::Error) -> io::Result<()> {
+        self.if_open(|| {
+            let mut state = self.state.lock();
+            if state.segment(first).is_none() || state.marked.contains_key(&first) {
+                return Ok(());
+            }
+            tracing::error!(file = %self.files.path(first, SEGMENT).display(), %error, "stream segment is corrupt");
+            state.marked.insert(first, StreamSegment::starting_at(first));
+            self.files.open_to_write(first, MARK).map(drop)
+        })
+    }
+
+    /// The verified prefix of a marked segment, the whole of it, and the count of restores.
+    fn progress(&self, first: u64) -> Option<(StreamSegment, StreamSegment, u64)> {
+        let state = self.state.lock();
+        Some((*state.marked.get(&first)?, state.segment(first)?, state.restores))
+    }
+
+    /// Verifies the next part of a marked segment, and removes the mark at its end.
+    pub fn verify(&self, first: u64) -> io::Result<Repair> {
+        let Some((verified, segment, restores)) = self.progress(first) else { return Ok(Repair::Done) };
+        if verified.next_offset < segment.next_offset {
+            let Ok(read) = self.files.read(&segment, &verified.end()) else {
+                return Ok(Repair::Missing(verified.end()));
+            };
+            self.if_open(|| self.advance(&verified, &read.chunks))?;
+            if read.next.offset < segment.next_offset {
+                return Ok(Repair::Progressed);
+            }
+        }
+        self.files.sync(first)?;
+        self.files.sync_directory()?;
+        let mut state = self.state.lock();
+        if state.restores != restores {
+            return Ok(Repair::Progressed);
+        }
+        state.marked.remove(&first);
+        if_exists(fs::remove_file(self.files.path(first, MARK))).map(|_| Repair::Done)
+    }
+
+    /// Writes chunks from another replica. Returns whether they were those that are [missing](Repair::Missing).
+    pub fn fill(&self, first: u64, mut chunks: Vec<Chunk>) -> io::Result<bool> {
+        let Some((verified, segment, _)) = self.progress(first) else { return Ok(false) };
+        chunks.retain(|chunk| chunk.next_offset() <= segment.next_offset);
+        if chunks.first().map(Chunk::first_offset) != Some(verified.next_offset) {
+            return Ok(false);
+        }
+        self.if_open(|| self.files.write_chunks(&verified, &chunks).and_then(|()| self.advance(&verified, &chunks)))?;
+        Ok(true)
+    }
+
+    fn advance(&self, verified: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
+        let longer = self.files.write_index(verified, chunks)?;
+        self.state.lock().marked.entry(verified.first_offset).and_modify(|prefix| *prefix = longer);
+        Ok(())
+    }
+}

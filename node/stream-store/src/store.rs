@@ -1,0 +1,146 @@
+//! Appending, syncing, retention and recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use parking_lot::{Mutex, RwLock};
+use warren_proto::peer::{StreamCursor, StreamReplicaStatus, StreamSegment};
+use warren_proto::stream::Chunk;
+
+use crate::files::{Files, MARK};
+
+/// One replica's files. One thread appends, trims and restores, one repairs, and any may read.
+pub struct Store {
+    pub(crate) files: Files,
+    pub(crate) state: Mutex<State>,
+    /// Held while files may be created, so that none appears after [`close`](Self::close).
+    open: RwLock<bool>,
+    /// Segments written since the last sync, and whether one of them is new.
+    unsynced: Mutex<(BTreeSet<u64>, bool)>,
+    /// A sync must not return while an earlier one still works on its files.
+    syncing: Mutex<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub segments: Vec<StreamSegment>,
+    /// The verified prefix of each marked segment, by first offset.
+    pub marked: BTreeMap<u64, StreamSegment>,
+    /// Counts restores, each of which may add holes.
+    pub restores: u64,
+}
+
+impl State {
+    pub fn segment(&self, first_offset: u64) -> Option<StreamSegment> {
+        self.segments
+            .binary_search_by_key(&first_offset, |segment| segment.first_offset)
+            .ok()
+            .map(|at| self.segments[at])
+    }
+}
+
+impl Store {
+    /// An empty store. Nothing in `directory` is touched yet.
+    pub fn new(directory: PathBuf) -> Self {
+        Store {
+            files: Files(directory),
+            state: Mutex::default(),
+            open: RwLock::new(true),
+            unsynced: Mutex::default(),
+            syncing: Mutex::default(),
+        }
+    }
+
+    /// Waits for writes under way, and ignores later ones.
+    pub fn close(&self) {
+        *self.open.write() = false;
+        self.state.lock().marked.clear();
+    }
+
+    pub(crate) fn if_open(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let open = self.open.read();
+        if *open { write() } else { Ok(()) }
+    }
+
+    /// Writes a chunk at the end of the segment `after`, and makes it readable.
+    pub fn append(&self, after: &StreamSegment, chunk: Chunk) -> io::Result<()> {
+        self.if_open(|| {
+            let (chunks, is_new) = ([chunk], after.chunks == 0);
+            if is_new {
+                self.files.cut(after)?;
+            }
+            self.files.write_chunks(after, &chunks)?;
+            let segment = self.files.write_index(after, &chunks)?;
+            let mut unsynced = self.unsynced.lock();
+            unsynced.0.insert(segment.first_offset);
+            unsynced.1 |= is_new;
+            let mut state = self.state.lock();
+            state.segments.pop_if(|_| !is_new);
+            state.segments.push(segment);
+            Ok(())
+        })
+    }
+
+    /// Makes all appends so far durable.
+    pub fn sync(&self) -> io::Result<()> {
+        let _turn = self.syncing.lock();
+        let (segments, has_new) = std::mem::take(&mut *self.unsynced.lock());
+        segments.into_iter().try_for_each(|segment| self.files.sync(segment))?;
+        if has_new { self.files.sync_directory() } else { Ok(()) }
+    }
+
+    /// Forgets the segments below an offset. [`delete_below`](Self::delete_below) frees their space.
+    pub fn trim(&self, offset: u64) {
+        let mut state = self.state.lock();
+        state.segments.retain(|segment| segment.first_offset >= offset);
+        state.marked.retain(|first, _| *first >= offset);
+    }
+
+    /// Deletes the files of the segments below an offset, which takes long for large ones.
+    pub fn delete_below(&self, offset: u64) -> io::Result<()> {
+        self.files.remove(|first| first < offset)
+    }
+
+    /// Adopts the segments of a snapshot: cuts what lies behind them and marks those that are incomplete. Of the
+    /// messages it reads only the last chunk.
+    pub fn restore(&self, segments: Vec<StreamSegment>) -> io::Result<()> {
+        let Some(last) = segments.last().copied() else { return Ok(()) };
+        self.if_open(|| {
+            self.files.remove(|first| first > last.first_offset)?;
+            let last_chunk = StreamCursor { offset: last.last_chunk, ..StreamCursor::default() };
+            let mut state = self.state.lock();
+            let mut marked = BTreeMap::new();
+            for segment in &segments {
+                let first = segment.first_offset;
+                let intact =
+                    self.files.cut(segment)? && (*segment != last || self.files.read(segment, &last_chunk).is_ok());
+                if !intact || self.files.path(first, MARK).exists() {
+                    self.files.open_to_write(first, MARK)?;
+                    let verified = state.marked.get(&first).copied().or_else(|| state.segment(first));
+                    marked.insert(first, verified.unwrap_or_else(|| StreamSegment::starting_at(first)));
+                }
+            }
+            let has_marks = !marked.is_empty();
+            *state = State { segments, marked, restores: state.restores + 1 };
+            drop(state);
+            // The next append hides a hole from the check of file sizes.
+            if has_marks { self.files.sync_directory() } else { Ok(()) }
+        })
+    }
+
+    /// What it holds and lacks.
+    pub fn status(&self) -> StreamReplicaStatus {
+        let state = self.state.lock();
+        // A segment counts until its repair is durable.
+        let missing = |verified: &StreamSegment| {
+            Some(state.segment(verified.first_offset)?.bytes.saturating_sub(verified.bytes).max(1))
+        };
+        StreamReplicaStatus {
+            extent: Some(StreamSegment::spanning(&state.segments)),
+            segments: state.segments.len() as u64,
+            missing_bytes: state.marked.values().filter_map(missing).sum(),
+            readers: 0,
+        }
+    }
+}

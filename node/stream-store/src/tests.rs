@@ -1,0 +1,77 @@
+use std::fs;
+
+use warren_proto::peer::{StreamCursor, StreamSegment};
+use warren_proto::stream::{ChunkBuilder, Entry};
+
+use crate::files::{INDEX, SEGMENT};
+use crate::{Repair, Store};
+
+/// Appends chunks of two messages, whose time is ten times their offset.
+fn append(store: &Store, mut segment: StreamSegment, chunks: usize) -> StreamSegment {
+    for _ in 0..chunks {
+        let mut builder = ChunkBuilder::default();
+        (0..2).for_each(|_| builder.push(Entry::read(&mut &b"\0\0\0\x01m"[..]).unwrap(), b"", 16));
+        let chunk = builder.finish(segment.next_offset, segment.next_offset * 10, 1).unwrap();
+        store.append(&segment, chunk.clone()).unwrap();
+        segment.push(&chunk);
+    }
+    segment
+}
+
+fn first_read(store: &Store, offset: u64, timestamp_ms: u64) -> Option<u64> {
+    Some(store.read(&StreamCursor { offset, timestamp_ms, position: None }).ok()?.chunks.first()?.first_offset())
+}
+
+fn repair(store: &Store, from: &Store) {
+    assert_eq!(store.marked(), [0]);
+    while store.status().missing_bytes > 0 {
+        if let Repair::Missing(cursor) = store.verify(0).unwrap() {
+            assert!(store.fill(0, from.read(&cursor).unwrap().chunks).unwrap());
+        }
+    }
+    for kind in [SEGMENT, INDEX] {
+        assert_eq!(fs::read(store.files.path(0, kind)).unwrap(), fs::read(from.files.path(0, kind)).unwrap());
+    }
+}
+
+#[test]
+fn reads_begin_at_the_chunk_of_an_offset_or_time() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::new(directory.path().join("a"));
+    append(&store, StreamSegment::starting_at(0), 5);
+    append(&store, StreamSegment::starting_at(10), 5);
+    for offset in 0..19 {
+        assert_eq!(first_read(&store, offset, 0), Some(offset / 2 * 2));
+        assert_eq!(first_read(&store, 0, offset * 10), Some(offset.next_multiple_of(2)));
+    }
+    store.trim(10);
+    assert_eq!([first_read(&store, 3, 0), first_read(&store, 20, 0)], [Some(10), None]);
+}
+
+#[test]
+fn a_hole_behind_new_appends_is_remembered_across_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let [full, late, restarted] = ["a", "b", "b"].map(|name| Store::new(directory.path().join(name)));
+    let snapshot = append(&full, StreamSegment::default(), 2);
+    late.restore(vec![snapshot]).unwrap();
+    append(&full, snapshot, 20);
+    restarted.restore(vec![append(&late, snapshot, 20)]).unwrap();
+    repair(&restarted, &full);
+}
+
+#[test]
+fn a_torn_tail_is_cut_and_corruption_is_repaired_instead_of_served() {
+    let directory = tempfile::tempdir().unwrap();
+    let [good, bad] = ["a", "b"].map(|name| Store::new(directory.path().join(name)));
+    let snapshot = append(&good, StreamSegment::default(), 3);
+    append(&bad, StreamSegment::default(), 4);
+    bad.restore(vec![snapshot]).unwrap();
+    for kind in [SEGMENT, INDEX] {
+        let mut bytes = fs::read(bad.files.path(0, kind)).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(bad.files.path(0, kind), bytes).unwrap();
+        assert_eq!(first_read(&bad, 2, 0), None);
+        repair(&bad, &good);
+    }
+}
