@@ -68,7 +68,7 @@ fn mnesia_directories_are_imported_and_their_clients_carry_on() {
     let clean = fixture(&cluster, "3.10-clean");
     let import = ["mnesia", &format!("{clean}/mnesia")];
     let left_out = migrate(node, &import, 1);
-    let unsupported = |line: &str| ["\"s.stream\"", "\"jx\"", "\"rhx\""].iter().any(|name| line.contains(name));
+    let unsupported = |line: &str| ["\"jx\"", "\"rhx\""].iter().any(|name| line.contains(name));
     assert!(left_out.lines().all(unsupported), "{left_out}");
     // A second import has nothing else to write.
     assert_eq!(migrate(node, &[import[0], import[1], "--dry-run"], 1), left_out);
@@ -83,7 +83,7 @@ fn mnesia_directories_are_imported_and_their_clients_carry_on() {
     migrate(node, &["mnesia", &newer], 65);
     let map = format!("--node-map=fx1@localhost={},{}", other.name(), other.peer_address());
     let left_out = migrate(node, &["mnesia", &newer, "--on-conflict=replace", "--mirrored-to=quorum", &map], 1);
-    assert!(left_out.lines().all(|line| line.contains("\"audit\"")), "{left_out}");
+    assert_eq!(left_out, "");
     let queues =
         wait_for("the queues", TIMEOUT, || node.ctl_rows(&["list_queues", "-p", "shop", "name", "type", "pid"]));
     let queue = |name: &str| queues.iter().find(|queue| queue["name"] == name).unwrap();

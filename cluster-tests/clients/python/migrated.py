@@ -25,7 +25,7 @@ def body(run):
         name, arguments = queue["name"], queue["arguments"]
         if queue["vhost"] == "prod":  # its default queue type is quorum
             arguments.setdefault("x-queue-type", "classic")
-        if queue["durable"] and arguments.get("x-queue-type") != "stream":
+        if queue["durable"]:
             channel = run.connect(virtual_host=queue["vhost"]).channel()
             channel.queue_declare(name, passive=True)
             declared = channel.queue_declare(name, durable=True, auto_delete=queue["auto_delete"], arguments=arguments)

@@ -144,10 +144,6 @@ def other_methods(run):
     """These end the connection."""
     asks = {
         "a prefetch size": (lambda channel: channel.basic_qos(prefetch_size=5), "prefetch_size"),
-        "a stream": (
-            lambda channel: channel.queue_declare(run.name_of("s"), durable=True, arguments={"x-queue-type": "stream"}),
-            "streams",
-        ),
     }
     for what, (ask, named) in asks.items():
         refused(run, what, run.connect(0), ask, 540, named)

@@ -29,6 +29,23 @@ const NOT_FOR_QUORUM: &[&str] = &[
     "stream-max-segment-size-bytes",
     "initial-cluster-size",
 ];
+/// The same for streams.
+const NOT_FOR_STREAMS: &[&str] = &[
+    "expires",
+    "message-ttl",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "dead-letter-strategy",
+    "delivery-limit",
+    "max-length",
+    "max-in-memory-length",
+    "max-in-memory-bytes",
+    "max-priority",
+    "overflow",
+    "queue-mode",
+    "queue-master-locator",
+    "target-group-size",
+];
 
 /// The policies and operator policies of a vhost, with their expressions compiled. Never changes: a change makes another.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +61,7 @@ struct PolicyView {
     pattern: ResourcePattern,
     classic: bool,
     quorum: bool,
+    stream: bool,
     exchanges: bool,
 }
 
@@ -88,6 +106,9 @@ impl PolicyView {
             },
             classic: classic && !has(NOT_FOR_CLASSIC),
             quorum: quorum && !has(NOT_FOR_QUORUM) && !mirrors,
+            stream: matches!(record.apply_to, ApplyTo::All | ApplyTo::Queues | ApplyTo::Streams)
+                && !has(NOT_FOR_STREAMS)
+                && !mirrors,
             exchanges,
             record: Arc::new(record),
         }
@@ -97,6 +118,7 @@ impl PolicyView {
         match kind {
             QueueKind::Classic => self.classic,
             QueueKind::Quorum => self.quorum,
+            QueueKind::Stream => self.stream,
         }
     }
 }

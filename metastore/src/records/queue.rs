@@ -18,6 +18,8 @@ pub enum QueueKind {
     Classic,
     /// A Raft group.
     Quorum,
+    /// A Raft group that keeps a log for consumers to replay.
+    Stream,
 }
 
 impl QueueKind {
@@ -26,6 +28,7 @@ impl QueueKind {
         match self {
             QueueKind::Classic => "classic",
             QueueKind::Quorum => "quorum",
+            QueueKind::Stream => "stream",
         }
     }
 }
@@ -98,7 +101,7 @@ struct Wire {
     vhost: String,
     #[prost(string, tag = "2")]
     name: String,
-    /// 0 classic, 1 quorum.
+    /// 0 classic, 1 quorum, 2 stream.
     #[prost(uint32, tag = "3")]
     kind: u32,
     #[prost(bool, tag = "4")]
@@ -171,6 +174,7 @@ impl Record for Queue {
             kind: match self.kind {
                 QueueKind::Classic => 0,
                 QueueKind::Quorum => 1,
+                QueueKind::Stream => 2,
             },
             durable: self.durable,
             auto_delete: self.auto_delete,
@@ -207,6 +211,7 @@ impl Record for Queue {
             kind: match wire.kind {
                 0 => QueueKind::Classic,
                 1 => QueueKind::Quorum,
+                2 => QueueKind::Stream,
                 _ => return Err(Invalid { what: Self::WHAT }),
             },
             durable: wire.durable,

@@ -31,6 +31,9 @@ impl Capabilities {
                 global_qos: true,
                 quorum_arguments: false,
             },
+            QueueKind::Stream => {
+                Self { quorum_arguments: false, conditional_delete: true, ..Self::of(QueueKind::Quorum) }
+            }
             QueueKind::Quorum => Self {
                 replicated: true,
                 temporary: false,

@@ -59,3 +59,8 @@ pub fn no_queue(vhost: &str, name: &str) -> BrokerError {
 pub fn no_exchange(vhost: &str, name: &str) -> BrokerError {
     BrokerError::NotFound(format!("no exchange '{name}' in vhost '{vhost}'"))
 }
+
+/// An operation that streams do not have.
+pub(crate) fn not_for_streams(operation: &str, vhost: &str, name: &str) -> BrokerError {
+    BrokerError::NotImplemented(format!("{operation} not supported by stream queue '{name}' in vhost '{vhost}'"))
+}

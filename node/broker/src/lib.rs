@@ -42,6 +42,7 @@ pub mod session;
 pub mod session_state;
 pub mod start;
 pub mod stats;
+pub mod stream;
 mod tasks;
 #[cfg(feature = "test-service")]
 pub mod test_service;

@@ -26,9 +26,9 @@ use crate::plugins::Plugins;
 pub use crate::policy::LeaderLocator;
 use crate::queue::classic::ClassicHost;
 use crate::queue::exclusive::OwnQueues;
-use crate::queue::group::QuorumMachine;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
+use crate::queue::machine::GroupMachine;
 use crate::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
 use crate::queue::quarantine::Quarantine;
 pub use crate::queue_rpc::router::QUEUE_TIMEOUT;
@@ -51,7 +51,7 @@ pub struct Broker {
     /// Set during boot if the cluster is on the legacy store.
     pub(crate) legacy: std::sync::OnceLock<Arc<crate::legacy_store::LegacyService>>,
     pub(crate) flags: Arc<FeatureFlags>,
-    pub(crate) queues: Host<QuorumMachine>,
+    pub(crate) queues: Host<GroupMachine>,
     pub(crate) hosts: Arc<QueueHosts>,
     pub(crate) member: Arc<LocalMember>,
     pub(crate) classic: Arc<ClassicHost>,
@@ -154,7 +154,7 @@ impl Broker {
     }
 
     /// The Raft host of quorum queues.
-    pub fn queues(&self) -> &Host<QuorumMachine> {
+    pub fn queues(&self) -> &Host<GroupMachine> {
         &self.queues
     }
 

@@ -182,6 +182,7 @@ impl From<MemberError> for Error {
             | MemberError::NodeNotRunning(_)
             | MemberError::LastNode
             | MemberError::NonVoters
+            | MemberError::HistoryIncomplete
             | MemberError::NoMemberHere
             | MemberError::TooOld(_)
             | MemberError::HasLeader

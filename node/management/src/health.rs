@@ -35,6 +35,7 @@ impl Affected {
             kind: match queue.kind {
                 QueueKind::Classic => "rabbit_classic_queue",
                 QueueKind::Quorum => "rabbit_quorum_queue",
+                QueueKind::Stream => "rabbit_stream_queue",
             },
         }
     }

@@ -47,6 +47,9 @@ impl Channel {
         }
         let (priority, timeout_ms) = (priority(&consume.arguments)?, timeout(&consume.arguments)?);
         let target = context.broker.queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
+        if target.kind != warren_metastore::records::QueueKind::Stream {
+            refuse_stream_arguments(&consume.arguments)?;
+        }
         let spec = ConsumerSpec {
             tag: tag.into_bytes(),
             no_ack: consume.no_ack,
@@ -92,14 +95,18 @@ impl Channel {
     }
 }
 
-/// The consumer's priority: any integer; more than fits counts as the nearest that does.
-fn priority(arguments: &FieldTable) -> Result<i32, ProtocolError> {
+fn refuse_stream_arguments(arguments: &FieldTable) -> Result<(), ProtocolError> {
     for name in STREAM_ARGUMENTS {
         if arguments.get(name).is_some() {
             let text = format!("consumer argument '{name}' is only for streams");
             return Err(ProtocolError::new(ReplyCode::PreconditionFailed, text));
         }
     }
+    Ok(())
+}
+
+/// The consumer's priority: any integer; more than fits counts as the nearest that does.
+fn priority(arguments: &FieldTable) -> Result<i32, ProtocolError> {
     let Some(value) = arguments.get("x-priority") else {
         return Ok(0);
     };
@@ -147,7 +154,7 @@ mod tests {
     #[test]
     fn arguments_of_streams_are_refused() {
         let arguments = FieldTable::new().with("x-stream-offset", "first");
-        assert_eq!(priority(&arguments).map_err(|e| e.code), Err(ReplyCode::PreconditionFailed));
+        assert_eq!(refuse_stream_arguments(&arguments).map_err(|e| e.code), Err(ReplyCode::PreconditionFailed));
         assert_eq!(priority(&FieldTable::new().with("x-foo", 1_i64)).ok(), Some(0));
     }
 

@@ -67,7 +67,7 @@ pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
     // As strict as with the file that it becomes.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
     let [metadata, queues] = database_paths(data, queues_data);
-    for old in [metadata, queues, data.join("classic"), queues_data.join("quarantine")]
+    for old in [metadata, queues, data.join("classic"), queues_data.join("streams"), queues_data.join("quarantine")]
         .into_iter()
         .chain(legacy_store::directories(data))
     {

@@ -205,7 +205,7 @@ impl DeadLetters {
     fn counts_of(&self, kind: QueueKind) -> &Counts {
         match kind {
             QueueKind::Classic => &self.classic_counts,
-            QueueKind::Quorum => &self.quorum_counts,
+            QueueKind::Quorum | QueueKind::Stream => &self.quorum_counts,
         }
     }
 

@@ -113,6 +113,7 @@ struct Known {
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
     address_v1: Option<FlagId>,
+    filter_set_bug: Option<FlagId>,
 }
 
 /// A deprecated feature that code of this node depends on.
@@ -126,6 +127,8 @@ pub enum Feature {
     QueueMasterLocator,
     /// `amqp_address_v1`.
     AmqpAddressV1,
+    /// `amqp_filter_set_bug`.
+    AmqpFilterSetBug,
 }
 
 impl Feature {
@@ -135,6 +138,7 @@ impl Feature {
             Feature::GlobalQos => catalogue::features::GLOBAL_QOS,
             Feature::QueueMasterLocator => catalogue::features::QUEUE_MASTER_LOCATOR,
             Feature::AmqpAddressV1 => catalogue::features::AMQP_ADDRESS_V1,
+            Feature::AmqpFilterSetBug => "amqp_filter_set_bug",
         }
     }
 }
@@ -193,6 +197,7 @@ impl FeatureFlags {
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
                 address_v1: registry.id(Feature::AmqpAddressV1.name()),
+                filter_set_bug: registry.id(Feature::AmqpFilterSetBug.name()),
             },
             member,
             cluster,
@@ -397,6 +402,7 @@ impl FeatureFlags {
             Feature::GlobalQos => self.known.global_qos,
             Feature::QueueMasterLocator => self.known.master_locator,
             Feature::AmqpAddressV1 => self.known.address_v1,
+            Feature::AmqpFilterSetBug => self.known.filter_set_bug,
         };
         id.is_some_and(|id| self.member.states().is_on(id))
     }

@@ -77,6 +77,21 @@ impl Metadata {
         Some(policy::quorum_config(&arguments, &policy::merged(&policies), &self.shared.queue_defaults))
     }
 
+    /// [`quorum_config`](Self::quorum_config) for a stream.
+    pub fn stream_config(&self, group: GroupId) -> Option<warren_proto::peer::StreamConfig> {
+        let queue = self.queue_of_group(group).filter(|_| self.shared.current.load(Ordering::Acquire))?;
+        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+        Some(policy::stream_config(
+            &arguments,
+            &policy::merged(&self.queue_policies(&queue.vhost, &queue.name, queue.kind)),
+        ))
+    }
+
+    /// How long a consumer's node may be unreachable before the consumer is passed over, by default.
+    pub(crate) fn consumer_disconnected_timeout_ms(&self) -> u64 {
+        self.shared.queue_defaults.consumer_disconnected_timeout_ms
+    }
+
     /// All queues of all vhosts, in no order.
     pub fn queues(&self) -> Vec<Arc<Stored<Queue>>> {
         self.projections().load().queues().map(|target| target.record()).collect()

@@ -67,6 +67,17 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
     ]
 };
 
+/// Those of them that streams take.
+const STREAM_ARGUMENTS: &[&str] = &[
+    "x-queue-type",
+    "x-queue-leader-locator",
+    "x-max-length-bytes",
+    "x-max-age",
+    "x-stream-max-segment-size-bytes",
+    "x-stream-filter-size-bytes",
+    "x-initial-cluster-size",
+];
+
 /// A queue's name, for error texts.
 #[derive(Clone, Copy)]
 pub(crate) struct Named<'a> {
@@ -78,6 +89,8 @@ fn support(kind: QueueKind, name: &str) -> Option<Support> {
     ARGUMENTS.iter().find(|(argument, ..)| *argument == name).map(|(_, classic, quorum)| match kind {
         QueueKind::Classic => *classic,
         QueueKind::Quorum => *quorum,
+        QueueKind::Stream if STREAM_ARGUMENTS.contains(&name) => Support::Flagged,
+        QueueKind::Stream => Support::No,
     })
 }
 
@@ -94,10 +107,7 @@ pub(crate) fn queue_kind(arguments: &FieldTable, queue: Named<'_>) -> Result<Opt
     match value.as_str() {
         Some("classic") => Ok(Some(QueueKind::Classic)),
         Some("quorum") => Ok(Some(QueueKind::Quorum)),
-        Some("stream") => Err(BrokerError::NotImplemented(format!(
-            "queue '{}' in vhost '{}': streams are not available in this version of Warren",
-            queue.name, queue.vhost
-        ))),
+        Some("stream") => Ok(Some(QueueKind::Stream)),
         Some(other) => Err(invalid("x-queue-type", queue, &format!("unsupported queue type '{other}'"))),
         None => Err(invalid("x-queue-type", queue, "not a string")),
     }
@@ -149,6 +159,16 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
         | "x-max-in-memory-bytes"
         | "x-consumer-timeout"
         | "x-consumer-disconnected-timeout" => integer(name, value, queue, 0..=i64::MAX),
+        "x-initial-cluster-size" => integer(name, value, queue, 1..=i64::MAX),
+        "x-stream-max-segment-size-bytes" => integer(name, value, queue, 1..=3_000_000_000),
+        "x-stream-filter-size-bytes" => match value.as_int() {
+            Some(16..=255) => Ok(()),
+            _ => wrong("expected 16 to 255"),
+        },
+        "x-max-age" => match warren_proto::stream::parse_age(text(name, value, queue)?) {
+            Some(1..) => Ok(()),
+            _ => wrong("invalid_max_age"),
+        },
         "x-max-priority" => integer(name, value, queue, 0..=u8::MAX.into()),
         "x-message-ttl" => integer(name, value, queue, 0..=MAX_EXPIRY),
         "x-expires" => integer(name, value, queue, 1..=MAX_EXPIRY),
@@ -301,7 +321,7 @@ pub(super) fn show(value: Option<&FieldValue>) -> String {
 pub(crate) fn needs_type_argument(kind: QueueKind) -> bool {
     match kind {
         QueueKind::Classic => false,
-        QueueKind::Quorum => true,
+        QueueKind::Quorum | QueueKind::Stream => true,
     }
 }
 

@@ -63,6 +63,9 @@ pub enum MemberError {
     /// A member is still catching up.
     #[error("non_voters_found: a member of the queue has not caught up yet")]
     NonVoters,
+    /// Removing the replica could lose a stream's history.
+    #[error("too few of the stream's other replicas are running and complete: see stream_status")]
+    HistoryIncomplete,
     /// Leadership can go to a voter only.
     #[error("the queue has no voting member on that node")]
     NotVoter,
@@ -441,6 +444,7 @@ impl Broker {
         if stored.members.len() == 1 {
             return Err(MemberError::LastNode);
         }
+        self.await_history(target, id).await?;
         self.remove_member(target, member.uid).await
     }
 

@@ -17,6 +17,7 @@ pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
 pub mod rules;
+pub mod stream;
 pub mod vhost;
 
 use std::sync::Arc;

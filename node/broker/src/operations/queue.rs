@@ -60,7 +60,7 @@ impl QueueSpec {
     pub fn check_flags(&self, vhost: &str) -> Result<(), BrokerError> {
         let named = Named { vhost, name: &self.name };
         match arguments::queue_kind(&self.arguments, named) {
-            Ok(Some(QueueKind::Quorum)) => check_quorum_flags(self, named),
+            Ok(Some(QueueKind::Quorum | QueueKind::Stream)) => check_quorum_flags(self, named),
             Ok(Some(QueueKind::Classic) | None) | Err(_) => Ok(()),
         }
     }
@@ -207,6 +207,7 @@ impl Broker {
             v.default_queue_type.as_deref().and_then(|name| match name {
                 "classic" => Some(QueueKind::Classic),
                 "quorum" => Some(QueueKind::Quorum),
+                "stream" => Some(QueueKind::Stream),
                 _ => None,
             })
         });
@@ -288,6 +289,7 @@ impl Broker {
         let members = match kind {
             QueueKind::Classic => Vec::new(),
             QueueKind::Quorum => self.place(home, arguments::initial_group_size(&spec.arguments)),
+            QueueKind::Stream => self.place(home, Some(policy::initial_cluster_size(&spec.arguments, &policies))),
         };
         Queue {
             vhost: Arc::clone(vhost),

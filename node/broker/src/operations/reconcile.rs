@@ -225,6 +225,9 @@ impl Broker {
         settings: &Reconciliation,
         loads: &HashMap<NodeId, usize>,
     ) -> Option<Arc<Stored<Node>>> {
+        if !Capabilities::of(queue.kind).quorum_arguments {
+            return None;
+        }
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
         let target = settings.target_size.max(policy::target_group_size(&arguments, &policies))?;

@@ -55,7 +55,7 @@ pub(crate) fn patterns(patterns: &[&str]) -> Result<(), Invalid> {
 
 /// Parses the default queue type of a virtual host.
 pub fn default_queue_type(name: &str) -> Result<QueueKind, Invalid> {
-    [QueueKind::Classic, QueueKind::Quorum]
+    [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]
         .into_iter()
         .find(|kind| kind.name() == name)
         .ok_or_else(|| Invalid::QueueType(name.to_owned()))

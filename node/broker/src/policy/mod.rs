@@ -8,6 +8,7 @@ mod keys;
 mod leader_locator;
 mod merge;
 mod priority_mode;
+mod stream;
 
 pub(crate) use effective::{
     classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback,
@@ -17,3 +18,4 @@ pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use priority_mode::priority_mode;
+pub(crate) use stream::{initial_cluster_size, stream_config};

@@ -18,12 +18,13 @@ use warren_queues::SessionLoss;
 use warren_queues::quorum::{Command, Config, Effect, Effects, MV1, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
-use self::requests::{not_leader, refusal};
+use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
 use crate::queue::links::Links;
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
 use crate::session::registry::Sessions;
 
+pub(super) use requests::refusal;
 pub use requests::refuse;
 
 /// What reaches a quorum queue's member.

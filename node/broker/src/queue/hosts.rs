@@ -14,6 +14,7 @@ use warren_raft::runtime::{CreateError, Host, HostError};
 use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
 use super::links::{Links, LocalQueues};
+use super::machine::GroupMachine;
 use super::protocol::ToQueue;
 use crate::metadata::{Metadata, Observer};
 use crate::policy::quorum_config;
@@ -27,7 +28,8 @@ pub(crate) struct QueueHosts {
     pub metadata: Metadata,
     pub links: Arc<Links>,
     pub classic: Arc<ClassicHost>,
-    pub quorum: Host<QuorumMachine>,
+    pub quorum: Host<GroupMachine>,
+    pub streams: Arc<crate::stream::Streams>,
     pub groups: Arc<GroupContext>,
 }
 
@@ -37,7 +39,7 @@ impl QueueHosts {
         match queue.kind {
             QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
             QueueKind::Classic => {}
-            QueueKind::Quorum => self.start_member(queue).await,
+            QueueKind::Quorum | QueueKind::Stream => self.start_member(queue).await,
         }
     }
 
@@ -69,7 +71,7 @@ impl QueueHosts {
             },
             init: bytes::Bytes::copy_from_slice(&queue.arguments),
             campaign: queue.home == self.me && !joined,
-            machine: quorum_machine(&self.groups, &queue.arguments),
+            machine: GroupMachine::new(&self.groups, &self.streams, &queue.arguments),
         };
         if let Err(error) = self.quorum.create_group(spec).await
             && !matches!(error, CreateError::Open(OpenError::Exists))
@@ -80,6 +82,10 @@ impl QueueHosts {
 
     /// Stops this node's member of a replicated queue and deletes its data.
     pub async fn remove_member(&self, group: GroupId) {
+        // Segment files go first: after a crash in between, the group that is left leads to them.
+        if let Err(error) = self.streams.delete(group).await {
+            tracing::warn!(%group, %error, "failed to delete stream segments");
+        }
         match self.quorum.remove_group(group).await {
             Ok(()) | Err(HostError::NoSuchGroup) => {}
             Err(error) => tracing::warn!(%group, %error, "failed to remove data of deleted queue"),
@@ -90,7 +96,7 @@ impl QueueHosts {
     pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
         match target.kind {
             QueueKind::Classic => Some(target.home),
-            QueueKind::Quorum => self.quorum.leader(target.group),
+            QueueKind::Quorum | QueueKind::Stream => self.quorum.leader(target.group),
         }
     }
 
@@ -171,13 +177,13 @@ impl Observer for QueueHosts {
         if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
             match old.kind {
                 QueueKind::Classic => self.classic.stop(old.group),
-                QueueKind::Quorum => {}
+                QueueKind::Quorum | QueueKind::Stream => {}
             }
         }
         if let Some(new) = delta.created().filter(|queue| queue.home == self.me) {
             match new.kind {
                 QueueKind::Classic => self.classic.start(new.group),
-                QueueKind::Quorum => {}
+                QueueKind::Quorum | QueueKind::Stream => {}
             }
         }
     }
@@ -199,20 +205,21 @@ impl QueueLocator for QueueHosts {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
         match target.kind {
             QueueKind::Classic => Some(target.home).filter(|home| self.links.is_up(*home)),
-            QueueKind::Quorum => self.find_member(target, member),
+            QueueKind::Quorum | QueueKind::Stream => self.find_member(target, member),
         }
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
         match target.kind {
             QueueKind::Classic => !self.links.is_up(target.home) && self.classic.is_lost(target.home),
-            QueueKind::Quorum => false,
+            QueueKind::Quorum | QueueKind::Stream => false,
         }
     }
 
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
         match target.kind {
             QueueKind::Classic => false,
+            QueueKind::Stream => false,
             QueueKind::Quorum => self
                 .metadata
                 .quorum_config(target.group)

@@ -26,6 +26,7 @@ impl QueueHosts {
         let (group, entries) = (queue.group, self.quorum.entry_reader());
         let mut messages = match queue.kind {
             QueueKind::Classic => self.classic.peek(group, offset, count)?,
+            QueueKind::Stream => return super::stream::peek(&self.streams, queue, offset, count).await,
             QueueKind::Quorum => {
                 self.quorum.inspect(&[group], move |machine| machine.peek(offset, count)).await.pop()?.1
             }

@@ -6,7 +6,9 @@ pub(crate) mod feature_usage;
 pub mod group;
 pub(crate) mod hosts;
 mod inspect;
+pub mod machine;
 pub(crate) mod policies;
 pub(crate) mod quarantine;
+mod stream;
 
 pub use crate::queue_rpc::{links, protocol};

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 
 use super::router::{QUEUE_TIMEOUT, QueueRouter};
 use crate::capabilities::Capabilities;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_for_streams};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
 use crate::random::random_u64;
 
@@ -42,6 +43,9 @@ impl QueueRouter {
 
     /// Drops a queue's ready messages, at most once. Returns how many.
     pub(crate) async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
+        if target.kind == QueueKind::Stream {
+            return Err(not_for_streams("queue.purge", &target.vhost, &target.name));
+        }
         let mut reply = QueueReply::Unsupported;
         if self.speaks_0_2(target) {
             reply = self.command(target, QueueRequest::PurgeOnce { id: random_u64() }, QUEUE_TIMEOUT).await?;

@@ -5,4 +5,5 @@ pub mod links;
 pub mod protocol;
 pub mod registry;
 pub mod router;
+mod stream;
 mod wire;

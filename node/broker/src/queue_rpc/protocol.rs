@@ -166,6 +166,8 @@ pub enum QueueRequest {
     },
     /// Replies `NotFound` if the queue has irrevocably decided to be deleted, otherwise `Done`. Changes nothing.
     Probe,
+    /// An operation that only streams have.
+    Stream(Box<warren_queues::stream::Operation>),
     /// A session ended.
     SessionGone {
         /// Which.
@@ -239,6 +241,8 @@ pub enum QueueReply {
     ExclusiveUse,
     /// The queue has a single active consumer: nothing can be taken past that.
     SingleActive,
+    /// A stream's reply.
+    Stream(Box<warren_proto::peer::StreamReply>),
     /// The session is known.
     Registered {
         /// Its publishes are to be refused.

@@ -50,6 +50,7 @@ pub struct QueueRouter {
     pub(crate) entries: Arc<dyn EntryReader>,
     pub(crate) settings: ClientSettings,
     pub(crate) locator: Arc<dyn QueueLocator>,
+    pub(crate) streams: Arc<crate::stream::Streams>,
 }
 
 impl QueueRouter {

@@ -371,6 +371,9 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         QueueRequest::Purge => Wire::Purge(peer::Purge {}),
         QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
         QueueRequest::Probe => Wire::Probe(peer::Probe {}),
+        QueueRequest::Stream(operation) => {
+            Wire::Stream(peer::StreamCommand { operation: Some(*operation), ..Default::default() })
+        }
         QueueRequest::SessionGone { session } => {
             Wire::SessionGone(peer::SessionGone { session: Some(session_id(session)) })
         }
@@ -421,6 +424,7 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         Wire::Purge(_) => QueueRequest::Purge,
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
         Wire::Probe(_) => QueueRequest::Probe,
+        Wire::Stream(s) => QueueRequest::Stream(Box::new(s.operation.ok_or(WireError("stream operation"))?)),
         Wire::SessionGone(g) => QueueRequest::SessionGone { session: session_ref(g.session)? },
     })
 }
@@ -442,6 +446,7 @@ fn encode_reply(reply: QueueReply) -> peer::replied::Reply {
         QueueReply::Unsupported => Wire::Unsupported(peer::Unsupported {}),
         QueueReply::ExclusiveUse => Wire::ExclusiveUse(peer::ExclusiveUse {}),
         QueueReply::SingleActive => Wire::SingleActive(peer::SingleActive {}),
+        QueueReply::Stream(reply) => Wire::Stream(*reply),
         QueueReply::Registered { reject } => Wire::Registered(peer::Registered { reject }),
     }
 }
@@ -465,6 +470,7 @@ fn decode_reply(reply: peer::replied::Reply) -> Result<QueueReply, WireError> {
         Wire::Unsupported(_) => QueueReply::Unsupported,
         Wire::ExclusiveUse(_) => QueueReply::ExclusiveUse,
         Wire::SingleActive(_) => QueueReply::SingleActive,
+        Wire::Stream(reply) => QueueReply::Stream(Box::new(reply)),
         Wire::Registered(r) => QueueReply::Registered { reject: r.reject },
     })
 }

@@ -119,6 +119,10 @@ impl Broker {
             let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
             tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");
         }
+        if let Err(error) = self.hosts.streams.set_aside(group, &self.quarantine.folder) {
+            tracing::error!(%group, %error, "failed to quarantine stream segments; left in place");
+            return false;
+        }
         match self.queues.remove_group(group).await {
             Ok(()) | Err(HostError::NoSuchGroup) => {}
             Err(error) => {

@@ -64,6 +64,8 @@ pub(super) struct SessionConsumer {
     pub attaching: Option<u64>,
     /// Set if it grants credit instead of having a prefetch limit.
     pub credit: Option<Box<Credit>>,
+    /// Set if it reads a stream.
+    pub feed: Option<super::feed::Feed>,
 }
 
 /// What a consumer waits for that missed deliveries.
@@ -78,6 +80,9 @@ pub(super) struct Resync {
 impl SessionConsumer {
     /// Asks the queue for what it holds from the next expected message on.
     pub fn ask(&mut self, from: SessionRef, leader: NodeId, outbox: &mut Vec<(NodeId, ToQueue)>) {
+        if let Some(feed) = &self.feed {
+            return feed.resend();
+        }
         self.resync = Some(Resync { asked: Instant::now(), passed_over: false });
         outbox.push((leader, redeliver(self.group, from, self.handle.tag.clone(), self.next_msg_id)));
     }

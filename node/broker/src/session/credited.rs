@@ -19,6 +19,10 @@ impl Session {
     /// Subscribes without waiting; [`CreditEvent::Attached`] follows. The queue holds at most `batch` credit at a time.
     /// The caller settles every delivery, also with `no_ack`.
     pub fn consume_with_credit(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec, batch: u32) {
+        if target.kind == warren_metastore::records::QueueKind::Stream {
+            let options = crate::stream::ReadOptions::from_arguments(&spec.arguments).unwrap_or_default();
+            return self.consume_stream_with_credit(target, spec, options);
+        }
         let single_active =
             TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
         let (number, request) = self.add_consumer(target, spec, Some(Box::new(Credit::new(batch, single_active))));
@@ -28,6 +32,9 @@ impl Session {
     /// Replaces a consumer's credit. The next flush tells its queue.
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
         if let Some(&number) = self.by_tag.get(tag) {
+            if let Some(feed) = &self.consumers[number as usize].feed {
+                return feed.grant(grant);
+            }
             self.update_credit(number, |credit| credit.grant(grant));
         }
     }

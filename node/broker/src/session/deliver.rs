@@ -113,7 +113,9 @@ impl Session {
         }
         consumer.handle.key = key;
         let Some(client) = self.clients.get_mut(&group) else { return };
-        client.heard_from(leader);
+        if consumer.feed.is_none() {
+            client.heard_from(leader);
+        }
         let mut settled = false;
         let mut sent = 0;
         let (mut unreadable, mut waits) = (false, false);
@@ -173,6 +175,9 @@ impl Session {
                 container,
             }));
         }
+        if let Some(feed) = &consumer.feed {
+            feed.taken(consumer.next_msg_id);
+        }
         if again && sent > 0 && !unreadable && !waits {
             // One event does not hold everything.
             consumer.ask(self.me, leader, &mut self.outbox);
@@ -216,6 +221,6 @@ impl Session {
 pub(super) fn counted(kind: QueueKind, count: u32) -> u32 {
     match kind {
         QueueKind::Quorum => count,
-        QueueKind::Classic => 0,
+        QueueKind::Classic | QueueKind::Stream => 0,
     }
 }

@@ -67,7 +67,10 @@ impl Session {
                     self.resend(group, hint, now);
                 }
             }
-            QueueEvent::ActivityChanged { tag } => self.activity_changed(group, &tag),
+            QueueEvent::ActivityChanged { tag } => {
+                self.activity_changed(group, &tag);
+                self.feed_reported(group, &tag, out);
+            }
             QueueEvent::Eol => self.queue_gone(group, out),
             QueueEvent::Stats { .. } | QueueEvent::Ping => {}
         }

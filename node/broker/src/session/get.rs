@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, Reference};
 
 use super::consumer::SessionConsumer;
@@ -12,7 +13,7 @@ use super::deliver::{Delivered, counted};
 use super::queue_client::ConsumerHandle;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
-use crate::error::{BrokerError, no_queue};
+use crate::error::{BrokerError, no_queue, not_for_streams};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 use crate::stats::Metric;
 
@@ -23,6 +24,9 @@ impl Session {
         target: &Arc<QueueTarget>,
         no_ack: bool,
     ) -> Result<Option<(Delivered, u64)>, BrokerError> {
+        if target.kind == QueueKind::Stream {
+            return Err(not_for_streams("basic.get", &target.vhost, &target.name));
+        }
         self.flush();
         let (tag, key, message, ready) = loop {
             self.next_correlation += 1;
@@ -75,6 +79,7 @@ impl Session {
                 attach: None,
                 attaching: None,
                 credit: None,
+                feed: None,
             });
             Unacked { group: target.group, consumer: consumer as u32, msg_id: message.msg_id }
         });

@@ -17,6 +17,9 @@ const ASK_AFTER: Duration = Duration::from_secs(5);
 impl Session {
     /// Deliveries of a queue were dropped before they reached the session.
     pub fn missed(&mut self, group: GroupId) {
+        if self.resend_feeds(group) {
+            return;
+        }
         if let Some(leader) = self.clients.get(&group).and_then(QueueClient::leader) {
             self.ask_again(group, leader);
             self.send();

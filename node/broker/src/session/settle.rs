@@ -59,7 +59,12 @@ pub(super) fn settle_one(
     if consumer.shares_window {
         window.answered();
     }
-    if let Some(client) = clients.get_mut(&delivery.group).filter(|c| !c.gone) {
+    if let Some(feed) = &consumer.feed {
+        feed.settled();
+        if let Some(client) = clients.get(&delivery.group) {
+            count(recorder, &client.target, Metric::Ack, false);
+        }
+    } else if let Some(client) = clients.get_mut(&delivery.group).filter(|c| !c.gone) {
         client.settle(&consumer.handle, settlement, delivery.msg_id);
         if settlement == Settlement::Ack {
             count(recorder, &client.target, Metric::Ack, false);

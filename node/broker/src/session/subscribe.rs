@@ -46,6 +46,9 @@ impl Session {
                 target.name, target.vhost
             )));
         }
+        if target.kind == QueueKind::Stream {
+            return Box::pin(self.consume_stream(target, spec)).await;
+        }
         let tag = spec.tag.clone();
         let (number, request) = self.add_consumer(target, spec, None);
         let failure = match self.broker.call_queue_at(self.me, target, request).await {
@@ -83,7 +86,7 @@ impl Session {
         let prefetch = self.window.cap(spec.prefetch);
         let reports_sent = match target.kind {
             QueueKind::Classic => prefetch == 0 && !spec.no_ack && !credited,
-            QueueKind::Quorum => false,
+            QueueKind::Quorum | QueueKind::Stream => false,
         };
         self.flush();
         self.next_correlation += 1;
@@ -117,6 +120,7 @@ impl Session {
             attach: Some(Box::new(request.clone())),
             attaching: None,
             credit,
+            feed: None,
         }) as u32;
         self.by_tag.insert(spec.tag.clone(), number);
         let _ = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
@@ -185,6 +189,7 @@ impl Session {
             resync: None,
             attach: old.attach.take(),
             credit: old.credit.take(),
+            feed: old.feed.take(),
             ..*old
         };
         self.retire(number);
@@ -250,7 +255,7 @@ impl Session {
             QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {
                 return self.credited_timed_out(number, ids, out);
             }
-            QueueKind::Quorum | QueueKind::Classic => {}
+            QueueKind::Quorum | QueueKind::Classic | QueueKind::Stream => {}
         }
         let tag = self.consumers[number as usize].tag.clone();
         self.cancel(&tag);

@@ -20,6 +20,7 @@ use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_rpc::router::{ClientSettings, QueueRouter};
+use crate::stream::Streams;
 
 /// What queues report to background tasks.
 pub(super) struct QueueReports {
@@ -62,7 +63,12 @@ pub(super) fn start_hosts(
             }
         }),
     });
-    let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups))?;
+    let streams =
+        Arc::new(Streams::new(config.queues_data.join("streams"), metadata.clone(), transport.clone(), |error| {
+            super::stores::log_write_failed("streams", StoreError::Write(error.to_string()))
+        }));
+    streams.register_calls(&boot.calls);
+    let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups), &streams)?;
     for unopened in quorum.unopened().iter() {
         if matches!(unopened.error, OpenError::Store(StoreError::Corrupt(_))) {
             quarantine.note_damage(unopened.record.group);
@@ -81,7 +87,8 @@ pub(super) fn start_hosts(
     let classic = Arc::new(ClassicHost::new(context, recovered));
 
     let incarnation = boot.identity.incarnation;
-    let hosts = Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, groups });
+    let hosts =
+        Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, streams, groups });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))
 }
@@ -104,5 +111,6 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
             dead_letter_retry: boot.config.dead_letter_retry,
         },
         locator: hosts.clone(),
+        streams: Arc::clone(&hosts.streams),
     })
 }

@@ -14,8 +14,9 @@ use super::{Boot, StartError};
 use crate::abandon::EXIT_INTERNAL;
 use crate::config::NodeConfig;
 use crate::metadata::MetaMachine;
-use crate::queue::group::{GroupContext, QuorumMachine};
-use crate::queue::hosts::{QueueHosts, quorum_machine};
+use crate::queue::group::GroupContext;
+use crate::queue::hosts::QueueHosts;
+use crate::queue::machine::GroupMachine;
 use crate::session::registry::Sessions;
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
@@ -48,11 +49,12 @@ pub(super) fn start_quorum_host(
     boot: &Boot,
     store: Arc<dyn LogStore>,
     groups: Arc<GroupContext>,
-) -> Result<Host<QuorumMachine>, StartError> {
+    streams: &Arc<crate::stream::Streams>,
+) -> Result<Host<GroupMachine>, StartError> {
     let Boot { config, sessions, transport, .. } = boot;
     let settings = HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
     let hooks = hooks("queues", false);
-    Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| quorum_machine(&groups, init))?)
+    Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
 }
 
 fn shards(configured: usize) -> usize {

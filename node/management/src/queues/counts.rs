@@ -110,6 +110,7 @@ impl QueueCounts {
             },
             // Bodies are in the log, not in memory.
             QueueKind::Quorum => QueueCounts { quorum: Some(QuorumCounts::new(stats)), ..common },
+            QueueKind::Stream => common,
         }
     }
 }

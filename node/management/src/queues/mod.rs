@@ -147,7 +147,7 @@ pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarge
 pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
     match target.kind {
         QueueKind::Classic => false,
-        QueueKind::Quorum => true,
+        QueueKind::Quorum | QueueKind::Stream => true,
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
 pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
     match target.kind {
         QueueKind::Classic => vec![target.home],
-        QueueKind::Quorum => target.members().iter().map(|member| member.node).collect(),
+        QueueKind::Quorum | QueueKind::Stream => target.members().iter().map(|member| member.node).collect(),
     }
 }
 
@@ -166,7 +166,7 @@ fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
     }
     match target.kind {
         QueueKind::Classic => QueueState::Down,
-        QueueKind::Quorum => QueueState::Minority,
+        QueueKind::Quorum | QueueKind::Stream => QueueState::Minority,
     }
 }
 

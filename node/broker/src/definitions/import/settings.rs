@@ -40,10 +40,6 @@ impl Run<'_> {
             let kind = of.default_queue_type.clone().or_else(|| text("default_queue_type"));
             match kind.as_deref().map(queue_type) {
                 None | Some("" | "undefined" | "null") => {}
-                Some("stream") => self.notice(format!(
-                    "virtual host '{}': its default queue type is left out: streams are not available in this version",
-                    of.name
-                )),
                 Some(name) => {
                     let kind = rules::default_queue_type(name).map_err(|error| error.to_string())?;
                     vhost.default_queue_type = Some(kind.name().to_owned());

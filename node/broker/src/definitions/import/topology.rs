@@ -81,9 +81,6 @@ impl Run<'_> {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is left out: {why}", of.name));
             Ok(None)
         };
-        if asked.as_deref() == Some("stream") {
-            return left_out("streams are not available in this version".to_owned());
-        }
         if arguments.get("x-queue-version").and_then(FieldValue::as_int) == Some(1) {
             self.notice(format!(
                 "queue '{}' in virtual host '{vhost}' is imported with x-queue-version 2, the only one that there is",

@@ -173,6 +173,8 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         QueueRequest::Register => machine.register(session, events),
         QueueRequest::Probe => Response::Ok,
         // Only quorum queues keep dead letters for a worker.
-        QueueRequest::DlxAttach { .. } | QueueRequest::DlxSettle { .. } => Response::Unsupported,
+        QueueRequest::DlxAttach { .. } | QueueRequest::DlxSettle { .. } | QueueRequest::Stream(_) => {
+            Response::Unsupported
+        }
     }
 }

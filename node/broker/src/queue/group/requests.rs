@@ -212,12 +212,12 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
         })),
         QueueRequest::Purge => Command::Purge,
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
-        QueueRequest::Sent { .. } | QueueRequest::Probe => Command::Continue,
+        QueueRequest::Sent { .. } | QueueRequest::Probe | QueueRequest::Stream(_) => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
     }
 }
 
-pub(super) fn refusal(why: Refusal) -> (Option<NodeId>, bool) {
+pub(crate) fn refusal(why: Refusal) -> (Option<NodeId>, bool) {
     match why {
         Refusal::NotLeader(leader) => (leader, false),
         Refusal::Busy => (None, true),

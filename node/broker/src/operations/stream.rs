@@ -1,0 +1,226 @@
+//! Creating and deleting streams and super streams, and keeping their history when a replica leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Binding, DestinationKind, QueueKind};
+use warren_proto::ids::NodeId;
+use warren_proto::table::{FieldTable, FieldValue, TableRef, ValueRef};
+
+use super::members::{MemberError, REMOVE_TIME};
+use super::{BindingSpec, Context, ExchangeSpec, QueueSpec, clean_name, rules};
+use crate::access::{Permission, Resource};
+use crate::error::{BrokerError, no_exchange};
+use crate::node::Broker;
+
+/// The default limit on a super stream's partitions.
+pub const MAX_PARTITIONS: usize = 1000;
+const PARTITION_ORDER: &str = "x-stream-partition-order";
+const CATCH_UP_POLL: Duration = Duration::from_millis(200);
+
+/// One stream of a super stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Partition {
+    /// The stream's name.
+    pub stream: String,
+    /// The routing key that leads to it.
+    pub binding_key: String,
+}
+
+impl Partition {
+    /// Partitions named `NAME-KEY`, for comma-separated binding keys or else for the keys from 0 below `count`.
+    pub fn conventional(name: &str, keys: Option<&str>, count: usize) -> Result<Vec<Self>, BrokerError> {
+        if keys.map_or(count, |keys| keys.split(',').count()) > MAX_PARTITIONS {
+            return Err(BrokerError::PreconditionFailed(format!(
+                "a super stream has at most {MAX_PARTITIONS} partitions"
+            )));
+        }
+        let partition = |binding_key: String| Partition { stream: format!("{name}-{binding_key}"), binding_key };
+        Ok(match keys {
+            Some(keys) => keys.split(',').map(|key| partition(key.trim().to_owned())).collect(),
+            None => (0..count).map(|index| partition(index.to_string())).collect(),
+        })
+    }
+}
+
+fn check_name(name: &str) -> Result<(), BrokerError> {
+    if rules::name(name).is_ok() && !name.starts_with("amq.") && clean_name(name) == name {
+        return Ok(());
+    }
+    Err(BrokerError::PreconditionFailed(format!("invalid stream name {name:?}")))
+}
+
+impl Broker {
+    /// Finds a stream. Fails with `NotFound` also for a queue of another type.
+    pub async fn stream(&self, vhost: &str, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
+        let found = self.metadata.find(|| self.metadata.queue_target(vhost, name)).await;
+        found
+            .filter(|target| target.kind == QueueKind::Stream)
+            .ok_or_else(|| BrokerError::NotFound(format!("no stream '{name}' in vhost '{vhost}'")))
+    }
+
+    /// Creates a stream. Returns false if an equivalent one exists.
+    pub async fn stream_create(
+        &self,
+        cx: &Context,
+        name: &str,
+        mut arguments: FieldTable,
+    ) -> Result<bool, BrokerError> {
+        check_name(name)?;
+        arguments.set("x-queue-type", QueueKind::Stream.name());
+        let spec = QueueSpec {
+            name: name.to_owned(),
+            passive: false,
+            durable: true,
+            exclusive: false,
+            auto_delete: false,
+            nowait: false,
+            arguments,
+        };
+        Ok(self.queue_declare(cx, spec).await?.created)
+    }
+
+    /// Creates a super stream, or on failure removes what it created. Returns false if one of its names is taken.
+    pub async fn super_stream_create(
+        &self,
+        cx: &Context,
+        name: &str,
+        partitions: &[Partition],
+        mut arguments: FieldTable,
+    ) -> Result<bool, BrokerError> {
+        let streams: BTreeSet<&str> = partitions.iter().map(|partition| partition.stream.as_str()).collect();
+        if streams.is_empty()
+            || streams.len() < partitions.len()
+            || partitions.iter().any(|p| p.binding_key.len() > rules::MAX_NAME)
+        {
+            return Err(BrokerError::PreconditionFailed(
+                "a super stream needs distinct partitions with keys of up to 255 bytes".into(),
+            ));
+        }
+        streams.iter().copied().chain([name]).try_for_each(check_name)?;
+        self.check_configure(cx, name, partitions)?;
+        if self.metadata.exchange(&cx.vhost, name).is_some()
+            || streams.iter().any(|s| self.metadata.queue(&cx.vhost, s).is_some())
+        {
+            return Ok(false);
+        }
+        if arguments.get("x-queue-leader-locator").is_none() {
+            arguments.set("x-queue-leader-locator", "balanced");
+        }
+        let mut created = Vec::new();
+        let outcome = self.create_partitions(cx, name, partitions, &arguments, &mut created).await;
+        if outcome.is_err()
+            && let Err(error) = self.delete_partitions(cx, name, &created).await
+        {
+            tracing::warn!(super_stream = name, vhost = %cx.vhost, %error, "failed to remove incomplete super stream");
+        }
+        outcome.map(|()| true)
+    }
+
+    fn check_configure(&self, cx: &Context, name: &str, partitions: &[Partition]) -> Result<(), BrokerError> {
+        let mut resources =
+            partitions.iter().map(|partition| Resource::Queue(&partition.stream)).chain([Resource::Exchange(name)]);
+        resources.try_for_each(|resource| self.check(&cx.user, &cx.vhost, Permission::Configure, resource))
+    }
+
+    async fn create_partitions(
+        &self,
+        cx: &Context,
+        name: &str,
+        partitions: &[Partition],
+        arguments: &FieldTable,
+        created: &mut Vec<Partition>,
+    ) -> Result<(), BrokerError> {
+        for partition in partitions {
+            if self.stream_create(cx, &partition.stream, arguments.clone()).await? {
+                created.push(partition.clone());
+            }
+        }
+        let exchange = ExchangeSpec {
+            name: name.to_owned(),
+            kind: "direct".into(),
+            passive: false,
+            durable: true,
+            auto_delete: false,
+            internal: false,
+            arguments: FieldTable::new().with("x-super-stream", true),
+        };
+        self.exchange_declare(cx, exchange).await?;
+        for (order, partition) in (0..).zip(partitions) {
+            let binding = BindingSpec {
+                source: name.to_owned(),
+                kind: DestinationKind::Queue,
+                destination: partition.stream.clone(),
+                key: partition.binding_key.clone().into_bytes(),
+                arguments: FieldTable::new().with(PARTITION_ORDER, FieldValue::I64(order)),
+            };
+            self.bind(cx, binding).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a super stream with its partitions.
+    pub async fn super_stream_delete(&self, cx: &Context, name: &str) -> Result<(), BrokerError> {
+        let partitions = self.stream_partitions(&cx.vhost, name)?;
+        self.check_configure(cx, name, &partitions)?;
+        check_name(name)?;
+        self.delete_partitions(cx, name, &partitions).await
+    }
+
+    /// The exchange goes last, so that an interrupted deletion can be repeated.
+    async fn delete_partitions(&self, cx: &Context, name: &str, partitions: &[Partition]) -> Result<(), BrokerError> {
+        for partition in partitions {
+            self.queue_delete(cx, &partition.stream, false, false).await?;
+        }
+        self.exchange_delete(cx, name, false).await
+    }
+
+    /// The streams bound to an exchange, in partition order.
+    pub fn stream_partitions(&self, vhost: &str, name: &str) -> Result<Vec<Partition>, BrokerError> {
+        self.metadata.exchange(vhost, name).ok_or_else(|| no_exchange(vhost, name))?;
+        let mut bindings =
+            Binding::list_from(&self.metadata.tree(), vhost, name).map_err(|e| BrokerError::Internal(e.to_string()))?;
+        let is_stream =
+            |name: &str| self.metadata.queue(vhost, name).is_some_and(|queue| queue.kind == QueueKind::Stream);
+        bindings
+            .retain(|binding| binding.destination_kind == DestinationKind::Queue && is_stream(&binding.destination));
+        bindings.sort_by_cached_key(|binding| {
+            TableRef::new(&binding.arguments).get(PARTITION_ORDER).and_then(ValueRef::as_int)
+        });
+        let partition = |b: &Binding| Partition {
+            stream: b.destination.to_string(),
+            binding_key: String::from_utf8_lossy(&b.key).into_owned(),
+        };
+        Ok(bindings.iter().map(partition).collect())
+    }
+
+    /// Before a stream's replica is removed: waits until a majority of the others have all that it has. A new replica
+    /// votes before it has copied the history. One that is unreachable can be removed at once.
+    pub(super) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
+        let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
+        let others: Vec<NodeId> =
+            target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect();
+        if target.kind != QueueKind::Stream || others.is_empty() {
+            return Ok(());
+        }
+        let Some(own) = streams.status(leaving, target.group).await.and_then(|status| status.extent) else {
+            return Ok(());
+        };
+        while Instant::now() < deadline {
+            let mut complete = 0;
+            for node in &others {
+                let Some(status) = streams.status(*node, target.group).await else { continue };
+                complete += usize::from(
+                    status.missing_bytes == 0 && status.extent.unwrap_or_default().next_offset >= own.next_offset,
+                );
+            }
+            if complete > others.len() / 2 {
+                return Ok(());
+            }
+            tokio::time::sleep(CATCH_UP_POLL).await;
+        }
+        Err(MemberError::HistoryIncomplete)
+    }
+}

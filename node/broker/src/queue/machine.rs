@@ -1,0 +1,132 @@
+//! The machines of the queue host. They share one host, and so one log and one sync.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use warren_metastore::records::QueueKind;
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
+
+use super::group::{GroupContext, GroupRequest, QuorumMachine};
+use super::protocol::{Delivery, QueueStats};
+use super::stream::StreamMachine;
+use crate::stream::Streams;
+
+/// A member of a replicated queue.
+pub enum GroupMachine {
+    /// Of a quorum queue.
+    Quorum(Box<QuorumMachine>),
+    /// Of a stream.
+    Stream(Box<StreamMachine>),
+}
+
+impl GroupMachine {
+    /// The initial state for a queue's arguments, which always name the type of a stream.
+    pub(crate) fn new(context: &Arc<GroupContext>, streams: &Arc<Streams>, arguments: &[u8]) -> Self {
+        let table = FieldTable::decode_bare(arguments).unwrap_or_default();
+        if table.get("x-queue-type").and_then(FieldValue::as_str) == Some(QueueKind::Stream.name()) {
+            return Self::Stream(Box::new(StreamMachine::new(Arc::clone(context), Arc::clone(streams), &table)));
+        }
+        Self::Quorum(Box::new(super::hosts::quorum_machine(context, arguments)))
+    }
+}
+
+macro_rules! forward {
+    ($self:ident.$method:ident($($argument:ident),*)) => {
+        match $self {
+            Self::Quorum(machine) => machine.$method($($argument),*),
+            Self::Stream(machine) => machine.$method($($argument),*),
+        }
+    };
+}
+
+impl GroupMachine {
+    pub(super) fn stats(&self) -> QueueStats {
+        forward!(self.stats())
+    }
+
+    /// A stream's machine has no messages: they are in its files.
+    pub(super) fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
+        match self {
+            Self::Quorum(machine) => machine.peek(offset, count),
+            Self::Stream(_) => Vec::new(),
+        }
+    }
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default method would hide the machine's own")]
+impl StateMachine for GroupMachine {
+    type Request = GroupRequest;
+
+    fn supported(&self) -> RangeInclusive<MachineVersion> {
+        forward!(self.supported())
+    }
+
+    fn prepare(&mut self, request: Self::Request, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        forward!(self.prepare(request, out, cx))
+    }
+
+    fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        forward!(self.proposed(outcome, cx))
+    }
+
+    fn refuse(&mut self, request: Self::Request, why: Refusal, cx: &GroupCx<'_>) {
+        forward!(self.refuse(request, why, cx))
+    }
+
+    fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {
+        forward!(self.apply(entry, cx))
+    }
+
+    fn is_brief(&self, batch: &bytes::Bytes) -> bool {
+        forward!(self.is_brief(batch))
+    }
+
+    fn role_changed(&mut self, cx: &GroupCx<'_>) {
+        forward!(self.role_changed(cx))
+    }
+
+    fn tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        forward!(self.tick(out, cx))
+    }
+
+    fn followers(&mut self, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
+        forward!(self.followers(keeping_up, cx))
+    }
+
+    fn applied_by(&mut self, node: NodeId, index: u64) {
+        forward!(self.applied_by(node, index))
+    }
+
+    fn wake_at(&self) -> Option<u64> {
+        forward!(self.wake_at())
+    }
+
+    fn reclaimable_bytes(&self) -> u64 {
+        forward!(self.reclaimable_bytes())
+    }
+
+    fn snapshot(&mut self) -> MachineSnapshot {
+        forward!(self.snapshot())
+    }
+
+    fn restore(
+        &mut self,
+        state: &[u8],
+        index: u64,
+        version: MachineVersion,
+        cx: &GroupCx<'_>,
+    ) -> Result<(), RestoreError> {
+        forward!(self.restore(state, index, version, cx))
+    }
+
+    fn digest(&self) -> Option<u64> {
+        forward!(self.digest())
+    }
+
+    fn stopped(&mut self, cx: &GroupCx<'_>) {
+        forward!(self.stopped(cx))
+    }
+}

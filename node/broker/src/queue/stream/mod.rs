@@ -1,0 +1,207 @@
+//! A stream's member on this node: applies the log to the segment files, and as leader replies to sessions.
+
+mod peek;
+mod requests;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_metastore::records::Definition;
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
+use warren_proto::peer::StreamConfig;
+use warren_proto::table::FieldTable;
+use warren_queues::stream::{Effect, Stream};
+use warren_raft::machine::{
+    Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
+};
+
+use super::group::{GroupContext, GroupRequest, refusal, refuse};
+use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
+use crate::policy::stream_config;
+use crate::stream::{Replica, Streams};
+
+pub(super) use peek::peek;
+
+/// A stream's member, as the Raft host drives it.
+pub struct StreamMachine {
+    context: Arc<GroupContext>,
+    streams: Arc<Streams>,
+    stream: Stream,
+    /// Opened on first use: the host drops a machine unused if its group exists.
+    replica: Option<Arc<Replica>>,
+    /// Log bytes since the last snapshot.
+    reclaimable: u64,
+    /// The requests in the batch that is being collected.
+    staged: Vec<ToQueue>,
+    leader: Leader,
+}
+
+/// What a leader keeps for its term. Times are in ms since 1970.
+#[derive(Default)]
+struct Leader {
+    /// The configuration at the end of the log, once it was compared with the policies.
+    config: Option<StreamConfig>,
+    ticked_at: u64,
+    pinged_at: u64,
+    /// Nodes with sessions that are unreachable, and since when.
+    unreachable: BTreeMap<NodeId, u64>,
+}
+
+impl StreamMachine {
+    pub(super) fn new(context: Arc<GroupContext>, streams: Arc<Streams>, arguments: &FieldTable) -> Self {
+        let stream = Stream::new(stream_config(arguments, &Definition::new()));
+        StreamMachine {
+            context,
+            streams,
+            stream,
+            replica: None,
+            reclaimable: 0,
+            staged: Vec::new(),
+            leader: Leader::default(),
+        }
+    }
+
+    fn replica(&mut self, cx: &GroupCx<'_>) -> Arc<Replica> {
+        Arc::clone(self.replica.get_or_insert_with(|| self.streams.open(cx.group)))
+    }
+
+    fn close_replica(&mut self) {
+        if let Some(replica) = self.replica.take() {
+            self.streams.close(&replica);
+        }
+    }
+
+    fn wake_readers(&self, replica: &Replica) {
+        let next = self.stream.extent().next_offset;
+        replica.end.send_if_modified(|end| std::mem::replace(end, next.max(*end)) < next);
+    }
+
+    fn say(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {
+        self.context.links.to_session(ToSession { session, group: cx.group, leader: self.context.me, event });
+    }
+}
+
+impl StateMachine for StreamMachine {
+    type Request = GroupRequest;
+
+    fn supported(&self) -> RangeInclusive<MachineVersion> {
+        self.context.supported.clone()
+    }
+
+    fn prepare(&mut self, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.leader.config.is_none() {
+            self.configure(out, cx);
+        }
+        match request {
+            GroupRequest::Session(to) => self.take(to, out, cx),
+            GroupRequest::Configure => self.configure(out, cx),
+            GroupRequest::NodeUp(_) => self.ping(cx),
+            GroupRequest::NodeDown(_) => self.check_sessions(out, cx),
+            GroupRequest::NodesLeft(nodes) => self.forget_nodes(nodes, out),
+        }
+    }
+
+    fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        let staged = std::mem::take(&mut self.staged);
+        if let Err(why) = outcome {
+            self.leader.config = None;
+            staged.into_iter().for_each(|to| self.refuse(GroupRequest::Session(to), why, cx));
+        }
+    }
+
+    fn refuse(&mut self, request: GroupRequest, why: Refusal, _cx: &GroupCx<'_>) {
+        let GroupRequest::Session(to) = request else { return };
+        let (leader, busy) = refusal(why);
+        refuse(&self.context.links, self.context.me, to, leader, busy);
+    }
+
+    fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {
+        let replica = self.replica(cx);
+        self.reclaimable += entry.batch.iter().map(|command| command.len() as u64).sum::<u64>();
+        for effect in self.stream.apply(&entry.batch, entry.term) {
+            match effect {
+                Effect::Write { after, chunk } => {
+                    replica.store.append(&after, chunk).unwrap_or_else(|error| (self.streams.write_failed)(error));
+                }
+                Effect::Trim(offset) => self.streams.trim(&replica, offset),
+                _ if !entry.live || cx.role != Role::Leader => {}
+                Effect::Enqueued { session, first_seq, last_seq, in_sequence } => {
+                    let outcome = if in_sequence { EnqueueOutcome::Enqueued } else { EnqueueOutcome::OutOfSequence };
+                    self.say(session, cx, QueueEvent::Enqueued { first_seq, last_seq, outcome });
+                }
+                Effect::Reply { session, correlation, reply } => {
+                    self.say(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Stream(reply) });
+                }
+                Effect::ActivityChanged { session, tag } => self.say(session, cx, QueueEvent::ActivityChanged { tag }),
+            }
+        }
+        self.wake_readers(&replica);
+    }
+
+    fn role_changed(&mut self, cx: &GroupCx<'_>) {
+        if cx.leader.is_some() {
+            self.replica(cx);
+        }
+        self.leader = Leader::default();
+        if cx.role == Role::Leader {
+            self.stream.sessions().into_iter().for_each(|session| self.say(session, cx, QueueEvent::LeaderChanged));
+        }
+    }
+
+    fn tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        self.on_tick(out, cx);
+    }
+
+    fn wake_at(&self) -> Option<u64> {
+        self.next_tick_at()
+    }
+
+    fn reclaimable_bytes(&self) -> u64 {
+        self.reclaimable
+    }
+
+    /// A snapshot truncates the log, so the thread that encodes it first syncs the segment files.
+    fn snapshot(&mut self) -> MachineSnapshot {
+        self.reclaimable = 0;
+        let (state, replica, failed) =
+            (Bytes::from(self.stream.encode()), self.replica.clone(), self.streams.write_failed);
+        let synced = Frozen::new(move || match replica.as_ref().map(|replica| replica.store.sync()) {
+            Some(Err(error)) => failed(error),
+            Some(Ok(())) | None => state.clone(),
+        });
+        MachineSnapshot { state: State::Frozen(synced), live: Vec::new() }
+    }
+
+    fn restore(&mut self, state: &[u8], _: u64, _: MachineVersion, cx: &GroupCx<'_>) -> Result<(), RestoreError> {
+        self.stream = Stream::decode(state).map_err(|error| RestoreError(error.to_string()))?;
+        let replica = self.replica(cx);
+        replica.store.restore(self.stream.segments()).unwrap_or_else(|error| (self.streams.write_failed)(error));
+        self.streams.trim(&replica, self.stream.extent().first_offset);
+        self.streams.repair(&replica);
+        self.wake_readers(&replica);
+        Ok(())
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(rustc_hash::FxBuildHasher.hash_one(self.stream.encode()))
+    }
+
+    fn stopped(&mut self, cx: &GroupCx<'_>) {
+        self.close_replica();
+        if (self.context.is_deleted)(cx.group) {
+            self.stream.sessions().into_iter().for_each(|session| self.say(session, cx, QueueEvent::Eol));
+        }
+    }
+}
+
+impl Drop for StreamMachine {
+    /// A group whose recovery fails is never stopped.
+    fn drop(&mut self) {
+        self.close_replica();
+    }
+}

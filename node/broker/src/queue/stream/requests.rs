@@ -1,0 +1,114 @@
+//! Turns requests of sessions into log commands.
+
+use bytes::BytesMut;
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::SessionRef;
+use warren_proto::message::RecordPrefix;
+use warren_proto::peer::{StreamActivity, StreamCommand, StreamConsumer};
+use warren_queues::stream::{Operation, begin_append, encode_control, encode_publish};
+use warren_raft::machine::GroupCx;
+
+use super::StreamMachine;
+use crate::queue::protocol::{
+    ConsumerStats, ConsumerStatus, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue,
+};
+
+fn push(out: &mut BatchBuilder, encode: impl FnOnce(&mut BytesMut)) {
+    // Every version has all commands.
+    let _ = out.push(out.effective(), encode);
+}
+
+/// Appends a command of the leader's own.
+pub(super) fn append(operation: Operation, out: &mut BatchBuilder) {
+    push(out, |out| encode_control(&StreamCommand { operation: Some(operation), ..Default::default() }, out));
+}
+
+impl StreamMachine {
+    pub(super) fn take(&mut self, to: ToQueue, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let before = out.len();
+        for item in &to.items {
+            match *item {
+                QueueItem::Publishes { first_seq, ref messages } => push(out, |out| {
+                    let mut prefix = RecordPrefix::default();
+                    begin_append(to.from, first_seq, out);
+                    messages.iter().for_each(|message| encode_publish(&message.head, &message.body, &mut prefix, out));
+                }),
+                QueueItem::Command { correlation, ref request } => {
+                    if let Some(reply) = self.command(to.from, correlation, request.clone(), out) {
+                        self.say(to.from, cx, QueueEvent::Replied { correlation, reply });
+                    }
+                }
+                QueueItem::Stat { correlation, .. } => {
+                    self.say(to.from, cx, QueueEvent::Stats { correlation, stats: Box::new(self.stats()) });
+                }
+                QueueItem::Ended => append(Operation::SessionGone(to.from.into()), out),
+                QueueItem::Redeliver { .. } => {}
+            }
+        }
+        if out.len() > before {
+            self.staged.push(to);
+        }
+    }
+
+    /// Appends a command, or returns its reply.
+    fn command(
+        &self,
+        from: SessionRef,
+        correlation: u64,
+        request: QueueRequest,
+        out: &mut BatchBuilder,
+    ) -> Option<QueueReply> {
+        let operation = match request {
+            QueueRequest::Stream(operation) => *operation,
+            QueueRequest::Attach { tag, user, prefetch, .. } => {
+                Operation::Subscribe(StreamConsumer { tag, user, prefetch, ..Default::default() })
+            }
+            QueueRequest::Cancel { tag } | QueueRequest::Remove { tag } => Operation::Unsubscribe(tag),
+            QueueRequest::SessionGone { session } => Operation::SessionGone(session.into()),
+            QueueRequest::Register => return Some(QueueReply::Registered { reject: false }),
+            QueueRequest::Settle { .. } | QueueRequest::Modify { .. } | QueueRequest::Probe => {
+                return Some(QueueReply::Done);
+            }
+            _ => return Some(QueueReply::Unsupported),
+        };
+        if matches!(operation, Operation::QueryStatus(_) | Operation::QueryActivity(_)) {
+            return Some(QueueReply::Stream(Box::new(self.stream.reply(from, &operation))));
+        }
+        let command = StreamCommand { session: Some(from.into()), correlation, operation: Some(operation) };
+        push(out, |out| encode_control(&command, out));
+        None
+    }
+
+    pub(crate) fn stats(&self) -> QueueStats {
+        let extent = self.stream.extent();
+        QueueStats {
+            ready: extent.next_offset - extent.first_offset,
+            ready_bytes: extent.bytes,
+            publishers: self.stream.publishers() as u64,
+            consumers: self.stream.consumers().iter().map(|consumer| self.consumer_stats(consumer)).collect(),
+            ..QueueStats::default()
+        }
+    }
+
+    fn consumer_stats(&self, consumer: &StreamConsumer) -> ConsumerStats {
+        let session = SessionRef::from(consumer.session);
+        let status = match consumer.activity() {
+            _ if !self.context.links.is_up(session.node) => ConsumerStatus::Suspected,
+            _ if consumer.group.is_empty() => ConsumerStatus::Up,
+            StreamActivity::Active | StreamActivity::SteppingDown => ConsumerStatus::SingleActive,
+            StreamActivity::Waiting | StreamActivity::Unregistered => ConsumerStatus::Waiting,
+        };
+        let StreamConsumer { tag, user, prefetch, .. } = consumer.clone();
+        ConsumerStats {
+            tag,
+            session,
+            ack_required: prefetch > 0,
+            prefetch,
+            status,
+            priority: 0,
+            user,
+            arguments: Default::default(),
+            exclusive: false,
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Calls to a stream's leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::SessionRef;
+use warren_proto::peer::{StreamReply, StreamSegment};
+use warren_proto::stream::OffsetSpec;
+use warren_queues::stream::Operation;
+
+use super::protocol::{QueueReply, QueueRequest};
+use super::router::QueueRouter;
+use crate::error::BrokerError;
+use crate::stream::{Reader, Streams};
+
+/// How long a new consumer waits for a leader before a replica's word counts.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl QueueRouter {
+    /// The stream data of this node.
+    pub fn streams(&self) -> &Arc<Streams> {
+        &self.streams
+    }
+
+    /// Has a stream's leader carry out an operation, retrying across elections.
+    pub async fn call_stream(
+        &self,
+        from: SessionRef,
+        target: &QueueTarget,
+        operation: Operation,
+    ) -> Result<StreamReply, BrokerError> {
+        match self.call_queue(from, target, QueueRequest::Stream(Box::new(operation))).await? {
+            QueueReply::Stream(reply) => Ok(*reply),
+            other => Err(BrokerError::Internal(format!("unexpected reply from stream: {other:?}"))),
+        }
+    }
+
+    /// What a stream holds. The leader is asked, because a follower may lack a message that was just confirmed.
+    pub async fn stream_extent(&self, target: &QueueTarget) -> Result<StreamSegment, BrokerError> {
+        let asked = self.call_stream(self.anonymous(), target, Operation::QueryStatus(false));
+        if let Ok(reply) = tokio::time::timeout(LEADER_TIMEOUT, asked).await {
+            return Ok(reply?.extent.unwrap_or_default());
+        }
+        let mut extents = Vec::new();
+        for member in &target.record().members {
+            extents.extend(self.streams.status(member.node, target.group).await.and_then(|status| status.extent));
+        }
+        extents.into_iter().max_by_key(|extent| extent.next_offset).ok_or_else(|| {
+            BrokerError::NotFound(format!(
+                "stream '{}' in vhost '{}' has no running replica",
+                target.name, target.vhost
+            ))
+        })
+    }
+
+    /// A reader of the stream.
+    pub async fn read_stream(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<Reader, BrokerError> {
+        let cursor = offset.resolve(&self.stream_extent(target).await?);
+        Ok(Reader::new(&self.streams, target.group, cursor))
+    }
+}

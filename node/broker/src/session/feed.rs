@@ -1,0 +1,217 @@
+//! The task that feeds one consumer from a stream.
+//!
+//! One batch of deliveries is on its way to the session at a time, and is kept until the session has taken it. A consumer
+//! that does not read therefore costs one read of the stream and three batches, whatever its credit.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::{mpsc, watch};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{Reference, SessionRef};
+use warren_proto::message::Record;
+
+use super::credit::CreditGrant;
+use crate::metadata::now_ms;
+use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, ToSession};
+use crate::queue_rpc::router::QueueRouter;
+use crate::stream::{ReadOptions, Reader};
+
+/// Messages examined before other tasks get a turn.
+const SCAN_BUDGET: usize = 1024;
+
+/// What the session wants. Deliveries are numbered from 0.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Demand {
+    /// Deliveries that it has taken.
+    pub taken: u64,
+    /// Deliveries that it allows in all.
+    pub limit: u64,
+    /// Counts the times that a batch may have been dropped.
+    pub losses: u64,
+    /// The client's latest grant and its number, if it grants credit.
+    pub grant: Option<(u64, CreditGrant)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Report {
+    Attached,
+    Unavailable,
+    /// The reply to the grant of this number.
+    State {
+        grant: u64,
+        available: u64,
+    },
+}
+
+/// The session's end. Dropping it ends the task.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub demand: watch::Sender<Demand>,
+    /// Each is announced by [`QueueEvent::ActivityChanged`].
+    pub reports: mpsc::Receiver<Report>,
+}
+
+impl Feed {
+    pub fn taken(&self, count: u64) {
+        self.demand.send_modify(|demand| demand.taken = count);
+    }
+
+    /// A settlement frees a place of the prefetch.
+    pub fn settled(&self) {
+        self.demand.send_if_modified(|demand| {
+            demand.limit += u64::from(demand.grant.is_none());
+            demand.grant.is_none()
+        });
+    }
+
+    pub fn resend(&self) {
+        self.demand.send_modify(|demand| demand.losses += 1);
+    }
+
+    pub fn grant(&self, grant: CreditGrant) {
+        self.demand.send_modify(|demand| {
+            let (number, last) = demand.grant.unwrap_or_default();
+            demand.limit = demand.taken + u64::from(grant.credit);
+            demand.grant = Some((number + 1, CreditGrant { echo: grant.echo || last.echo, ..grant }));
+        });
+    }
+}
+
+/// Containers, and the offset up to which the stream was examined for them.
+struct Batch {
+    messages: VecDeque<Bytes>,
+    next_offset: u64,
+}
+
+/// The task's end.
+pub(super) struct Feeder {
+    pub router: Arc<QueueRouter>,
+    pub target: Arc<QueueTarget>,
+    pub session: SessionRef,
+    pub tag: Bytes,
+    pub options: ReadOptions,
+    pub demand: watch::Receiver<Demand>,
+    pub reports: mpsc::Sender<Report>,
+}
+
+impl Feeder {
+    pub async fn attach_and_run(self) {
+        let Ok(reader) = self.router.read_stream(&self.target, self.options.offset).await else {
+            return self.report(Report::Unavailable).await;
+        };
+        self.report(Report::Attached).await;
+        self.run(reader).await;
+    }
+
+    pub async fn run(self, reader: Reader) {
+        let ((batches, scanned), start) = (mpsc::channel(1), reader.offset());
+        tokio::select! {
+            _ = self.scan(reader, batches) => {}
+            _ = self.serve(start, scanned) => {}
+        }
+    }
+
+    async fn scan(&self, mut reader: Reader, batches: mpsc::Sender<Batch>) -> Option<()> {
+        let start = reader.offset();
+        loop {
+            let chunks = reader.next().await?;
+            let (mut arena, mut messages, mut bytes, mut examined) = (BytesMut::new(), VecDeque::new(), 0, 0);
+            let now = now_ms();
+            for chunk in &chunks {
+                if !self.options.chunks.matches(chunk.bloom()) {
+                    continue;
+                }
+                for (offset, record) in chunk.messages() {
+                    if offset >= start
+                        && let Some(container) = self.select(offset, record, now, &mut arena)
+                    {
+                        bytes += container.len();
+                        messages.push_back(container);
+                    }
+                    examined += 1;
+                    if bytes >= DELIVERY_BYTES || examined == SCAN_BUDGET {
+                        batches
+                            .send(Batch { messages: std::mem::take(&mut messages), next_offset: offset + 1 })
+                            .await
+                            .ok()?;
+                        (bytes, examined) = (0, 0);
+                        tokio::task::yield_now().await;
+                    }
+                }
+            }
+            batches.send(Batch { messages, next_offset: reader.offset() }).await.ok()?;
+        }
+    }
+
+    fn select(&self, offset: u64, record: &[u8], now_ms: u64, arena: &mut BytesMut) -> Option<Bytes> {
+        let record = Record::parse(record);
+        let wanted =
+            self.options.filters.iter().all(|filter| filter.matches(&record.sections.unwrap_or_default(), now_ms));
+        wanted.then(|| record.container(&self.target.name, offset, arena))
+    }
+
+    async fn serve(&self, start: u64, mut scanned: mpsc::Receiver<Batch>) -> Option<()> {
+        let (mut demands, mut ready) = (self.demand.clone(), Batch { messages: VecDeque::new(), next_offset: start });
+        let (mut sent, mut in_flight, mut losses) = (0, Vec::new(), 0);
+        // The latest grant, and while it waits for a reply, where the stream ended when it came.
+        let (mut granted, mut end) = (0, None);
+        loop {
+            let demand = *demands.borrow_and_update();
+            let (number, grant) = demand.grant.unwrap_or_default();
+            if std::mem::replace(&mut granted, number) != number {
+                end = self.end_for(grant).await;
+                continue;
+            }
+            if demand.taken == sent {
+                let credit = if grant.drain && end.is_none() { 0 } else { demand.limit.saturating_sub(sent) };
+                in_flight = ready.messages.drain(..ready.messages.len().min(credit as usize)).collect();
+                sent += in_flight.len() as u64;
+                self.deliver(demand.taken, &in_flight);
+                let available = end.unwrap_or(0).saturating_sub(ready.next_offset) + ready.messages.len() as u64;
+                if in_flight.is_empty() && (!grant.drain || credit == 0 || available == 0) && end.take().is_some() {
+                    self.report(Report::State { grant: number, available }).await;
+                }
+            } else if demand.losses != losses {
+                self.deliver(sent - in_flight.len() as u64, &in_flight);
+            }
+            losses = demand.losses;
+            tokio::select! {
+                changed = demands.changed() => changed.ok()?,
+                batch = scanned.recv(), if ready.messages.is_empty() => ready = batch?,
+            }
+        }
+    }
+
+    async fn end_for(&self, grant: CreditGrant) -> Option<u64> {
+        if !grant.drain && !grant.echo {
+            return None;
+        }
+        Some(self.router.stream_extent(&self.target).await.unwrap_or_default().next_offset)
+    }
+
+    fn deliver(&self, first: u64, containers: &[Bytes]) {
+        let delivery = |(msg_id, container)| Delivery {
+            msg_id,
+            acquired_count: 0,
+            delivery_count: 0,
+            body: Body::Here(container),
+        };
+        if !containers.is_empty() {
+            let messages = (first..).zip(containers.iter().cloned()).map(delivery).collect();
+            self.say(QueueEvent::Deliver { tag: self.tag.clone(), key: Reference::default(), messages, again: false });
+        }
+    }
+
+    async fn report(&self, report: Report) {
+        if self.reports.send(report).await.is_ok() {
+            self.say(QueueEvent::ActivityChanged { tag: self.tag.clone() });
+        }
+    }
+
+    fn say(&self, event: QueueEvent) {
+        let (session, group) = (self.session, self.target.group);
+        self.router.sessions().dispatch(ToSession { session, group, leader: session.node, event });
+    }
+}

@@ -1,0 +1,103 @@
+//! Consumers of streams. Their position and credit stay on this node; the leader only lists them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, watch};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+use warren_proto::peer::StreamTracked;
+use warren_queues::stream::Operation;
+
+use super::feed::{Demand, Feed, Feeder, Report};
+use super::{ConsumerSpec, CreditEvent, Output, Session};
+use crate::error::{BrokerError, not_for_streams};
+use crate::queue_rpc::protocol::QueueRequest;
+use crate::stream::ReadOptions;
+
+impl Session {
+    pub(super) async fn consume_stream(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+    ) -> Result<(), BrokerError> {
+        if spec.no_ack {
+            return Err(not_for_streams("automatic acknowledgement", &target.vhost, &target.name));
+        }
+        if spec.prefetch == 0 {
+            return Err(BrokerError::PreconditionFailed(format!(
+                "consumer prefetch count is not set for stream queue '{}' in vhost '{}'",
+                target.name, target.vhost
+            )));
+        }
+        let options = ReadOptions::from_arguments(&spec.arguments)?;
+        let reader = self.broker.read_stream(target, options.offset).await?;
+        let demand = Demand { limit: spec.prefetch.into(), ..Demand::default() };
+        tokio::spawn(self.add_feed(target, spec, options, demand).run(reader));
+        self.flush();
+        Ok(())
+    }
+
+    /// [`consume_with_credit`](Self::consume_with_credit) for a stream.
+    pub fn consume_stream_with_credit(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec, options: ReadOptions) {
+        let demand = Demand { grant: Some(Default::default()), ..Demand::default() };
+        tokio::spawn(self.add_feed(target, ConsumerSpec { no_ack: false, ..spec }, options, demand).attach_and_run());
+    }
+
+    fn add_feed(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+        options: ReadOptions,
+        demand: Demand,
+    ) -> Feeder {
+        let (number, attach) = self.add_consumer(target, spec, None);
+        self.command(target.group, attach);
+        let ((demands, demand), (reports, reported)) = (watch::channel(demand), mpsc::channel(1));
+        let consumer = &mut self.consumers[number as usize];
+        consumer.feed = Some(Feed { demand: demands, reports: reported });
+        let (router, target, tag) = (Arc::clone(&self.broker), Arc::clone(target), consumer.handle.tag.clone());
+        Feeder { router, target, session: self.me, tag, options, demand, reports }
+    }
+
+    pub(super) fn feed_reported(&mut self, group: GroupId, tag: &Bytes, out: &mut Vec<Output>) {
+        let Some(number) = self.subscription(group, tag) else { return };
+        let consumer = &mut self.consumers[number as usize];
+        let (Some(feed), tag) = (&mut consumer.feed, consumer.tag.clone()) else { return };
+        match feed.reports.try_recv() {
+            Ok(Report::Attached) => out.push(Output::Credit { tag, event: CreditEvent::Attached }),
+            Ok(Report::State { grant: answered, available }) => feed.demand.send_modify(|demand| {
+                if let Some((_, grant)) = demand.grant.as_mut().filter(|(latest, _)| *latest == answered) {
+                    grant.echo = false;
+                    out.push(Output::Credit {
+                        tag,
+                        event: CreditEvent::State { available, drained: grant.drain, active: None },
+                    });
+                }
+            }),
+            Ok(Report::Unavailable) => {
+                self.remove_consumer(&tag);
+                out.push(Output::Cancelled { tag });
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Has the feeds of a stream send their last batch again. Returns whether there are any.
+    pub(super) fn resend_feeds(&self, group: GroupId) -> bool {
+        let feeds = self.consumers.iter().filter(|(_, c)| c.group == group).filter_map(|(_, c)| c.feed.as_ref());
+        feeds.inspect(|feed| feed.resend()).count() > 0
+    }
+
+    /// Stores a consumer's offset in a stream. The next flush sends it, and it is resent until it is applied.
+    pub fn store_offset(&mut self, target: &Arc<QueueTarget>, reference: String, offset: u64) {
+        Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
+        let operation = Operation::StoreOffset(StreamTracked { reference, value: offset, updated_ms: 0 });
+        self.command(target.group, QueueRequest::Stream(Box::new(operation)));
+    }
+
+    /// Commands that their queues have not applied yet.
+    pub fn pending_commands(&self) -> usize {
+        self.clients.values().map(|client| client.commands_up_to(u64::MAX).count()).sum()
+    }
+}

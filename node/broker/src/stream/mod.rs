@@ -1,0 +1,18 @@
+//! The data of streams: this node's replicas, and reading from any node.
+//!
+//! Writes go through a stream's Raft group (`queue::stream`). Reads do not: a [`Reader`] takes committed chunks from the
+//! local replica, or from another where there is none or it has a hole.
+
+mod clients;
+mod options;
+mod peers;
+mod reader;
+mod repair;
+mod replica;
+
+pub use clients::{ClientInfo, ClientRole, Clients, Endpoint, ListedClient};
+pub use options::ReadOptions;
+pub use reader::Reader;
+pub(crate) use replica::Replica;
+pub use replica::Streams;
+pub use warren_queues::stream::Operation;

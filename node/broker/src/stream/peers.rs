@@ -1,0 +1,106 @@
+//! The calls by which nodes read each other's replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::peer::{StreamChunks, StreamCursor, StreamRead, StreamReplicaStatus};
+use warren_raft::transport::{CallTarget, Replies};
+use warren_stream_store::Chunks;
+
+use super::{ClientInfo, Endpoint, Streams};
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+const READ: &str = "streams/read";
+const STATUS: &str = "streams/status";
+const ENDPOINTS: &str = "streams/endpoints";
+const CLIENTS: &str = "streams/clients";
+
+/// How long a read waits at the end of a stream.
+const LONG_POLL: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Streams {
+    pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(READ, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
+            reply(streams.serve_read(payload).await, &replies).await;
+        });
+        calls.register(STATUS, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
+            reply(u64::decode(payload).ok().and_then(|group| streams.local_status(GroupId(group))), &replies).await;
+        });
+        calls.register(ENDPOINTS, Callers::Nodes, Arc::downgrade(self), |streams, _, replies| async move {
+            reply_json(&streams.clients.endpoints(), &replies).await;
+        });
+        calls.register(CLIENTS, Callers::Nodes, Arc::downgrade(self), |streams, _, replies| async move {
+            reply_json(&streams.clients.list(), &replies).await;
+        });
+    }
+
+    async fn serve_read(self: &Arc<Self>, payload: Bytes) -> Option<StreamChunks> {
+        let StreamRead { group, cursor, wait } = StreamRead::decode(payload).ok()?;
+        let (replica, cursor) = (self.replica(GroupId(group))?, cursor?);
+        if wait {
+            let _ = tokio::time::timeout(LONG_POLL, replica.reaches(cursor.offset)).await;
+        }
+        Some(self.read(&replica, cursor).await?.encode())
+    }
+
+    async fn call(&self, node: NodeId, method: &str, payload: Vec<u8>, timeout: Duration) -> Option<Bytes> {
+        if !self.transport.is_up(node) {
+            return None;
+        }
+        self.transport.call(CallTarget::Node(node), method, payload, timeout).await.ok()?.one().await.ok()
+    }
+
+    /// Reads from the first other replica that has chunks at the cursor, beginning with the last known leader.
+    pub(super) async fn fetch(&self, group: GroupId, cursor: StreamCursor, wait: bool) -> Option<Chunks> {
+        let queue = self.metadata.queue_of_group(group)?;
+        let mut nodes: Vec<_> =
+            queue.members.iter().map(|m| m.node).filter(|node| *node != self.transport.me()).collect();
+        nodes.sort_by_key(|node| Some(*node) != queue.leader);
+        for node in nodes {
+            let request = StreamRead { group: group.0, cursor: Some(cursor), wait };
+            let reply = self.call(node, READ, request.encode_to_vec(), READ_TIMEOUT).await;
+            match reply.and_then(|reply| Chunks::decode(StreamChunks::decode(reply).ok()?)) {
+                Some(read) if !read.chunks.is_empty() => return Some(read),
+                _ => {}
+            }
+        }
+        None
+    }
+
+    /// The status of a node's replica; `None` if it has none or does not reply.
+    pub async fn status(&self, node: NodeId, group: GroupId) -> Option<StreamReplicaStatus> {
+        if node == self.transport.me() {
+            return self.local_status(group);
+        }
+        StreamReplicaStatus::decode(self.call(node, STATUS, group.0.encode_to_vec(), QUERY_TIMEOUT).await?).ok()
+    }
+
+    /// Where a node takes clients of the stream protocol.
+    pub async fn endpoint(&self, node: NodeId, tls: bool) -> Option<Endpoint> {
+        let endpoints = match node == self.transport.me() {
+            true => self.clients.endpoints(),
+            false => serde_json::from_slice(&self.call(node, ENDPOINTS, Vec::new(), QUERY_TIMEOUT).await?).ok()?,
+        };
+        endpoints.into_iter().find(|endpoint| endpoint.tls == tls)
+    }
+
+    /// A node's publishers and subscriptions; `None` if it does not reply.
+    pub async fn clients_of(&self, node: NodeId) -> Option<Vec<ClientInfo>> {
+        if node == self.transport.me() {
+            return Some(self.clients.list());
+        }
+        serde_json::from_slice(&self.call(node, CLIENTS, Vec::new(), QUERY_TIMEOUT).await?).ok()
+    }
+}
+
+async fn reply(message: Option<impl prost::Message>, replies: &Replies) {
+    match message {
+        Some(message) => drop(replies.send(message.encode_to_vec()).await),
+        None => replies.fail("unavailable", "no readable replica on this node").await,
+    }
+}

@@ -1,0 +1,65 @@
+//! Fills a replica's holes from the other replicas, in constant memory.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::time::Duration;
+
+use warren_stream_store::Repair;
+
+use super::{Replica, Streams};
+
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+
+impl Streams {
+    /// Starts repairing the replica's marked segments, unless that is under way.
+    pub(crate) fn repair(self: &Arc<Self>, replica: &Arc<Replica>) {
+        if replica.store.marked().is_empty() || replica.repairing.swap(true, SeqCst) {
+            return;
+        }
+        let (streams, replica) = (Arc::clone(self), Arc::clone(replica));
+        self.runtime.spawn(async move {
+            streams.repair_all(&replica).await;
+            replica.repairing.store(false, SeqCst);
+            streams.repair(&replica);
+        });
+    }
+
+    async fn repair_all(&self, replica: &Arc<Replica>) {
+        let (group, mut backoff) = (replica.group, MIN_BACKOFF);
+        tracing::info!(%group, bytes = replica.store.status().missing_bytes, "stream replica is catching up");
+        loop {
+            // Newest first: retention may delete the oldest meanwhile.
+            for segment in replica.store.marked().into_iter().rev() {
+                if let Err(error) = self.repair_segment(replica, segment).await
+                    && backoff == MAX_BACKOFF
+                {
+                    let stream = self.metadata.queue_of_group(group).map(|queue| queue.name.to_string());
+                    tracing::error!(stream, %group, segment, %error, "failed to repair stream segment, will retry");
+                }
+            }
+            if replica.store.marked().is_empty() {
+                return tracing::info!(%group, "stream replica caught up");
+            }
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    async fn repair_segment(&self, replica: &Arc<Replica>, segment: u64) -> io::Result<()> {
+        loop {
+            let _permit = self.repairs.acquire().await;
+            let cursor = match replica.run(move |store| store.verify(segment)).await? {
+                Repair::Done => return Ok(()),
+                Repair::Progressed => continue,
+                Repair::Missing(cursor) => cursor,
+            };
+            let chunks = self.fetch(replica.group, cursor, false).await.map(|read| read.chunks).unwrap_or_default();
+            self.copied_bytes.fetch_add(chunks.iter().map(|chunk| chunk.stored().len() as u64).sum(), Relaxed);
+            if !replica.run(move |store| store.fill(segment, chunks)).await? {
+                return Err(io::Error::other(format!("no reachable replica has offset {}", cursor.offset)));
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The replicas on this node.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::SystemTime;
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use warren_proto::ids::GroupId;
+use warren_proto::peer::{StreamCursor, StreamReplicaStatus};
+use warren_raft::transport::Transport;
+use warren_stream_store::{Chunks, Store};
+
+use super::Clients;
+use crate::metadata::Metadata;
+
+/// Disk reads of about 1 MiB at once; each takes a thread.
+const MAX_READS: usize = 32;
+/// Steps of repair at once, each with one read in memory.
+const MAX_REPAIRS: usize = 4;
+/// Readers that wait at other nodes, which take a limited number of calls. Further ones poll.
+const MAX_LONG_POLLS: usize = 64;
+/// The end of a replica that has stopped: no reader waits for it.
+const STOPPED: u64 = u64::MAX;
+
+/// One replica, shared by its Raft member, its readers and its repair.
+pub(crate) struct Replica {
+    pub group: GroupId,
+    pub store: Store,
+    /// The offset after the last readable message.
+    pub end: watch::Sender<u64>,
+    pub(super) repairing: AtomicBool,
+}
+
+impl Replica {
+    /// Waits until the offset is readable. False if the replica stopped.
+    pub(super) async fn reaches(&self, offset: u64) -> bool {
+        self.end.subscribe().wait_for(|end| *end > offset).await.is_ok_and(|end| *end != STOPPED)
+    }
+
+    /// Runs a blocking call of the store.
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let replica = Arc::clone(self);
+        tokio::task::spawn_blocking(move || call(&replica.store)).await?
+    }
+}
+
+/// The stream data of a node.
+pub struct Streams {
+    directory: PathBuf,
+    replicas: Mutex<FxHashMap<GroupId, Arc<Replica>>>,
+    reads: Semaphore,
+    pub(super) repairs: Semaphore,
+    pub(super) long_polls: Semaphore,
+    pub(super) readers: Mutex<FxHashMap<GroupId, u64>>,
+    pub(super) copied_bytes: AtomicU64,
+    pub(super) transport: Transport,
+    pub(super) runtime: Handle,
+    pub(crate) metadata: Metadata,
+    /// Ends the process.
+    pub(crate) write_failed: fn(io::Error) -> !,
+    /// The clients of the stream protocol.
+    pub clients: Clients,
+}
+
+impl Streams {
+    pub(crate) fn new(
+        directory: PathBuf,
+        metadata: Metadata,
+        transport: Transport,
+        write_failed: fn(io::Error) -> !,
+    ) -> Self {
+        Streams {
+            directory,
+            replicas: Mutex::default(),
+            reads: Semaphore::new(MAX_READS),
+            repairs: Semaphore::new(MAX_REPAIRS),
+            long_polls: Semaphore::new(MAX_LONG_POLLS),
+            readers: Mutex::default(),
+            copied_bytes: AtomicU64::new(0),
+            transport,
+            runtime: Handle::current(),
+            metadata,
+            write_failed,
+            clients: Clients::default(),
+        }
+    }
+
+    fn directory_of(&self, group: GroupId) -> PathBuf {
+        self.directory.join(group.to_string())
+    }
+
+    /// Registers an empty replica.
+    pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
+        let store = Store::new(self.directory_of(group));
+        let replica = Arc::new(Replica { group, store, end: watch::Sender::new(0), repairing: AtomicBool::new(false) });
+        self.replicas.lock().insert(group, Arc::clone(&replica));
+        replica
+    }
+
+    /// Stops a replica and keeps its files. Its readers go on elsewhere.
+    pub(crate) fn close(&self, replica: &Replica) {
+        self.replicas.lock().remove(&replica.group);
+        replica.store.close();
+        replica.end.send_replace(STOPPED);
+    }
+
+    pub(super) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.replicas.lock().get(&group).cloned()
+    }
+
+    /// Applies retention.
+    pub(crate) fn trim(&self, replica: &Arc<Replica>, offset: u64) {
+        replica.store.trim(offset);
+        let replica = Arc::clone(replica);
+        self.runtime.spawn_blocking(move || {
+            if let Err(error) = replica.store.delete_below(offset) {
+                tracing::warn!(group = %replica.group, %error, "failed to delete stream segments");
+            }
+        });
+    }
+
+    /// Deletes a group's files, if it has any.
+    pub(crate) async fn delete(&self, group: GroupId) -> io::Result<()> {
+        if let Some(replica) = self.replica(group) {
+            self.close(&replica);
+        }
+        let directory = self.directory_of(group);
+        if directory.exists() { tokio::fs::remove_dir_all(directory).await } else { Ok(()) }
+    }
+
+    /// Moves a stopped group's files, if it has any, into `quarantine`.
+    pub(crate) fn set_aside(&self, group: GroupId, quarantine: &Path) -> io::Result<()> {
+        let directory = self.directory_of(group);
+        if !directory.exists() {
+            return Ok(());
+        }
+        for file in fs::read_dir(&directory)? {
+            let file = file?;
+            // The quarantine expires files by this time.
+            fs::File::open(file.path())?.set_modified(SystemTime::now())?;
+            fs::rename(file.path(), quarantine.join(format!("stream-{group}-{}", file.file_name().display())))?;
+        }
+        fs::remove_dir(directory)
+    }
+
+    /// Reads a local replica. A failure starts its repair.
+    pub(super) async fn read(self: &Arc<Self>, replica: &Arc<Replica>, cursor: StreamCursor) -> Option<Chunks> {
+        let _permit = self.reads.acquire().await;
+        replica.run(move |store| store.read(&cursor)).await.inspect_err(|_| self.repair(replica)).ok()
+    }
+
+    /// The status of this node's replica.
+    pub fn local_status(&self, group: GroupId) -> Option<StreamReplicaStatus> {
+        let readers = self.readers.lock().get(&group).copied().unwrap_or(0);
+        Some(StreamReplicaStatus { readers, ..self.replica(group)?.store.status() })
+    }
+
+    /// The streams with a replica on this node.
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.replicas.lock().keys().copied().collect()
+    }
+
+    /// Bytes copied from other replicas since the start, to catch up or to repair.
+    pub fn copied_bytes(&self) -> u64 {
+        self.copied_bytes.load(Ordering::Relaxed)
+    }
+}
