@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use warren_broker::ConsumerSpec;
+use warren_metastore::records::QueueKind;
 use warren_proto::amqp10::{
     Attach, Decode, DeliveryCount, Encoded, Map, ReceiverSettleMode, Released, Role, SenderSettleMode, Source, Symbol,
     Target, Value, address, condition, descriptor, write_descriptor, write_list,
@@ -12,7 +13,7 @@ use warren_proto::table::FieldTable;
 
 use super::incoming::Incoming;
 use super::outgoing::{Grant, Outgoing, consumer_tag};
-use super::{Completion, Io, Link, LinkId, Session};
+use super::{Completion, Io, Link, LinkId, Session, filters};
 use crate::fault::Fault;
 use crate::terminus::{self, Destination, Node, Origin, TEMPORARY_QUEUE, TemporaryQueue, Terminus, VOLATILE_QUEUE};
 
@@ -120,7 +121,13 @@ impl Session {
         let target =
             dynamic.as_ref().map_or_else(|| Target::decode(attach.target).unwrap_or_default(), Dynamic::target);
         let target = Encoded::new(target);
+        let offered = if let Destination::Queue(queue) = &destination {
+            filters::capabilities(queue)
+        } else {
+            Encoded::default()
+        };
         let reply = Attach {
+            offered_capabilities: offered.value(),
             rcv_settle_mode: ReceiverSettleMode::First,
             max_message_size: Some(self.cx.settings.max_message_size as u64),
             properties: if matches!(destination, Destination::Management) { attach.properties } else { Map::default() },
@@ -145,8 +152,16 @@ impl Session {
     ) -> Result<Link, Fault> {
         let manages = matches!(origin, Origin::Management);
         let settled = manages || attach.snd_settle_mode == SenderSettleMode::Settled;
-        let source = actual_source(&Source::decode(attach.source)?, &origin);
+        let requested = Source::decode(attach.source)?;
+        let stream = match &origin {
+            Origin::Queue(queue) if queue.kind == QueueKind::Stream => Some(&**queue),
+            _ => None,
+        };
+        let offered = stream.map(filters::capabilities).unwrap_or_default();
+        let (options, accepted) = stream.map(|_| filters::accept(requested.filter, &self.cx.broker)).unzip();
+        let source = actual_source(&requested, &origin, accepted.as_ref());
         let reply = Attach {
+            offered_capabilities: offered.value(),
             snd_settle_mode: if settled { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled },
             max_message_size: attach.max_message_size,
             properties: if manages { attach.properties } else { Map::default() },
@@ -155,7 +170,10 @@ impl Session {
         let mut link = Outgoing::new(attach, settled, origin, temporary);
         if let Origin::Queue(queue) = &link.origin {
             let spec = consumer_spec(attach, settled, &self.cx.caller.user.name)?;
-            self.queues.consume_with_credit(queue, spec, self.cx.settings.tuning.max_queue_credit);
+            match options {
+                Some(options) => self.queues.consume_stream_with_credit(queue, spec, options),
+                None => self.queues.consume_with_credit(queue, spec, self.cx.settings.tuning.max_queue_credit),
+            }
             link.unsent_attach = Some(Encoded::new(reply));
         } else {
             io.send(self.channel, &reply);
@@ -201,8 +219,8 @@ fn consumer_spec(attach: &Attach<'_>, settled: bool, user: &str) -> Result<Consu
     })
 }
 
-/// The source as it is in force. No queue type applies filters, so none is echoed.
-fn actual_source(requested: &Source<'_>, origin: &Origin) -> Encoded {
+/// The source as it is in force. Only a stream has `filters`.
+fn actual_source(requested: &Source<'_>, origin: &Origin, filters: Option<&Encoded>) -> Encoded {
     let dynamic = match origin {
         Origin::Queue(queue) if requested.dynamic => Some(Dynamic::new(&queue.name, TEMPORARY_QUEUE)),
         Origin::Replies(endpoint) => Some(Dynamic::new(&endpoint.address.encode(), VOLATILE_QUEUE)),
@@ -210,8 +228,8 @@ fn actual_source(requested: &Source<'_>, origin: &Origin) -> Encoded {
     };
     let (released, all) = (Encoded::new(Released {}), Encoded::symbols(OUTCOMES));
     Encoded::new(Source {
-        distribution_mode: Some(Symbol("move")),
-        filter: Map::default(),
+        distribution_mode: Some(Symbol(if filters.is_some() { "copy" } else { "move" })),
+        filter: filters.map(Encoded::as_map).unwrap_or_default(),
         default_outcome: released.value(),
         outcomes: requested.outcomes.multiple().next().map_or(all.value(), |_| requested.outcomes),
         ..dynamic.as_ref().map_or(*requested, Dynamic::source)

@@ -7,6 +7,7 @@ mod confirms;
 mod deliver;
 mod detach;
 mod events;
+mod filters;
 mod incoming;
 mod label;
 mod outgoing;

@@ -1,0 +1,92 @@
+//! The filter set of a link from a stream. Only filters that are in force are echoed (section 3.5.3).
+
+use warren_broker::Broker;
+use warren_broker::feature_flags::Feature;
+use warren_broker::metadata::now_ms;
+use warren_broker::stream::ReadOptions;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp10::filter::{Filter, FilterError};
+use warren_proto::amqp10::{Encoded, Map, Value};
+use warren_proto::stream::OffsetSpec;
+
+const PROPERTIES: &str = "amqp:properties-filter";
+const APPLICATION_PROPERTIES: &str = "amqp:application-properties-filter";
+const SQL: &str = "amqp:sql-filter";
+const UNSUPPORTED: FilterError = FilterError("unknown filter, or an invalid value");
+
+/// What a link to or from this queue offers.
+pub fn capabilities(queue: &QueueTarget) -> Encoded {
+    match queue.kind == QueueKind::Stream {
+        true => Encoded::symbols(["AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0"]),
+        false => Encoded::default(),
+    }
+}
+
+/// The options that a filter set asks for, and the entries that were accepted.
+pub fn accept(requested: Map<'_>, broker: &Broker) -> (ReadOptions, Encoded) {
+    let (mut options, mut kinds, mut dropped) = (ReadOptions::default(), Vec::new(), None);
+    let accepted = Encoded::map(|map| {
+        for (key, filter) in requested.iter() {
+            let added = unpack(key, filter, broker).ok_or(UNSUPPORTED).and_then(|(kind, value)| {
+                if kinds.iter().any(|earlier| conflict(earlier, kind)) {
+                    return Err(FilterError("conflicts with an earlier filter"));
+                }
+                add(kind, value, &mut options).map(|()| kinds.push(kind))
+            });
+            match added {
+                Ok(()) => map.entry(key, filter),
+                Err(error) => dropped = Some((key, error)),
+            }
+        }
+    });
+    if let Some((key, error)) = dropped {
+        tracing::warn!(filter = key.as_str(), %error, "stream filter ignored");
+    }
+    (options, accepted)
+}
+
+fn conflict(a: &&str, b: &str) -> bool {
+    *a == b
+        || matches!((*a, b), (SQL, PROPERTIES | APPLICATION_PROPERTIES) | (PROPERTIES | APPLICATION_PROPERTIES, SQL))
+}
+
+/// A filter's kind and value. Old clients leave out the descriptor and put the kind in the key.
+fn unpack<'a>(key: Value<'a>, filter: Value<'a>, broker: &Broker) -> Option<(&'a str, Value<'a>)> {
+    let Value::Described(mut bytes) = filter else {
+        let kind = key.as_str().filter(|kind| kind.starts_with("rabbitmq:"))?;
+        return broker.feature_flags().permits(Feature::AmqpFilterSetBug).ok().map(|()| (kind, filter));
+    };
+    let kind = match Value::read(&mut bytes).ok()? {
+        Value::Ulong(0x120) => SQL,
+        Value::Ulong(0x173) => PROPERTIES,
+        Value::Ulong(0x174) => APPLICATION_PROPERTIES,
+        name => name.as_str()?,
+    };
+    Some((kind, Value::read(&mut bytes).ok()?))
+}
+
+fn add(kind: &str, value: Value<'_>, options: &mut ReadOptions) -> Result<(), FilterError> {
+    let text = value.as_str().ok_or(UNSUPPORTED);
+    match (kind, value) {
+        ("rabbitmq:stream-offset-spec", _) => options.offset = offset(value).ok_or(UNSUPPORTED)?,
+        ("rabbitmq:stream-filter", Value::List(values)) => {
+            options.chunks.values = values.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+        }
+        ("rabbitmq:stream-filter", _) => options.chunks.values = vec![text?.to_owned()],
+        ("rabbitmq:stream-match-unfiltered", Value::Bool(on)) => options.chunks.match_unfiltered = on,
+        (PROPERTIES, Value::Map(map)) => options.filters.push(Filter::properties(map)?),
+        (APPLICATION_PROPERTIES, Value::Map(map)) => options.filters.push(Filter::application_properties(map)?),
+        (SQL, _) => options.filters.push(Filter::sql(text?)?),
+        _ => return Err(UNSUPPORTED),
+    }
+    Ok(())
+}
+
+fn offset(value: Value<'_>) -> Option<OffsetSpec> {
+    match value {
+        Value::Timestamp(ms) => Some(OffsetSpec::Timestamp(ms.max(0) as u64)),
+        Value::String(_) | Value::Symbol(_) => OffsetSpec::parse(value.as_str()?, now_ms()),
+        _ => value.as_int()?.try_into().ok().map(OffsetSpec::Offset),
+    }
+}
