@@ -65,6 +65,7 @@ impl ClientListeners {
             handshake_timeout: settings.tls.handshake_timeout,
             ..ListenerOptions::default()
         };
+        let streams = stream_services(settings, &amqp091, &broker, &plain);
         let amqp10 =
             warren_amqp10::handler(Arc::clone(&broker), crate::config::amqp10::frontend_settings(settings, &amqp091));
         let amqp = AmqpDispatch {
@@ -89,6 +90,7 @@ impl ClientListeners {
                 handler: amqp,
             });
         }
+        services.extend(streams);
         ClientListeners {
             services,
             optional: Vec::new(),
@@ -184,6 +186,28 @@ impl ClientListeners {
 
 fn is_enabled(protocol: &str, plugins: Plugins) -> bool {
     Plugin::of_listener(protocol).is_none_or(|plugin| plugins.is_enabled(plugin))
+}
+
+fn stream_services(
+    settings: &Settings,
+    shared: &warren_amqp091::Settings,
+    broker: &Arc<Broker>,
+    plain: &ListenerOptions,
+) -> [Service; 2] {
+    let handler =
+        warren_stream::handler(Arc::clone(broker), crate::config::stream::frontend_settings(settings, shared));
+    broker.router().streams().clients.advertise(settings.stream.endpoints(broker.name()), broker.plugin_changes());
+    [
+        (&settings.stream.tcp, "stream", "the stream protocol", None),
+        (&settings.stream.ssl, "stream/ssl", "the stream protocol over TLS", settings.tls.clients.clone()),
+    ]
+    .map(|(listeners, protocol, purpose, tls)| Service {
+        addresses: listeners.addresses.clone(),
+        protocol,
+        purpose,
+        options: ListenerOptions { tls, ..plain.clone() },
+        handler: handler.clone(),
+    })
 }
 
 fn bytes(limit: Option<u64>) -> Option<usize> {

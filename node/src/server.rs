@@ -530,6 +530,7 @@ impl Server {
             default_queue_type: match settings.queues.default_type {
                 QueueType::Classic => QueueKind::Classic,
                 QueueType::Quorum => QueueKind::Quorum,
+                QueueType::Stream => QueueKind::Stream,
             },
             loads_definitions: !settings.definitions.paths.is_empty(),
             target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),

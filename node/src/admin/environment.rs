@@ -50,7 +50,11 @@ pub fn environment(state: &NodeState) -> Outcome {
         "metadata_store.default_timeout": millis(settings.metadata.timeout),
         "metadata_store.khepri.snapshot_interval": settings.metadata.snapshot_interval,
         "metadata_store.leader_wait_timeout": millis(settings.metadata.leader_wait_timeout),
-        "default_queue_type": if settings.queues.default_type == QueueType::Quorum { "quorum" } else { "classic" },
+        "default_queue_type": match settings.queues.default_type {
+            QueueType::Classic => "classic",
+            QueueType::Quorum => "quorum",
+            QueueType::Stream => "stream",
+        },
         "queue_leader_locator": match settings.queues.leader_locator {
             LeaderLocator::ClientLocal => "client-local",
             LeaderLocator::Balanced => "balanced",

@@ -25,6 +25,10 @@ pub struct Draft {
     pub listeners: ListenerList,
     /// `listeners.ssl`.
     pub ssl_listeners: ListenerList,
+    /// `stream.listeners.tcp`.
+    pub stream_listeners: ListenerList,
+    /// `stream.listeners.ssl`.
+    pub stream_ssl_listeners: ListenerList,
     /// TLS options.
     pub tls: TlsDraft,
     /// `management.*`.
@@ -142,6 +146,33 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("link_max_per_session", |d, _, v| {
         set(&mut d.settings.amqp10.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
+    }),
+    ("stream.listeners.tcp", |d, key, v| d.stream_listeners.set(key, v)),
+    ("stream.listeners.tcp.*", |d, key, v| d.stream_listeners.set(key, v)),
+    ("stream.advertised_host", |d, _, v| name(d.settings.stream.tcp.advertised_host.insert(String::new()), v)),
+    ("stream.advertised_port", |d, _, v| set(&mut d.settings.stream.tcp.advertised_port, value::port(v).map(Some))),
+    ("stream.listeners.ssl", |d, key, v| d.stream_ssl_listeners.set(key, v)),
+    ("stream.listeners.ssl.*", |d, key, v| d.stream_ssl_listeners.set(key, v)),
+    ("stream.advertised_tls_host", |d, _, v| name(d.settings.stream.ssl.advertised_host.insert(String::new()), v)),
+    ("stream.advertised_tls_port", |d, _, v| set(&mut d.settings.stream.ssl.advertised_port, value::port(v).map(Some))),
+    ("stream.frame_max", |d, _, v| {
+        set(&mut d.settings.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
+    }),
+    ("stream.heartbeat", |d, _, v| {
+        set(&mut d.settings.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))
+    }),
+    ("stream.initial_credits", |d, _, v| {
+        set(&mut d.settings.stream.tuning.initial_credits, value::integer(v, 1..=u32::MAX.into()))
+    }),
+    ("stream.credits_required_for_unblocking", |d, _, v| {
+        set(&mut d.settings.stream.tuning.credits_required_for_unblocking, value::integer(v, 0..=u32::MAX.into()))
+    }),
+    ("stream.max_connections", |d, _, v| set(&mut d.settings.stream.tuning.max_connections, value::limit(v))),
+    ("stream.max_super_stream_partitions", |d, _, v| {
+        set(&mut d.settings.stream.tuning.max_super_stream_partitions, value::limit(v))
+    }),
+    ("stream.max_uncompressed_sub_entry_batch_size", |d, _, v| {
+        set(&mut d.settings.stream.tuning.max_uncompressed_sub_entry_batch_size, value::bytes(v))
     }),
     ("amqp10.max_link_credit", |d, _, v| {
         set(&mut d.settings.amqp10.max_link_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
@@ -384,6 +415,8 @@ pub const KEYS: &[(&str, Apply)] = &[
             ("rabbit_classic_queue", QueueType::Classic),
             ("quorum", QueueType::Quorum),
             ("rabbit_quorum_queue", QueueType::Quorum),
+            ("stream", QueueType::Stream),
+            ("rabbit_stream_queue", QueueType::Stream),
         ];
         set(&mut d.settings.queues.default_type, value::word(v, &choices))
     }),

@@ -22,6 +22,7 @@ pub mod plugins;
 pub mod problem;
 mod protective;
 pub mod settings;
+pub mod stream;
 mod syntax;
 pub mod tls;
 mod unread_files;
@@ -213,6 +214,10 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
     let mut settings = draft.settings;
     draft.management.finish(&mut settings.management, problems, warnings);
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
+    let stream_listeners = draft.stream_listeners.finish("stream.listeners.tcp", warnings);
+    settings.stream.tcp.addresses = stream_listeners.unwrap_or_else(|| vec![stream::DEFAULT_LISTENER]);
+    settings.stream.ssl.addresses =
+        draft.stream_ssl_listeners.finish("stream.listeners.ssl", warnings).unwrap_or_default();
     settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
     if draft.discovery == discovery::Backend::Dns {
         match draft.dns_hostname {

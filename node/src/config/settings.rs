@@ -28,6 +28,8 @@ pub struct Settings {
     pub amqp091: Amqp091,
     /// What only AMQP 1.0 has.
     pub amqp10: warren_amqp10::Tuning,
+    /// The stream protocol.
+    pub stream: super::stream::StreamSettings,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -285,6 +287,8 @@ pub enum QueueType {
     Classic,
     /// Replicated by Raft.
     Quorum,
+    /// A replicated log.
+    Stream,
 }
 
 /// Queues.
@@ -451,6 +455,7 @@ impl Default for Settings {
                 recbuf: None,
             },
             amqp10: warren_amqp10::Tuning::default(),
+            stream: Default::default(),
             amqp091: Amqp091 {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),

@@ -1,0 +1,293 @@
+//! The loop of an open connection.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use warren_broker::access::{Permission, Revoked, Watch};
+use warren_broker::session::registry::Sessions;
+use warren_broker::stats::{Protocol, Recorder};
+use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent};
+use warren_net::{Handler, Socket};
+use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
+
+use crate::context::Context;
+use crate::handshake::{Handshake, out_of_order, reauthenticate};
+use crate::publish::Publishers;
+use crate::subscribe::Subscriptions;
+use crate::subscription::Notice;
+use crate::transport::{End, Transport};
+use crate::{Settings, calls};
+
+/// Unwritten bytes above which no chunk is taken from subscriptions.
+const DELIVERY_BACKLOG: usize = 1 << 20;
+/// Unwritten bytes above which no request is handled.
+const RESPONSE_BACKLOG: usize = 4 << 20;
+const MAX_CALLS: usize = 32;
+/// Stored offsets that may wait for their streams.
+const MAX_PENDING_OFFSETS: usize = 1024;
+/// Chunks on their way from subscriptions.
+const NOTICES: usize = 8;
+const BUSY_TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_millis(500);
+
+/// Serves the sockets of stream listeners.
+pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
+    let slots = settings.tuning.max_connections.map_or(usize::MAX, |limit| limit as usize).min(Semaphore::MAX_PERMITS);
+    let (settings, slots) = (Arc::new(settings), Arc::new(Semaphore::new(slots)));
+    Handler::new(move |socket| serve(socket, Arc::clone(&broker), Arc::clone(&settings), Arc::clone(&slots)))
+}
+
+async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>, slots: Arc<Semaphore>) {
+    let (peer, deadline) = (socket.peer_addr(), socket.opened_at() + settings.handshake_timeout);
+    let mut transport = Transport::new(socket);
+    let handshake = Box::pin(Handshake { transport: &mut transport, broker, settings, slots }.run());
+    let opened = tokio::time::timeout_at(deadline, handshake).await;
+    match opened {
+        Ok(Ok((cx, _slot))) => {
+            tracing::info!(%peer, user = &*cx.caller.user.name, vhost = &*cx.caller.vhost, "stream connection opened");
+            let mut connection = Connection::new(cx, transport);
+            let Err(end) = connection.run().await;
+            tracing::info!(%peer, reason = end.to_string(), "stream connection closed");
+            return connection.close(end).await;
+        }
+        Ok(Err(End::Refused(_, reason))) => tracing::warn!(%peer, reason, "stream connection refused"),
+        Ok(Err(end)) => tracing::debug!(%peer, %end, "connection lost during the handshake"),
+        Err(_) => tracing::info!(%peer, "handshake timed out"),
+    }
+    transport.close().await;
+}
+
+/// Removes the connection from the broker, also after a panic.
+struct Registered(Arc<Context>);
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        self.0.broker.connections().remove(self.0.connection.id);
+        self.0.broker.sessions().disconnect(self.0.connection.id);
+    }
+}
+
+pub struct Connection {
+    pub cx: Arc<Context>,
+    pub transport: Transport,
+    pub session: Session,
+    pub recorder: Recorder,
+    pub publishers: Publishers,
+    pub subscriptions: Subscriptions,
+    events: EventReceiver,
+    notices: mpsc::Receiver<Notice>,
+    calls: JoinSet<FrameWriter>,
+    /// A request that has to wait. Nothing is read meanwhile.
+    held: Option<Request>,
+    access: Watch,
+    /// Of the metadata, when the streams in use were last checked.
+    generation: u64,
+    _registered: Registered,
+}
+
+impl Connection {
+    fn new(cx: Context, transport: Transport) -> Self {
+        let cx = Arc::new(cx);
+        let (sender, events) = Sessions::channel(cx.broker.entry_reader());
+        cx.broker.sessions().connect(cx.connection.id, sender.clone());
+        let (notify, notices) = mpsc::channel(NOTICES);
+        Connection {
+            transport,
+            session: Session::open(cx.broker.router(), sender),
+            recorder: Recorder::new(cx.broker.stats(), Protocol::Stream, &cx.caller.vhost, None),
+            publishers: Publishers::default(),
+            subscriptions: Subscriptions::new(notify),
+            events,
+            notices,
+            calls: JoinSet::new(),
+            held: None,
+            access: Watch::default(),
+            generation: 0,
+            _registered: Registered(Arc::clone(&cx)),
+            cx,
+        }
+    }
+
+    async fn run(&mut self) -> Result<Infallible, End> {
+        let mut ticked = Instant::now();
+        loop {
+            tokio::task::coop::consume_budget().await;
+            self.check_access()?;
+            self.session.flush();
+            self.write_confirms();
+            self.take_requests().await?;
+            self.session.flush();
+            self.write_confirms();
+            self.recorder.flush();
+            let delivers = self.transport.output.len() < DELIVERY_BACKLOG;
+            let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
+            tokio::select! {
+                result = self.transport.exchange(self.held.is_none()) => result?,
+                Some(event) = self.events.recv() => self.event(event)?,
+                Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
+                Some(response) = self.calls.join_next() => self.transport.send(response.map_err(io::Error::from)?),
+                () = tokio::time::sleep_until(tick.into()) => {
+                    ticked = Instant::now();
+                    self.tick()?;
+                }
+            }
+            while self.transport.output.len() < DELIVERY_BACKLOG
+                && let Ok(notice) = self.notices.try_recv()
+            {
+                self.notice(notice);
+            }
+        }
+    }
+
+    async fn take_requests(&mut self) -> Result<(), End> {
+        while let Some(request) = self.held.take().map_or_else(|| self.transport.buffered(), |held| Ok(Some(held)))? {
+            let hold = match request {
+                _ if self.transport.output.len() > RESPONSE_BACKLOG => Hold::Queues,
+                Request::Publish { .. } => self.publish_hold(),
+                Request::Call { .. } if self.calls.len() >= MAX_CALLS => Hold::Queues,
+                Request::StoreOffset { .. } if self.session.pending_commands() >= MAX_PENDING_OFFSETS => Hold::Queues,
+                _ => Hold::Nothing,
+            };
+            self.cx.connection.set_hold(hold);
+            if hold != Hold::Nothing {
+                self.held = Some(request);
+                break;
+            }
+            match request {
+                Request::Publish { publisher, filtered, entries } => self.publish(publisher, filtered, entries),
+                Request::Credit { subscription, credit } => self.credit(subscription, credit),
+                Request::StoreOffset { reference, stream, offset } => self.store_offset(reference, &stream, offset),
+                Request::ConsumerUpdated { correlation, offset } => self.consumer_updated(correlation, offset),
+                Request::Call { key, correlation, call } => Box::pin(self.call(key, correlation, call)).await?,
+                Request::Heartbeat | Request::Tune { .. } | Request::Closed => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn call(&mut self, key: u16, correlation: u32, call: Call) -> Result<(), End> {
+        // A call must not overtake earlier publishes and stored offsets.
+        self.session.flush();
+        let (response, mut end) = (FrameWriter::response(key, correlation), None);
+        let outcome = match call {
+            Call::DeclarePublisher { publisher, reference, stream } => {
+                self.declare_publisher(publisher, reference, &stream).await
+            }
+            Call::DeletePublisher(id) => self.publishers.by_id.remove(&id).map(drop).ok_or(Code::PublisherDoesNotExist),
+            Call::Subscribe { subscription, stream, offset, credit, properties } => {
+                match self.subscribe(correlation, subscription, &stream, offset, credit, properties).await {
+                    Ok(()) => return Ok(()),
+                    refused => refused,
+                }
+            }
+            Call::Unsubscribe(id) => {
+                self.subscriptions.by_id.remove(&id).map(drop).ok_or(Code::SubscriptionIdDoesNotExist)
+            }
+            Call::SaslAuthenticate { mechanism, response } => reauthenticate(&self.cx, &mechanism, &response)
+                .inspect_err(|code| end = Some(End::Refused(*code, "the new secret is refused".into()))),
+            Call::Close => {
+                end = Some(End::Closed);
+                Ok(())
+            }
+            Call::PeerProperties(_) | Call::Open(_) => return Err(out_of_order()),
+            call => {
+                if let Call::ExchangeCommandVersions(versions) = &call {
+                    self.subscriptions.deliver_v2 =
+                        versions.iter().any(|known| known[0] == key::DELIVER && known[2] >= 2);
+                }
+                self.calls.spawn(calls::respond(Arc::clone(&self.cx), call, response));
+                return Ok(());
+            }
+        };
+        self.transport.send(response.code(outcome.err().unwrap_or(Code::Ok)));
+        end.map_or(Ok(()), Err)
+    }
+
+    fn event(&mut self, event: SessionEvent) -> Result<(), End> {
+        match event {
+            SessionEvent::Queue(to) => self.session.handle(to, &mut Vec::new()),
+            SessionEvent::NodeUp(node) => self.session.node_up(node),
+            SessionEvent::Missed { .. } => {}
+            SessionEvent::Close(reason) => return Err(forced(reason)),
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self) -> Result<(), End> {
+        self.session.tick(&mut Vec::new());
+        self.recorder.set_consumers(self.subscriptions.by_id.len());
+        let (transport, heartbeat) =
+            (&mut self.transport, Duration::from_secs(self.cx.connection.info.heartbeat.into()));
+        transport.shrink();
+        if heartbeat.is_zero() {
+            return Ok(());
+        }
+        if transport.output.is_empty() && transport.last_write.elapsed() >= heartbeat / 2 {
+            transport.send(FrameWriter::new(key::HEARTBEAT));
+        }
+        if self.held.is_some() {
+            // Its heartbeats are not read, so taking ours counts instead.
+            transport.last_read = transport.last_read.max(transport.last_write);
+        }
+        if transport.last_read.elapsed() > heartbeat * 3 {
+            Err(io::Error::other("missed heartbeats").into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Ends the use of streams that are deleted or no longer permitted.
+    fn check_access(&mut self) -> Result<(), End> {
+        let (cx, metadata) = (&self.cx, self.cx.broker.metadata());
+        let changed =
+            self.access.poll(&cx.broker, &cx.caller.user, &cx.caller.vhost).map_err(|revoked| match revoked {
+                Revoked::Expired => End::Refused(Code::AuthenticationFailure, revoked.to_string()),
+                Revoked::Closed(reason) => forced(reason),
+            })?;
+        let generation = metadata.projections().generation();
+        if std::mem::replace(&mut self.generation, generation) == generation && !changed {
+            return Ok(());
+        }
+        let written = self.publishers.by_id.values().map(|publisher| (Permission::Write, &publisher.target));
+        let used = written.chain(self.subscriptions.by_id.values().map(|handle| (Permission::Read, &handle.target)));
+        let lost = used.filter(|(permission, target)| {
+            !metadata.has_queue(target.group) || (changed && cx.check(*permission, &target.name).is_err())
+        });
+        for stream in lost.map(|(_, target)| Arc::clone(&target.name)).collect::<BTreeSet<_>>() {
+            self.leave_stream(&stream);
+        }
+        Ok(())
+    }
+
+    /// Removes a stream's publishers and subscriptions, and tells the client.
+    pub fn leave_stream(&mut self, stream: &str) {
+        self.publishers.by_id.retain(|_, publisher| &*publisher.target.name != stream);
+        self.subscriptions.by_id.retain(|_, handle| &*handle.target.name != stream);
+        self.transport.send(FrameWriter::new(key::METADATA_UPDATE).code(Code::StreamNotAvailable).string(stream));
+    }
+
+    async fn close(mut self, end: End) {
+        drop(self.session.close());
+        drop((self.publishers, self.subscriptions));
+        // A super stream is not left half created.
+        self.calls.detach_all();
+        if let End::Refused(code, reason) = end {
+            self.transport.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
+        }
+        self.transport.close().await;
+    }
+}
+
+fn forced(reason: CloseReason) -> End {
+    let text = match reason {
+        CloseReason::Shutdown => "the node is shutting down".to_owned(),
+        CloseReason::Operator(text) => text,
+        CloseReason::VhostDeleted(vhost) => format!("vhost '{vhost}' is deleted"),
+    };
+    End::Refused(Code::Ok, text)
+}
