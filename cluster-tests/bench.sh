@@ -6,6 +6,8 @@
 # "classic-small classic-large" use a durable classic queue, and run on single nodes only.
 # "amqp10-small amqp10-classic-small", or any other case with that prefix, use AMQP 1.0. "amqp10-idle" measures the memory of idle
 # connections on single nodes; put it first, since memory that other cases have freed hides growth.
+# "stream-small stream-large" publish to a stream over AMQP 0-9-1. "native-small native-large" do so over the stream protocol, and
+# "native-replay" reads what the case before it left; for other brokers than Warren they need BENCH_STREAM_URL=stream://HOST:PORT.
 # "tls" is "large" over TLS, and runs on Warren only.
 # BENCH_PEERS="rabbit1 rabbit3" also starts and measures one RabbitMQ node and three, with rabbitmq.sh or the script in PEERS_SH.
 # BENCH_URL=amqp://... also measures a broker that is already running; give a cluster's URLs with commas between them.
@@ -39,6 +41,8 @@ options_of() {
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
     large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
+    stream-small | stream-large | native-small | native-large) echo "$(options_of "${1#*-}") --queue-type stream --no-consume" ;;
+    native-replay) echo "--no-publish --keep --messages 1000000" ;;
     # As small, with ten priorities in turn.
     priorities) echo "--size 12 --producers 1 --consumers 1 --queues 1 --priorities 10" ;;
     # What is written per byte published: 20 and 30 MB/s, with and without a consumer that keeps up.
@@ -67,11 +71,12 @@ while_counting() {
 counts_syncs=false
 perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1 && counts_syncs=true
 
-# measure TARGET URIS PIDS [TLS_URIS]: every case, the run with the median consumed rate as one line
+# measure TARGET URIS PIDS [TLS_URIS [STREAM_URI]]: every case, the run with the median consumed rate as one line
 measure() {
   local target=$1 pids=$3 uris case round protocol
   for case in $cases; do
     if [ "$case" = tls ]; then uris=${4:-}; else uris=$2; fi
+    [[ $case = native-* ]] && uris=${5:-${BENCH_STREAM_URL:-}}
     [ -n "$uris" ] || continue
     [[ ($case = *classic-* || $case = amqp10-idle) && $uris = *,* ]] && continue
     if [ "$case" = amqp10-idle ]; then
@@ -82,6 +87,7 @@ measure() {
     fi
     protocol=amqp091
     [[ $case = amqp10-* ]] && protocol=amqp10
+    [[ $case = native-* ]] && protocol=stream
     for round in $(seq "$rounds"); do
       # shellcheck disable=SC2046 # options are words
       while_counting "$work/$round.syncs" "$pids" "$warren" perf "$protocol" --json --quiet --window 1000 --prefetch 1000 --duration "$seconds" --uri "$uris" \
@@ -130,6 +136,7 @@ warren_nodes() {
     {
       echo "listeners.tcp.1 = 127.0.0.1:$((15680 + i))"
       echo "listeners.ssl.1 = 127.0.0.1:$((15700 + i))"
+      echo "stream.listeners.tcp.1 = 127.0.0.1:$((15750 + i))"
       echo "ssl_options.certfile = $folder/cert.pem"
       echo "ssl_options.keyfile = $folder/key.pem"
       echo "peer.ip = 127.0.0.1"
@@ -159,7 +166,7 @@ echo "persistent messages, window 1000, prefetch 1000; $seconds s a run, median 
 printf '%-10s %-20s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
 for count in ${BENCH_NODES:-1 3}; do
   warren_nodes "$count"
-  measure "warren$count" "$uris" "$pids" "$tls_uris"
+  measure "warren$count" "$uris" "$pids" "$tls_uris" stream://127.0.0.1:15751
   clean
   rm -rf "$work/warren$count"
 done

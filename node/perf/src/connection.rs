@@ -162,8 +162,9 @@ impl Connection {
     }
 
     /// Asks for deliveries. The answer may come after the first of them, so it is left to the caller's loop.
-    pub async fn consume(&mut self, queue: &str, no_ack: bool) -> io::Result<()> {
-        BasicConsume { queue: ShortStr::truncated(queue), no_ack, ..Default::default() }
+    pub async fn consume(&mut self, queue: &str, no_ack: bool, replay: bool) -> io::Result<()> {
+        let arguments = if replay { FieldTable::new().with("x-stream-offset", "first") } else { FieldTable::new() };
+        BasicConsume { queue: ShortStr::truncated(queue), no_ack, arguments, ..Default::default() }
             .write_frame(CHANNEL, &mut self.out);
         self.send().await
     }

@@ -31,6 +31,8 @@ pub struct ConsumerPlan {
     pub queues: Vec<String>,
     /// Unacknowledged deliveries at most per queue; 0: no limit.
     pub prefetch: u16,
+    /// Its queues are streams, to be read from the first offset.
+    pub replays: bool,
     /// Deliveries per acknowledgement; 0: none needed.
     pub ack_every: u64,
     /// Whether a broken connection is opened again.
@@ -44,6 +46,7 @@ pub async fn consume(protocol: Protocol, plan: ConsumerPlan, run: Arc<Run>) {
         let uri = &plan.uris[attempt % plan.uris.len()];
         let result = match protocol {
             Protocol::Amqp091 => session(uri, &plan, &run, &mut latencies).await,
+            Protocol::Stream => crate::stream::consumer::session(uri, &plan, &run, &mut latencies).await,
             Protocol::Amqp10 => amqp10::consumer::session(uri, &plan, &run, &mut latencies).await,
         };
         match result {
@@ -62,7 +65,7 @@ async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Late
     let mut connection = Connection::open(uri).await?;
     connection.prefetch(plan.prefetch).await?;
     for queue in &plan.queues {
-        connection.consume(queue, plan.ack_every == 0).await?;
+        connection.consume(queue, plan.ack_every == 0, plan.replays).await?;
     }
     let mut deliveries = Deliveries::default();
     let mut out = BytesMut::new();

@@ -18,6 +18,7 @@ mod producer;
 mod progress;
 mod publication;
 mod report;
+mod stream;
 mod uri;
 
 use std::io::{self, IsTerminal};
@@ -49,6 +50,8 @@ pub enum Protocol {
     Amqp091,
     /// AMQP 1.0.
     Amqp10,
+    /// The stream protocol.
+    Stream,
 }
 
 /// Why a run produced no report.
@@ -73,7 +76,8 @@ pub struct Report {
 
 /// Publishes and consumes as the options say. Blocks until the run ends.
 pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
-    let plan = options.plan().map_err(Error::Usage)?;
+    let plan = if matches!(protocol, Protocol::Stream) { stream::plan(options) } else { options.plan() };
+    let plan = plan.map_err(Error::Usage)?;
     let runtime = match plan.threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -107,7 +111,11 @@ struct Outcome {
 }
 
 async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
-    prepare(plan).await?;
+    if matches!(protocol, Protocol::Stream) {
+        stream::prepare(plan).await?
+    } else {
+        prepare(plan).await?
+    }
     let run = Arc::new(Run::new());
     let bodies = Arc::new(Bodies::new(plan.size));
     let mut consumers = JoinSet::new();
@@ -146,7 +154,7 @@ async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
     }
     let last = run.totals.snapshot(&run.clock);
     if plan.delete_after {
-        clean_up(plan).await;
+        if matches!(protocol, Protocol::Stream) { drop(stream::delete(plan).await) } else { clean_up(plan).await }
     }
     Ok(Outcome { run, start, end, last, own_cpu, watched })
 }

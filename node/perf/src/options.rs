@@ -95,6 +95,8 @@ pub enum QueueKind {
     Quorum,
     /// Not replicated.
     Classic,
+    /// A stream. AMQP 1.0 consumers start at its end, others at its first offset
+    Stream,
     /// Whatever the broker's default is.
     Default,
 }
@@ -105,6 +107,7 @@ impl QueueKind {
         match self {
             QueueKind::Quorum => Some("quorum"),
             QueueKind::Classic => Some("classic"),
+            QueueKind::Stream => Some("stream"),
             QueueKind::Default => None,
         }
     }
@@ -197,6 +200,7 @@ impl Options {
             uris: from(index),
             queues: share(index, consumers),
             prefetch: self.prefetch,
+            replays: self.queue_type == QueueKind::Stream,
             // More than half the prefetch would let the broker run dry.
             ack_every: match self.prefetch {
                 0 => self.ack_every,

@@ -57,6 +57,9 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         let uri = &plan.uris[attempt % plan.uris.len()];
         let result = match protocol {
             Protocol::Amqp091 => session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await,
+            Protocol::Stream => {
+                crate::stream::producer::session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await
+            }
             Protocol::Amqp10 => {
                 amqp10::producer::session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await
             }
