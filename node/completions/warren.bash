@@ -3,7 +3,7 @@ _warren() {
     local tool=("${COMP_WORDS[0]}") first=1 word=${COMP_WORDS[COMP_CWORD]}
     if [[ ${COMP_WORDS[0]##*/} == warren ]]; then
         if ((COMP_CWORD == 1)); then
-            mapfile -t COMPREPLY < <(compgen -W "server local-cluster ctl diagnostics plugins queues upgrade migrate perf --help --version" -- "$word")
+            mapfile -t COMPREPLY < <(compgen -W "server local-cluster ctl diagnostics plugins queues streams upgrade migrate perf --help --version" -- "$word")
             return
         fi
         case ${COMP_WORDS[1]} in
@@ -20,4 +20,4 @@ _warren() {
     done
     mapfile -t COMPREPLY < <("${tool[@]}" autocomplete -- "$word" 2>/dev/null)
 }
-complete -o default -F _warren warren rabbitmqctl rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-upgrade
+complete -o default -F _warren warren rabbitmqctl rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-streams rabbitmq-upgrade

@@ -5,7 +5,7 @@ set -euo pipefail
 prefix=$2
 names=${3:-$prefix/bin}
 completions=$(dirname "$0")/../completions
-tools=(rabbitmqctl rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-upgrade)
+tools=(rabbitmqctl rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-streams rabbitmq-upgrade)
 
 install -D -m 755 "$1" "$prefix/bin/warren"
 install -d "$names"

@@ -75,6 +75,9 @@ enum Command {
     /// Operates quorum queues
     #[command(disable_help_flag = true)]
     Queues(Words),
+    /// Operates streams
+    #[command(disable_help_flag = true)]
+    Streams(Words),
     /// Takes a node out of service for an upgrade
     #[command(disable_help_flag = true)]
     Upgrade(Words),
@@ -86,6 +89,8 @@ enum Perf {
     Amqp091(warren_perf::Options),
     /// The same over AMQP 1.0, where --prefetch is the link credit
     Amqp10(warren_perf::Options),
+    /// The same over the stream protocol, with stream:// URIs; --prefetch is the credit in chunks
+    Stream(warren_perf::Options),
     /// Measures the memory of idle AMQP 1.0 connections
     Amqp10Idle(warren_perf::amqp10::idle::Options),
     /// Declares, binds and deletes queues over AMQP 0-9-1
@@ -133,6 +138,7 @@ fn run() -> Exit {
             Command::Server(options) => server::run(options),
             Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(Protocol::Amqp091, options)),
             Command::Perf(Perf::Amqp10(options)) => print_report(warren_perf::run(Protocol::Amqp10, options)),
+            Command::Perf(Perf::Stream(options)) => print_report(warren_perf::run(Protocol::Stream, options)),
             Command::Perf(Perf::Amqp10Idle(options)) => print_report(warren_perf::amqp10::idle::run(options)),
             Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
             Command::Migrate(command) => cli::migrate::run(&command),
@@ -140,6 +146,7 @@ fn run() -> Exit {
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
             Command::Plugins(Words { words }) => cli::run(Tool::Plugins, words),
             Command::Queues(Words { words }) => cli::run(Tool::Queues, words),
+            Command::Streams(Words { words }) => cli::run(Tool::Streams, words),
             Command::Upgrade(Words { words }) => cli::run(Tool::Upgrade, words),
         },
         Err(error) => {

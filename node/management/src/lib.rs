@@ -36,6 +36,7 @@ pub mod raft;
 pub mod rebalance;
 pub mod replication;
 pub mod stats;
+pub mod streams;
 pub mod topology;
 pub mod vhost_definitions;
 pub mod vhosts;

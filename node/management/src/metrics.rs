@@ -99,6 +99,7 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
     dead_letters(&mut page, broker);
     classic_store(&mut page, broker);
+    streams(&mut page, broker);
     amqp10(&mut page, broker);
     alarms(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();
@@ -163,6 +164,24 @@ fn classic_store(page: &mut Page, broker: &Broker) {
     page.family("warren_classic_store_disk_bytes", "Size of the classic queues' segments.", one(stats.disk_bytes));
     page.family("warren_classic_store_live_bytes", "Segment bytes that still hold messages.", one(stats.live_bytes));
     page.family("warren_classic_store_memory_bytes", "Classic queue messages in memory.", one(stats.memory_bytes));
+}
+
+fn streams(page: &mut Page, broker: &Broker) {
+    let streams = broker.router().streams();
+    let (mut bytes, mut segments, mut missing) = (0, 0, 0);
+    for status in streams.groups().into_iter().filter_map(|group| streams.local_status(group)) {
+        bytes += status.extent.unwrap_or_default().bytes;
+        segments += status.segments;
+        missing += status.missing_bytes;
+    }
+    page.family("warren_stream_bytes", "Size of the stream replicas here.", one(bytes));
+    page.family("warren_stream_segments", "Segments of the stream replicas here.", one(segments));
+    page.family("warren_stream_missing_bytes", "Stream bytes yet to be verified or copied.", one(missing));
+    page.family(
+        "warren_stream_copied_bytes_total",
+        "Stream bytes copied from other replicas.",
+        one(streams.copied_bytes()),
+    );
 }
 
 fn amqp10(page: &mut Page, broker: &Broker) {

@@ -5,6 +5,7 @@ use warren_broker::identity;
 use warren_broker::operations::admin::Password;
 use warren_broker::policy::Kind;
 use warren_management::access::Scope;
+use warren_management::streams::Side;
 use warren_management::wire::{self, Request};
 use warren_management::{
     self as management, App, Process, Progress, feature_flags, forget, groups, lifecycle, maintenance, members,
@@ -16,7 +17,7 @@ use super::response::{Outcome, Response, done, listing, reply, rows, rows_with_j
 use super::state::NodeState;
 use super::{
     OPERATOR, access, checks, cluster, connections, environment, host, item_timeout, log, metadata, node,
-    operation_timeout, policies, queues, unavailable,
+    operation_timeout, policies, queues, streams, unavailable,
 };
 
 /// Runs a command. Those matched here also work while the node boots or its app is stopped.
@@ -189,10 +190,24 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "prune_binding" => reply(management::prune::binding(broker, OPERATOR, vhost, json!(request.args)).await),
         "prune_vhost" => reply(management::prune::vhost(broker, OPERATOR, arg("name")?).await),
 
+        // Streams.
+        "stream_status" => streams::status(broker, request).await,
+        "restart_stream" => streams::restart(broker, request).await,
+        "add_super_stream" => streams::add_super(broker, request).await,
+        "delete_super_stream" => streams::delete_super(broker, request).await,
+        "list_stream_tracking" => streams::tracking(broker, request).await,
+        "list_stream_connections" => streams::connections(broker, request).await,
+        "list_stream_publishers" => streams::clients(broker, request, Side::Publishers).await,
+        "list_stream_consumers" => streams::clients(broker, request, Side::Consumers).await,
+
         // Replicas.
         "quorum_status" => rows(groups::quorum_status(broker, &*queue()?, timeout).await?),
-        "add_member" => reply(members::add(broker, OPERATOR, &*queue()?, arg("member")?, queues::role(request)?).await),
-        "delete_member" => reply(members::delete(broker, OPERATOR, &*queue()?, arg("member")?).await),
+        "add_member" | "add_replica" => {
+            reply(members::add(broker, OPERATOR, &*queue()?, arg("member")?, queues::role(request)?).await)
+        }
+        "delete_member" | "delete_replica" => {
+            reply(members::delete(broker, OPERATOR, &*queue()?, arg("member")?).await)
+        }
         "transfer_leadership" => {
             reply(members::transfer_leadership(broker, OPERATOR, &*queue()?, arg("member")?).await)
         }

@@ -16,6 +16,7 @@ mod policies;
 mod queues;
 mod response;
 pub mod state;
+mod streams;
 mod tls;
 
 use std::pin::{Pin, pin};

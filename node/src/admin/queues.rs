@@ -10,6 +10,7 @@ use warren_management::members::{Bulk, QueueOutcome, Strategy};
 use warren_management::queues::{self, Detail, Filter, QueueCounts, Selector};
 use warren_management::wire::Request;
 use warren_management::{Progress, Result, groups, rebalance};
+use warren_metastore::records::QueueKind;
 
 use super::response::{Outcome, Response, listing, rows, value};
 use super::{OPERATOR, invalid, item_timeout, operation_timeout};
@@ -66,11 +67,11 @@ pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress:
 
 pub async fn rebalance(broker: &Arc<Broker>, request: &Request, queue_type: &str, progress: &Progress) -> Outcome {
     match queue_type {
-        "all" | "quorum" => rows(
+        "all" | "quorum" | "stream" => rows(
             rebalance::rebalance(broker, OPERATOR, &selector(request)?, operation_timeout(request), progress).await?,
         ),
-        // There are no streams, and a classic queue has one node.
-        "stream" | "classic" => Ok(Response::Rows(Vec::new())),
+        // A classic queue has one node.
+        "classic" => Ok(Response::Rows(Vec::new())),
         other => Err(invalid(format!("type must be `all`, `quorum` or `stream`, not `{other}`"))),
     }
 }
@@ -99,7 +100,12 @@ fn strategy(request: &Request) -> Result<Strategy> {
 }
 
 fn selector(request: &Request) -> Result<Selector> {
-    Selector::new(request.optional("vhost-pattern"), request.optional("queue-pattern"))
+    let all = Selector::new(request.optional("vhost-pattern"), request.optional("queue-pattern"))?;
+    Ok(match request.optional("type") {
+        Some("quorum") => all.of_kind(QueueKind::Quorum),
+        Some("stream") => all.of_kind(QueueKind::Stream),
+        _ => all,
+    })
 }
 
 fn bulk<'a>(broker: &'a Arc<Broker>, request: &Request, progress: &'a Progress) -> Result<Bulk<'a>> {

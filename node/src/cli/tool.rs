@@ -11,6 +11,8 @@ pub enum Tool {
     Plugins,
     /// Quorum queues.
     Queues,
+    /// Streams.
+    Streams,
     /// Maintenance, and upgrades one node after the other.
     Upgrade,
 }
@@ -23,6 +25,7 @@ impl Tool {
             "diagnostics" => Some(Tool::Diagnostics),
             "plugins" => Some(Tool::Plugins),
             "queues" => Some(Tool::Queues),
+            "streams" => Some(Tool::Streams),
             "upgrade" => Some(Tool::Upgrade),
             _ => None,
         }
@@ -35,6 +38,7 @@ impl Tool {
             "rabbitmq-diagnostics" => Some(Tool::Diagnostics),
             "rabbitmq-plugins" => Some(Tool::Plugins),
             "rabbitmq-queues" => Some(Tool::Queues),
+            "rabbitmq-streams" => Some(Tool::Streams),
             "rabbitmq-upgrade" => Some(Tool::Upgrade),
             _ => None,
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_broker::Broker;
 use warren_metastore::projections::{QueueTarget, ResourcePattern};
+use warren_metastore::records::QueueKind;
 
 use crate::{Code, Error, Result};
 
@@ -12,6 +13,7 @@ use crate::{Code, Error, Result};
 pub struct Selector {
     pub(crate) vhosts: Option<String>,
     pub(crate) names: Option<String>,
+    pub(crate) kind: Option<QueueKind>,
 }
 
 impl Selector {
@@ -21,7 +23,13 @@ impl Selector {
             Some(error) => Err(Error::new(Code::Invalid, format!("invalid {what} pattern: {error}"))),
             None => Ok(pattern.filter(|pattern| !pattern.is_empty()).map(str::to_owned)),
         };
-        Ok(Selector { vhosts: check("vhost", vhosts)?, names: check("queue", names)? })
+        Ok(Selector { vhosts: check("vhost", vhosts)?, names: check("queue", names)?, kind: None })
+    }
+
+    /// Only the queues of one type.
+    #[must_use]
+    pub fn of_kind(self, kind: QueueKind) -> Self {
+        Selector { kind: Some(kind), ..self }
     }
 
     /// The matching queues, by virtual host and name.
@@ -29,7 +37,9 @@ impl Selector {
         let [vhosts, names] =
             [&self.vhosts, &self.names].map(|pattern| ResourcePattern::new(pattern.as_deref().unwrap_or(".*")));
         let view = broker.metadata().projections().load();
-        let replicated = view.queues().filter(|queue| super::is_replicated(queue));
+        let replicated = view
+            .queues()
+            .filter(|queue| super::is_replicated(queue) && self.kind.is_none_or(|kind| kind == queue.kind));
         let mut found: Vec<_> =
             replicated.filter(|q| vhosts.matches(&q.vhost) && names.matches(&q.name)).cloned().collect();
         found.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));

@@ -8,6 +8,7 @@ mod offline;
 mod plugins;
 mod policies;
 mod replicas;
+mod streams;
 mod topology;
 mod unsupported;
 mod upgrade;
@@ -203,6 +204,7 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("Queues, exchanges and bindings", topology::COMMANDS),
     ("Clients", clients::COMMANDS),
     ("Quorum queue replicas", replicas::COMMANDS),
+    ("Streams", streams::COMMANDS),
     ("Plugins", plugins::COMMANDS),
     ("Commands that need no node", offline::COMMANDS),
     ("RabbitMQ commands that do nothing or are refused", unsupported::COMMANDS),
@@ -256,7 +258,10 @@ mod tests {
     #[test]
     fn names_are_unique_and_tools_have_their_commands() {
         for (index, command) in all().enumerate() {
-            assert!(all().skip(index + 1).all(|other| other.name != command.name), "{}", command.name);
+            // A later namesake must be reachable through tools of its own.
+            let is_apart =
+                |other: &Command| !other.tools.is_empty() && !other.tools.iter().any(|tool| command.belongs_to(*tool));
+            assert!(all().skip(index + 1).filter(|other| other.name == command.name).all(is_apart), "{}", command.name);
         }
         assert!(find(Tool::Queues, "quorum_status").is_some());
         assert!(find(Tool::Queues, "list_users").is_none());

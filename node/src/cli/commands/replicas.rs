@@ -36,6 +36,7 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: CHANGED, default: &[] },
     )
     .of(QUEUES)
+    .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
     .about("Adds a replica on a node to `all` matching queues, or those with an `even` number"),
@@ -46,6 +47,7 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: CHANGED, default: &[] },
     )
     .of(QUEUES)
+    .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
     .about("Adds replicas until matching queues have that many"),
@@ -56,6 +58,7 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: CHANGED, default: &[] },
     )
     .of(QUEUES)
+    .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "errors-only"])
     .within(3600)
     .about("Removes a node's replicas"),
@@ -68,14 +71,14 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern"])
     .within(3600)
-    .about("Spreads leaders evenly; the type is `all` or `quorum`"),
+    .about("Spreads leaders evenly; the type is `all`, `quorum` or `stream`"),
     command(
         "transfer_leadership",
         &["queue", "member"],
         "Transferring leadership of queue {queue} to node {member}...",
         Kind::Done(""),
     )
-    .of(QUEUES)
+    .of(&[Tool::Queues, Tool::Streams])
     .within(60)
     .about("Moves a queue's leader to a node"),
     command(

@@ -1,0 +1,136 @@
+//! Streams.
+
+use super::{Command, Kind, Tool, command};
+
+const STREAMS: &[Tool] = &[Tool::Streams];
+const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
+const SELECTION: &[&str] = &["vhost-pattern", "queue-pattern", "errors-only"];
+
+const fn listing(columns: &'static [&'static str]) -> Kind {
+    Kind::Listing { columns, default: &[] }
+}
+
+pub const COMMANDS: &[Command] = &[
+    command(
+        "stream_status",
+        &["queue"],
+        "Status of stream {queue} on node {node} ...",
+        Kind::Grid(&[
+            "role",
+            "node",
+            "first_offset",
+            "committed_offset",
+            "readers",
+            "segments",
+            "bytes",
+            "missing_bytes",
+        ]),
+    )
+    .of(&[Tool::Streams, Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Shows what each replica holds and lacks"),
+    command(
+        "add_replica",
+        &["queue", "member"],
+        "Adding a replica for queue {queue} on node {member}...",
+        Kind::Done(""),
+    )
+    .of(STREAMS)
+    .within(60)
+    .about("Adds a replica, which copies the history in the background"),
+    command(
+        "delete_replica",
+        &["queue", "member"],
+        "Removing a replica of queue {queue} on node {member}...",
+        Kind::Done(""),
+    )
+    .of(STREAMS)
+    .within(60)
+    .about("Removes a replica if a majority of the others are complete"),
+    command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
+        .of(STREAMS)
+        .options(SELECTION)
+        .defaults(&[("type", "stream")])
+        .within(3600)
+        .about("Adds a replica on a node to `all` matching streams, or those with an `even` number"),
+    command("shrink", &["member"], "Shrinking streams on {member}...", CHANGED)
+        .of(STREAMS)
+        .options(SELECTION)
+        .defaults(&[("type", "stream")])
+        .within(3600)
+        .about("Removes a node's stream replicas"),
+    command("restart_stream", &["queue"], "Electing a new leader of stream {queue} ...", Kind::Done(""))
+        .of(STREAMS)
+        .options(&["preferred-leader-node"])
+        .within(60)
+        .about("Moves a stream's leader, without disconnecting its clients"),
+    command(
+        "coordinator_status",
+        &[],
+        "",
+        Kind::Deprecated("There is no stream coordinator: each stream is a Raft group. See stream_status."),
+    )
+    .of(&[Tool::Streams, Tool::Queues]),
+    command("add_super_stream", &["name"], "Adding super stream {name} ...", Kind::Done(""))
+        .of(STREAMS)
+        .options(&[
+            "partitions",
+            "binding-keys",
+            "max-length-bytes",
+            "max-age",
+            "stream-max-segment-size-bytes",
+            "leader-locator",
+            "initial-cluster-size",
+        ])
+        .within(600)
+        .about("Creates an exchange and its partitions, three by default"),
+    command("delete_super_stream", &["name"], "Deleting super stream {name} ...", Kind::Done(""))
+        .of(STREAMS)
+        .within(600)
+        .about("Deletes a super stream with its partitions"),
+    command(
+        "list_stream_tracking",
+        &["queue"],
+        "Listing tracking information for stream {queue} ...",
+        listing(&["type", "name", "tracking_value"]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .within(60)
+    .about("Lists stored offsets and publishing ids"),
+    command(
+        "list_stream_connections",
+        &[],
+        "Listing stream connections ...",
+        listing(&["conn_name", "user", "vhost", "state", "ssl"]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .within(60)
+    .about("Lists the connections of the stream protocol"),
+    command(
+        "list_stream_publishers",
+        &[],
+        "Listing stream publishers ...",
+        listing(&["connection_name", "stream", "publisher_id", "reference", "published", "confirmed", "errored"]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .within(60)
+    .about("Lists the publishers of the stream protocol"),
+    command(
+        "list_stream_consumers",
+        &[],
+        "Listing stream consumers ...",
+        listing(&[
+            "connection_name",
+            "stream",
+            "subscription_id",
+            "consumed",
+            "offset",
+            "offset_lag",
+            "credits",
+            "activity_status",
+        ]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .within(60)
+    .about("Lists the subscriptions of the stream protocol"),
+];
