@@ -46,6 +46,7 @@ mod released_data;
 mod runbook;
 mod settings;
 mod slow_consumer;
+mod streams;
 mod suspended_nodes;
 mod tested_node;
 mod versions;

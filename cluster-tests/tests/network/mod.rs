@@ -6,6 +6,7 @@ mod https;
 mod listeners;
 mod peer_tls;
 mod pki;
+mod stream_tls;
 mod tap;
 mod tls_settings;
 

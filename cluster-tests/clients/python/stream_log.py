@@ -1,0 +1,45 @@
+"""Appends numbers to the stream `log` while reading it from the start: each offset must hold its own number."""
+
+import argparse
+
+from pika.exceptions import AMQPError
+from scenario import Scenario, collect, run
+
+DECLARED = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": 200_000}
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--first", type=int, required=True)
+    parser.add_argument("--end", type=int, required=True)
+    parser.add_argument("--refusal", help="part of the error that the declare must fail with")
+
+
+def body(scenario: Scenario) -> None:
+    options, got = scenario.options, []
+    channel = scenario.connect().channel()
+    try:
+        if options.first == 0:
+            channel.queue_declare("log", durable=True, arguments=DECLARED)
+    except AMQPError as error:
+        scenario.check("the declare is refused", options.refusal and options.refusal in str(error), error)
+        return
+    scenario.check("the declare is accepted", not options.refusal)
+
+    def take(_channel, _method, properties, content: bytes) -> None:
+        got.append((properties.headers["x-stream-offset"], int(content)))
+
+    channel.basic_qos(prefetch_count=10_000)
+    channel.basic_consume("log", take, arguments={"x-stream-offset": "first"})
+    # A commit waits for the confirms of its batch.
+    channel.tx_select()
+    for batch in range(options.first, options.end, 20):
+        for number in range(batch, min(batch + 20, options.end)):
+            channel.basic_publish("", "log", f"{number:<1000}")
+        channel.tx_commit()
+    collect(channel.connection, got, options.end, 60)
+    scenario.equal("all are read", len(got), options.end)
+    scenario.equal("none is out of place", [pair for at, pair in enumerate(got) if pair != (at, at)][:5], [])
+
+
+if __name__ == "__main__":
+    run("stream_log", body, arguments)

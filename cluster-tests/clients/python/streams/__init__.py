@@ -1,0 +1,1 @@
+"""The cases of streams_suite.py."""

@@ -1,0 +1,132 @@
+//! Streams with pika, proton and rstream. The cases without faults are in `clients/python/streams`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for, warren_binary};
+
+const LIMIT: Duration = Duration::from_secs(90);
+
+fn describe(node: &Node, stream: u16, http: u16) -> Value {
+    let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+    let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
+    let ctl = json!(["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()]);
+    json!({"name": node.name(), "pid": node.pid(), "ctl": ctl, "stream": stream, "http": http})
+}
+
+/// Nodes that serve the stream protocol on the claim's AMQP ports.
+fn start(count: usize) -> (Cluster, Claim) {
+    let ports = Claim::new();
+    let mut cluster = Setup::new().http().line("auth_failure_delay = 10").lay_out(count);
+    for index in 0..count {
+        let stream = ports.amqp(index);
+        cluster[index].configure(|text| format!("{text}\nstream.listeners.tcp.1 = 127.0.0.1:{stream}\n"));
+    }
+    cluster.start_all();
+    (cluster, ports)
+}
+
+fn suite(modules: &str) {
+    let (cluster, ports) = start(3);
+    let nodes: Value =
+        (0..3).map(|index| describe(&cluster[index], ports.amqp(index), cluster.http_port(index))).collect();
+    Program::python("streams_suite.py")
+        .arg("--ports", cluster.ports())
+        .arg("--nodes", nodes)
+        .arg("--modules", modules)
+        .pass();
+    assert!((0..3).all(|index| !cluster[index].log().contains("panicked")));
+}
+
+/// Publishes the numbers `from..to` to the stream `log` through a node, and reads all below `to` back.
+fn log(node: &Node, from: u64, to: u64) -> Program {
+    Program::python("stream_log.py").arg("--ports", node.amqp_port()).arg("--first", from).arg("--end", to)
+}
+
+/// The files of the node's streams, by their path below `streams/`.
+fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
+    let root = node.database("streams");
+    let list = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let read = |path: PathBuf| Some((path.strip_prefix(&root).ok()?.to_owned(), fs::read(&path).ok()?));
+    list(root.clone()).flat_map(list).filter_map(read).collect()
+}
+
+fn await_identical(cluster: &Cluster) {
+    wait_for("identical replicas", LIMIT, || {
+        let first = files(&cluster[0]);
+        (!first.is_empty() && first == files(&cluster[1]) && first == files(&cluster[2])).then_some(())
+    });
+}
+
+#[test]
+fn clients_of_all_protocols_publish_and_replay() {
+    suite("over_amqp091,over_amqp10,frames,over_rstream");
+}
+
+#[test]
+fn replicas_end_identical_after_crashes_corruption_and_replacement() {
+    let mut cluster = Cluster::start(3);
+    log(&cluster[0], 0, 10).pass();
+    let leader = cluster.wait_leader("log");
+    let other = (leader + 1) % 3;
+    let client = log(&cluster[other], 10, 3000).start();
+    wait_for("a second segment", LIMIT, || (files(&cluster[leader]).len() > 2).then_some(()));
+    cluster[leader].stop(Stop::Kill);
+    client.pass();
+    // The log is truncated, so the node that returns has to copy segments.
+    cluster[other].ctl(&["force_checkpoint"]);
+    cluster.restart(leader);
+    await_identical(&cluster);
+
+    cluster[0].ctl_ok(&["force_checkpoint"]);
+    cluster[0].stop(Stop::Kill);
+    for (path, mut bytes) in files(&cluster[0]) {
+        let at = bytes.len() - 20;
+        bytes[at] ^= 0xff;
+        fs::write(cluster[0].database("streams").join(path), bytes).unwrap();
+    }
+    cluster.restart(0);
+    log(&cluster[0], 3000, 3010).pass();
+    await_identical(&cluster);
+
+    cluster[0].ctl_ok(&["delete_member", "log", cluster[2].name()]);
+    wait_for("the replica's files to go", LIMIT, || files(&cluster[2]).is_empty().then_some(()));
+    cluster[0].ctl_ok(&["add_member", "log", cluster[2].name()]);
+    await_identical(&cluster);
+
+    cluster.kill_all();
+    cluster.start_all();
+    log(&cluster[2], 3010, 3020).pass();
+    cluster[0].stop(Stop::Kill);
+    cluster[1].stop(Stop::Kill);
+    log(&cluster[2], 3020, 3020).pass();
+}
+
+#[test]
+fn streams_wait_for_the_feature_flag() {
+    let mut cluster = Setup::new().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
+    cluster.start_all();
+    log(&cluster[0], 0, 1).arg("--refusal", "warren_0.2.0").pass();
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
+    log(&cluster[0], 0, 1).pass();
+}
+
+#[test]
+fn perf_accounts_for_every_message_and_the_manual_runs() {
+    let (cluster, ports) = start(1);
+    for (protocol, scheme, port) in [("stream", "stream", ports.amqp(0)), ("amqp091", "amqp", cluster[0].amqp_port())] {
+        let uri = format!("{scheme}://127.0.0.1:{port}");
+        let arguments = format!("perf {protocol} --queue-type stream --json -z 60 -C 10000 --queues 2 --uri {uri}");
+        let output = cluster[0].command().args(arguments.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(["published", "confirmed", "consumed"].iter().all(|name| report[name] == 10_000), "{report}");
+    }
+    let page = include_str!("../../docs/streams.md").replace("5672", &cluster[0].amqp_port().to_string());
+    let program = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
+    assert_eq!(Program::paste(program), "0 b'hello'\n");
+}
