@@ -18,6 +18,10 @@ pub const MAX_COMMANDS: usize = 1 << 16;
 pub const FULL_COMMANDS: usize = 8192;
 /// Bytes in one batch after which a builder reports itself full. One command may exceed it, alone in its batch.
 pub const MAX_BYTES: usize = 4 << 20;
+/// The largest buffer that a builder keeps between batches. Every group has a builder.
+const KEPT_BYTES: usize = 1 << 10;
+/// From this size on the builder's buffer becomes the entry, so that the commands are never in memory twice.
+const IN_PLACE_BYTES: usize = 1 << 20;
 
 /// A command was refused before it reached the log: the group's effective version is too old for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +39,8 @@ pub struct BatchBuilder {
     effective: MachineVersion,
     ends: Vec<u32>,
     bytes: BytesMut,
+    /// Bytes to reserve for the next batch.
+    expected: usize,
     /// The session of the last publish and the number of the one that follows.
     next_publish: Option<(SessionRef, u64)>,
 }
@@ -42,7 +48,7 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// A builder for a group whose version at the end of its log is `effective`.
     pub fn new(effective: MachineVersion) -> Self {
-        BatchBuilder { effective, ends: Vec::new(), bytes: BytesMut::new(), next_publish: None }
+        BatchBuilder { effective, ends: Vec::new(), bytes: BytesMut::new(), expected: 0, next_publish: None }
     }
 
     /// The version that commands must be encoded in.
@@ -61,6 +67,9 @@ impl BatchBuilder {
         }
         let position = self.ends.len();
         debug_assert!(position < MAX_COMMANDS);
+        if position == 0 {
+            self.bytes.reserve(self.expected);
+        }
         encode(&mut self.bytes);
         self.ends.push(self.bytes.len() as u32);
         Ok(position as u16)
@@ -95,18 +104,30 @@ impl BatchBuilder {
 
     /// The entry's data, stamped with the leader's time; the builder is empty again.
     pub fn finish(&mut self, ts_ms: u64) -> Bytes {
-        let mut out = BytesMut::with_capacity(HEADER + 4 * self.ends.len() + self.bytes.len());
+        let in_place = self.bytes.len() >= IN_PLACE_BYTES;
+        let mut out = Vec::with_capacity(HEADER + 4 * self.ends.len() + if in_place { 0 } else { self.bytes.len() });
         out.put_u8(FORMAT);
         out.put_u64_le(ts_ms);
         out.put_u32_le(self.ends.len() as u32);
         for end in &self.ends {
             out.put_u32_le(*end);
         }
-        out.extend_from_slice(&self.bytes);
+        self.expected = self.bytes.len().min(IN_PLACE_BYTES).next_power_of_two();
+        if in_place {
+            let head = std::mem::replace(&mut out, std::mem::take(&mut self.bytes).into());
+            out.reserve_exact(head.len());
+            out.splice(..0, head);
+            out.shrink_to_fit();
+        } else {
+            out.extend_from_slice(&self.bytes);
+        }
         self.ends.clear();
         self.bytes.clear();
+        if self.bytes.capacity() > KEPT_BYTES {
+            (self.ends, self.bytes) = Default::default();
+        }
         self.next_publish = None;
-        out.freeze()
+        out.into()
     }
 }
 
@@ -198,6 +219,20 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_builder_keeps_no_memory_of_a_large_batch() {
+        let mut builder = BatchBuilder::new(MachineVersion(1));
+        for size in [100_000, IN_PLACE_BYTES, 10] {
+            let commands = [vec![1; 3], vec![2; size]];
+            for command in &commands {
+                builder.push(MachineVersion(1), |out| out.put_slice(command)).unwrap();
+            }
+            let batch = Batch::parse(builder.finish(7)).unwrap();
+            assert!(batch.get(0).unwrap() == commands[0] && batch.get(1).unwrap() == commands[1]);
+            assert!(builder.bytes.capacity() <= KEPT_BYTES);
+        }
+    }
 
     #[test]
     fn a_batch_gives_back_its_commands_and_stamp() {
