@@ -30,6 +30,12 @@ pub struct DriverConfig {
     /// Append messages on their way to one follower. Times the bytes of one: what a follower that catches up is sent,
     /// and its leader reads from disk, at once.
     pub max_inflight_messages: usize,
+    /// Bytes of entries that were read from disk and are on their way to followers, for all groups together: this much for
+    /// appends, and as much for snapshot transfers.
+    pub max_read_bytes: usize,
+    /// Bytes of entries that one message or one read for a snapshot transfer is cut off at, whatever Raft has merged and
+    /// however small earlier entries were.
+    pub max_piece_bytes: usize,
     /// Bytes of committed entries applied before other groups get their turn.
     pub max_apply_bytes: u64,
     /// Entries that a leader may have appended and not yet committed. What arrives meanwhile waits, and is batched.
@@ -94,6 +100,8 @@ impl DriverConfig {
             read_deadline_ticks: 100,
             max_append_bytes: 512 << 10,
             max_inflight_messages: 32,
+            max_read_bytes: 256 << 20,
+            max_piece_bytes: 4 << 20,
             max_apply_bytes: 4 << 20,
             max_uncommitted_entries: 64,
             max_uncommitted_bytes: 16 << 20,

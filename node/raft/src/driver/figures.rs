@@ -36,6 +36,8 @@ pub struct DriverFigures {
     pub receiving: u64,
     /// See [`receiving`](Self::receiving).
     pub receiving_bytes: u64,
+    /// Bytes of entries that were read from disk and are on their way to followers.
+    pub read_bytes: u64,
     /// Writes handed to the disk and not reported durable.
     pub writes_in_flight: u64,
 }
@@ -56,6 +58,7 @@ impl AddAssign for DriverFigures {
         self.sending_bytes += other.sending_bytes;
         self.receiving += other.receiving;
         self.receiving_bytes += other.receiving_bytes;
+        self.read_bytes += other.read_bytes;
         self.writes_in_flight += other.writes_in_flight;
     }
 }
@@ -64,6 +67,7 @@ impl<M: StateMachine> Driver<M> {
     /// What the groups hold now. Looks at each of them.
     pub fn figures(&self) -> DriverFigures {
         let mut sum = DriverFigures { writes_in_flight: self.in_flight.len() as u64, ..DriverFigures::default() };
+        sum.read_bytes = (self.shared.append_reads.used() + self.shared.transfer_reads.used()) as u64;
         for group in self.groups.iter().flatten() {
             let (sending, sending_bytes) = group.sending_figures();
             let receiving = group.receiving.as_ref().map(|r| r.bytes());
@@ -82,6 +86,7 @@ impl<M: StateMachine> Driver<M> {
                 sending_bytes,
                 receiving: u64::from(receiving.is_some()),
                 receiving_bytes: receiving.unwrap_or_default() as u64,
+                read_bytes: 0,
                 writes_in_flight: 0,
             };
         }

@@ -12,6 +12,7 @@ use raft::eraftpb::{self, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use warren_proto::ids::{GroupId, MemberUid};
 
+use super::read_quota::ReadQuota;
 use super::wire;
 use crate::log_store::{LogStore, SnapshotMeta};
 
@@ -21,6 +22,7 @@ const ENTRY_OVERHEAD: usize = 128;
 pub(crate) struct GroupLog {
     group: GroupId,
     store: Arc<dyn LogStore>,
+    quota: ReadQuota,
     /// Consecutive entries up to `last`.
     tail: VecDeque<eraftpb::Entry>,
     tail_bytes: usize,
@@ -50,6 +52,7 @@ impl GroupLog {
     pub(crate) fn new(
         group: GroupId,
         store: Arc<dyn LogStore>,
+        quota: ReadQuota,
         initial: RaftState,
         snapshot: Option<Arc<SnapshotMeta>>,
         last: u64,
@@ -59,6 +62,7 @@ impl GroupLog {
         GroupLog {
             group,
             store,
+            quota,
             tail: VecDeque::new(),
             tail_bytes: 0,
             below: (last, last_term),
@@ -240,8 +244,14 @@ impl GroupLog {
         }
     }
 
-    fn read_store(&self, low: u64, high: u64, max: u64) -> raft::Result<Vec<eraftpb::Entry>> {
-        let entries = self
+    fn read_store(
+        &self,
+        low: u64,
+        high: u64,
+        max: u64,
+        quota: Option<&ReadQuota>,
+    ) -> raft::Result<Vec<eraftpb::Entry>> {
+        let mut entries = self
             .store
             .entries(self.group, low, high, max)
             .map_err(|e| raft::Error::Store(StorageError::Other(Box::new(e))))?;
@@ -249,16 +259,21 @@ impl GroupLog {
         if entries.is_empty() || !consecutive {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
+        if let Some(quota) = quota {
+            let bytes = entries.iter().map(|e| e.data.len()).sum();
+            // The first, because Raft may drop the others.
+            quota.charge(&mut entries[0], bytes);
+        }
         Ok(entries.into_iter().map(wire::entry_to_raft).collect())
     }
 
-    fn read(&self, low: u64, high: u64, max: u64) -> raft::Result<Vec<eraftpb::Entry>> {
+    fn read(&self, low: u64, high: u64, max: u64, quota: Option<&ReadQuota>) -> raft::Result<Vec<eraftpb::Entry>> {
         let start = self.tail_start();
         let mut out = Vec::new();
         let mut bytes = 0;
         if low < start {
             let until = high.min(start);
-            out = self.read_store(low, until, max)?;
+            out = self.read_store(low, until, max, quota)?;
             if (out.len() as u64) < until - low {
                 return Ok(out);
             }
@@ -291,7 +306,12 @@ impl Storage for GroupLog {
         if low < self.first() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        match self.read(low, high, max_size.into().unwrap_or(u64::MAX)) {
+        // Only appends can wait. Raft asks again with the follower's next response, to a heartbeat at the latest.
+        let quota = context.can_async().then_some(&self.quota);
+        if low < self.tail_start() && quota.is_some_and(|quota| !quota.has_room()) {
+            return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+        }
+        match self.read(low, high, max_size.into().unwrap_or(u64::MAX), quota) {
             // A follower waits; the entries were readable when they were written, so the error is the disk's.
             Err(error) if context.can_async() => {
                 tracing::error!(group = self.group.0, low, high, %error, "cannot read entries for a follower");

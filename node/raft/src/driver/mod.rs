@@ -20,6 +20,7 @@ mod membership;
 mod open;
 mod output;
 mod propose;
+mod read_quota;
 mod reads;
 mod receive;
 mod shared;
@@ -49,10 +50,12 @@ pub use figures::DriverFigures;
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
 pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
+pub use read_quota::ReadQuota;
 pub use status::{GroupStatus, MemberStatus};
 
 use crate::log_store::{LogStore, Write};
 use crate::machine::StateMachine;
+use crate::meter::Meter;
 use group::Group;
 use hibernation::Timers;
 use receive::EarlyMail;
@@ -85,6 +88,8 @@ impl<M: StateMachine> Driver<M> {
         let transfers = config::mix(&[config.seed, config.node.0, 0x7472_616e]) >> 1;
         Driver {
             shared: Shared {
+                append_reads: Meter::new(config.max_read_bytes),
+                transfer_reads: Meter::new(config.max_read_bytes),
                 config,
                 store,
                 cache,

@@ -12,6 +12,7 @@ use super::applier::{Applier, Effect};
 use super::group::Group;
 use super::log::GroupLog;
 use super::output::{Event, StopReason};
+use super::read_quota::ReadQuota;
 use super::shared::Shared;
 use super::{Driver, panic_text};
 use crate::log_store::{
@@ -179,7 +180,8 @@ impl<M: StateMachine> Driver<M> {
             ..eraftpb::HardState::default()
         };
         let initial = RaftState::new(raft_hard, state.membership.conf_state());
-        let log = GroupLog::new(id, shared.store.clone(), initial, snapshot, last.0, last.1);
+        let quota = ReadQuota::new(&shared.append_reads);
+        let log = GroupLog::new(id, shared.store.clone(), quota, initial, snapshot, last.0, last.1);
         let config = raft::Config {
             id: me.0,
             election_tick: shared.config.election_ticks,

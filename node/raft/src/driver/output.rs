@@ -6,6 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::RaftMessage;
 
+use super::read_quota::ReadQuota;
 use crate::log_store::{Entry, Membership, SnapshotMeta, Write};
 use crate::machine::{Frozen, Role};
 
@@ -78,7 +79,7 @@ pub enum Work {
         /// The transfer.
         transfer: u64,
     },
-    /// Read these entries: answer `WorkDone::Entries`.
+    /// Read the first of these entries: answer `WorkDone::Entries`.
     LoadEntries {
         /// The group.
         group: GroupId,
@@ -86,6 +87,10 @@ pub enum Work {
         transfer: u64,
         /// Their indexes.
         indexes: Vec<u64>,
+        /// Reading ends once it has this many bytes.
+        max_bytes: usize,
+        /// Nothing is read while this has no room.
+        quota: ReadQuota,
     },
     /// Stage these entries of a snapshot that is being received: answer `WorkDone::Staged`.
     Stage {
@@ -98,7 +103,7 @@ pub enum Work {
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Read these entries, which this member has already, and stage them: answer `WorkDone::Restaged`.
+    /// Read the first of these entries, which this member has already, and stage them: answer `WorkDone::Restaged`.
     Restage {
         /// The group.
         group: GroupId,
@@ -108,6 +113,8 @@ pub enum Work {
         snapshot_index: u64,
         /// Their indexes.
         indexes: Vec<u64>,
+        /// Reading ends once it has this many bytes.
+        max_bytes: usize,
     },
     /// Encode the state of a snapshot that was taken: answer `WorkDone::Encoded`.
     Encode {
@@ -138,12 +145,12 @@ impl Work {
 pub enum WorkDone {
     /// The stored snapshot, if there is one.
     State(Option<(SnapshotMeta, Bytes)>),
-    /// The entries asked for.
+    /// A prefix of the entries asked for; empty if the quota had no room.
     Entries(Vec<Option<Entry>>),
     /// Entries from the leader are staged.
     Staged,
-    /// Entries of this member's own are staged; false = it lacks some of them.
-    Restaged(bool),
+    /// So many of this member's own entries are staged; `None` = it lacks some of them.
+    Restaged(Option<usize>),
     /// The state of a snapshot.
     Encoded(Bytes),
     /// The store failed.

@@ -9,6 +9,7 @@ use super::config::DriverConfig;
 use super::entry_cache::EntryCache;
 use super::output::{Event, Outgoing, Work};
 use crate::log_store::{LogStore, Write};
+use crate::meter::Meter;
 
 pub(crate) struct Shared {
     pub config: DriverConfig,
@@ -32,6 +33,9 @@ pub(crate) struct Shared {
     pub events: Vec<Event>,
     /// Bytes of applied entries that a group keeps, for now.
     pub tail_keep: usize,
+    /// Entries read from disk for appends, and for snapshot transfers.
+    pub append_reads: Meter,
+    pub transfer_reads: Meter,
     /// The last transfer number given out.
     pub transfers: u64,
     /// Nodes that are down, by the last verdict.

@@ -15,7 +15,7 @@ use super::log::raft_snapshot;
 use super::membership;
 use super::output::{Event, Work, WorkDone};
 use super::shared::Shared;
-use super::snapshot_send::take_indexes;
+use super::snapshot_send::{first_indexes, skip_indexes};
 use super::wire;
 use crate::log_store::{Entry, SnapshotMeta, Write};
 use crate::machine::StateMachine;
@@ -244,13 +244,14 @@ impl<M: StateMachine> Group<M> {
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
                 self.complete_receiving(shared);
             }
-            WorkDone::Restaged(true) => {
+            WorkDone::Restaged(Some(count)) => {
+                skip_indexes(&mut receiving.own, *count as u64);
                 receiving.staging -= 1;
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
                 self.restage(shared);
                 self.complete_receiving(shared);
             }
-            WorkDone::Restaged(false) => {
+            WorkDone::Restaged(None) => {
                 tracing::error!(group = self.id.0, "live entry missing, requesting all live entries");
                 self.lacks_live = true;
                 self.abandon(from, transfer, shared);
@@ -267,11 +268,12 @@ impl<M: StateMachine> Group<M> {
     fn restage(&mut self, shared: &mut Shared) {
         let group = self.id;
         let Some(receiving) = &mut self.receiving else { return };
-        let indexes = take_indexes(&mut receiving.own, RESTAGED_AT_ONCE);
+        let indexes = first_indexes(&receiving.own, RESTAGED_AT_ONCE);
         if !indexes.is_empty() {
             receiving.staging += 1;
             let (transfer, snapshot_index) = (receiving.transfer, receiving.meta.index);
-            shared.work.push(Work::Restage { group, transfer, snapshot_index, indexes });
+            let max_bytes = shared.config.max_piece_bytes;
+            shared.work.push(Work::Restage { group, transfer, snapshot_index, indexes, max_bytes });
         }
     }
 

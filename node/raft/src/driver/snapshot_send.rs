@@ -20,6 +20,7 @@ use super::fault::Fault;
 use super::group::Group;
 use super::membership;
 use super::output::{Work, WorkDone, live_len};
+use super::read_quota::ReadQuota;
 use super::shared::Shared;
 use super::wire;
 use crate::log_store::{Entry, SnapshotMeta};
@@ -47,6 +48,7 @@ pub(crate) struct Sending {
     loading: bool,
     /// How many entries to read at once: follows their size.
     load_count: usize,
+    quota: ReadQuota,
     window: VecDeque<Unacknowledged>,
     /// When anything was heard of the follower, and when the window last moved or was sent again.
     progress_tick: u64,
@@ -111,6 +113,7 @@ impl<M: StateMachine> Group<M> {
             last_sent: false,
             loading: false,
             load_count: 16,
+            quota: ReadQuota::new(&shared.transfer_reads),
             window: VecDeque::new(),
             progress_tick: shared.tick,
             moved_tick: shared.tick,
@@ -171,6 +174,13 @@ impl<M: StateMachine> Group<M> {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer) else { return false };
         let send = &mut self.sending[at];
         send.loading = false;
+        if matches!(done, WorkDone::Entries(entries) if entries.is_empty()) {
+            // No room: the next acknowledgement or tick asks again. A follower that owes nothing is not silent.
+            if send.window.is_empty() {
+                send.progress_tick = shared.tick;
+            }
+            return true;
+        }
         send.progress_tick = shared.tick;
         let usable = match std::mem::replace(done, WorkDone::Staged) {
             WorkDone::State(Some((meta, state))) if meta.index == send.meta.index => {
@@ -181,6 +191,7 @@ impl<M: StateMachine> Group<M> {
                 let bytes: usize = entries.iter().flatten().map(|e| e.data.len()).sum();
                 let per_entry = (bytes / entries.len().max(1)).max(1);
                 send.load_count = (shared.config.snapshot_chunk_bytes / per_entry).clamp(1, MOST_LOADED);
+                skip_indexes(&mut send.left, entries.len() as u64);
                 let complete = entries.iter().all(Option::is_some);
                 send.ready.extend(entries.into_iter().flatten());
                 complete
@@ -221,8 +232,9 @@ impl<M: StateMachine> Group<M> {
                 let Some(entries) = send.next_entries(chunk) else {
                     if !send.loading {
                         send.loading = true;
-                        let indexes = send.next_indexes();
-                        shared.work.push(Work::LoadEntries { group: self.id, transfer, indexes });
+                        let indexes = first_indexes(&send.left, send.load_count);
+                        let (max_bytes, quota) = (shared.config.max_piece_bytes, send.quota.clone());
+                        shared.work.push(Work::LoadEntries { group: self.id, transfer, indexes, max_bytes, quota });
                     }
                     return;
                 };
@@ -264,13 +276,14 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         let stall = shared.config.snapshot_stall_ticks;
-        while let Some(at) = self.sending.iter().position(|s| s.progress_tick + stall < shared.tick) {
+        while let Some(at) = self.sending.iter().position(|s| s.progress_tick + stall + s.transit_ticks() < shared.tick)
+        {
             self.fail_sending(at);
         }
         for at in 0..self.sending.len() {
             self.pump(at, shared);
             let send = &mut self.sending[at];
-            if send.window.is_empty() || shared.tick < send.moved_tick + RESEND_TICKS {
+            if send.window.is_empty() || shared.tick < send.moved_tick + RESEND_TICKS + send.transit_ticks() {
                 continue;
             }
             send.moved_tick = shared.tick;
@@ -285,23 +298,20 @@ impl<M: StateMachine> Group<M> {
 
 /// Ticks without an acknowledgement after which what is on its way is sent again.
 const RESEND_TICKS: u64 = 5;
+/// Further ticks that each MiB on its way may take to arrive and be written.
+const TICKS_PER_MIB: u64 = 2;
 
 impl Sending {
     /// The follower has some of it from an earlier attempt.
     fn resume(&mut self, ack: &SnapshotAck) {
         self.state_sent = ack.state.min(self.meta.state_len);
         self.entries_sent = ack.entries.min(self.entries_total);
-        let mut skip = self.entries_sent;
-        while let Some((first, last)) = self.left.front_mut().filter(|_| skip > 0) {
-            let count = *last - *first + 1;
-            if count <= skip {
-                skip -= count;
-                self.left.pop_front();
-            } else {
-                *first += skip;
-                skip = 0;
-            }
-        }
+        skip_indexes(&mut self.left, self.entries_sent);
+    }
+
+    /// Ticks that the unacknowledged messages may take because of their size.
+    fn transit_ticks(&self) -> u64 {
+        (self.window.iter().map(|w| w.step.encoded_len() as u64).sum::<u64>() >> 20) * TICKS_PER_MIB
     }
 
     /// The next message of entries; `None` while they have to be read first.
@@ -324,25 +334,24 @@ impl Sending {
         self.last_sent = last;
         Some(SnapshotEntries { offset, entries, last })
     }
-
-    fn next_indexes(&mut self) -> Vec<u64> {
-        take_indexes(&mut self.left, self.load_count)
-    }
 }
 
-/// Takes up to `most` indexes from ranges.
-pub(crate) fn take_indexes(ranges: &mut VecDeque<(u64, u64)>, most: usize) -> Vec<u64> {
-    let mut out = Vec::new();
-    while out.len() < most {
-        let Some((first, last)) = ranges.front_mut() else { break };
-        out.push(*first);
-        if first == last {
-            ranges.pop_front();
-        } else {
-            *first += 1;
+/// The first indexes of ranges, `most` at most.
+pub(crate) fn first_indexes(ranges: &VecDeque<(u64, u64)>, most: usize) -> Vec<u64> {
+    ranges.iter().flat_map(|(first, last)| *first..=*last).take(most).collect()
+}
+
+/// Removes the first `skip` indexes from ranges.
+pub(crate) fn skip_indexes(ranges: &mut VecDeque<(u64, u64)>, mut skip: u64) {
+    while let Some((first, last)) = ranges.front_mut() {
+        let count = *last - *first + 1;
+        if count > skip {
+            *first += skip;
+            return;
         }
+        skip -= count;
+        ranges.pop_front();
     }
-    out
 }
 
 /// Live indexes above what the follower has applied.

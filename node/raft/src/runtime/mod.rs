@@ -28,7 +28,7 @@ use crate::driver::{
     ChangeError, Driver, DriverConfig, DriverFigures, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange,
     MemberStatus, OpenError, Output, Work, WorkDone, shard_of,
 };
-use crate::log_store::{GroupRecord, LogStore, StoreError};
+use crate::log_store::{Entry, GroupRecord, LogStore, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
 use clock::Clock;
 use mailbox::{Inbox, Mailbox, SharedCore, Waker};
@@ -690,17 +690,44 @@ pub fn perform(store: &dyn LogStore, work: Work) -> Result<WorkDone, StoreError>
     Ok(match work {
         Work::Encode { state, .. } => WorkDone::Encoded(state.encode()),
         Work::LoadState { group, .. } => WorkDone::State(store.snapshot(group)?),
-        Work::LoadEntries { group, indexes, .. } => WorkDone::Entries(store.read(group, &indexes)?),
+        Work::LoadEntries { quota, .. } if !quota.has_room() => WorkDone::Entries(Vec::new()),
+        Work::LoadEntries { group, indexes, max_bytes, quota, .. } => {
+            let mut entries = read_prefix(store, group, &indexes, max_bytes)?;
+            let bytes = entries.iter().flatten().map(|entry| entry.data.len()).sum();
+            if let Some(Some(last)) = entries.last_mut() {
+                quota.charge(last, bytes);
+            }
+            WorkDone::Entries(entries)
+        }
         Work::Stage { group, snapshot_index, entries, .. } => {
             store.stage(group, snapshot_index, &entries)?;
             WorkDone::Staged
         }
-        Work::Restage { group, snapshot_index, indexes, .. } => {
-            let held: Option<Vec<_>> = store.read(group, &indexes)?.into_iter().collect();
+        Work::Restage { group, snapshot_index, indexes, max_bytes, .. } => {
+            let held: Option<Vec<_>> = read_prefix(store, group, &indexes, max_bytes)?.into_iter().collect();
             if let Some(entries) = &held {
                 store.stage(group, snapshot_index, entries)?;
             }
-            WorkDone::Restaged(held.is_some())
+            WorkDone::Restaged(held.map(|entries| entries.len()))
         }
     })
+}
+
+/// Reads entries until they have `max_bytes`. One at a time, because only reading an entry tells its size.
+fn read_prefix(
+    store: &dyn LogStore,
+    group: GroupId,
+    indexes: &[u64],
+    max_bytes: usize,
+) -> Result<Vec<Option<Entry>>, StoreError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for index in indexes {
+        let entry = store.read(group, &[*index])?.pop().flatten();
+        bytes += entry.as_ref().map_or(0, |entry| entry.data.len());
+        entries.push(entry);
+        if bytes >= max_bytes {
+            break;
+        }
+    }
+    Ok(entries)
 }

@@ -405,6 +405,11 @@ impl Waiting {
 /// Bytes of entries in one batch of messages, about; one message may have more.
 const BATCH_BYTES: usize = 4 << 20;
 
+/// Bytes of the entries that a message appends.
+pub(super) fn entry_bytes(message: &RaftMessage) -> usize {
+    message.entries.iter().map(|entry| entry.data.len()).sum()
+}
+
 /// Messages of one round, by node and lane.
 #[derive(Default)]
 pub(super) struct Outbox(Vec<Parcel>);
@@ -418,7 +423,8 @@ struct Parcel {
 
 impl Outbox {
     fn add(&mut self, to: NodeId, lane: Lane, message: RaftMessage) {
-        let size: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+        let step = message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref());
+        let size = entry_bytes(&message) + step.map_or(0, |step| step.encoded_len());
         // A handful of peers and three lanes: a scan is shorter than a hash.
         match self.0.iter_mut().rev().find(|parcel| (parcel.to, parcel.lane) == (to, lane)) {
             Some(parcel) if parcel.bytes + size <= BATCH_BYTES => {
