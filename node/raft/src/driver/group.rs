@@ -371,6 +371,9 @@ impl<M: StateMachine> Group<M> {
         if kind == MessageType::MsgHeartbeatResponse {
             self.vouch_or_doubt(&mut message);
         }
+        while let Some(part) = wire::split_append(&mut message, shared.config.max_piece_bytes) {
+            self.send(to, part, after, shared);
+        }
         self.send(to, message, after, shared);
     }
 

@@ -148,6 +148,22 @@ pub(crate) fn message_to_wire(group: GroupId, mut m: eraftpb::Message) -> Option
     })
 }
 
+/// Cuts an append that has more than `max_bytes` of entries: returns its first part and leaves the rest, which follows that
+/// part's last entry. raft-rs merges the appends of one round without regard to `max_size_per_msg`.
+pub(crate) fn split_append(message: &mut RaftMessage, max_bytes: usize) -> Option<RaftMessage> {
+    let mut bytes = 0;
+    let fitting = message.entries.iter().position(|entry| {
+        bytes += entry.data.len();
+        bytes > max_bytes
+    })?;
+    let count = Some(fitting.max(1)).filter(|count| *count < message.entries.len())?;
+    let rest = message.entries.split_off(count);
+    let first = message.clone();
+    let last = &first.entries[count - 1];
+    (message.index, message.log_term, message.entries) = (last.index, last.term, rest);
+    Some(first)
+}
+
 /// A message as Raft takes it; `None` where it is none that a member may send.
 pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
     let kind = kind_from_wire(RaftMessageKind::try_from(m.kind).ok()?)?;
