@@ -93,6 +93,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub ahead_ms: u64,
     /// Leader: how far the log was committed lately.
     pub commit_mark: CommitMark,
+    /// Its part of [`Shared::tails`].
+    pub tail_kept: usize,
     /// The tick of the last append.
     pub last_append: u64,
     /// Made the only one of its group, which neither the log nor a snapshot says yet.
@@ -163,6 +165,7 @@ impl<M: StateMachine> Group<M> {
             next_machine_tick: 0,
             ahead_ms: 0,
             commit_mark: CommitMark::default(),
+            tail_kept: 0,
             last_append: shared.tick,
             alone: false,
             stopped: false,
@@ -463,7 +466,16 @@ impl<M: StateMachine> Group<M> {
         self.raw.advance_apply_to(applied);
         self.update_role(shared);
         self.maybe_snapshot(false, shared);
-        self.raw.mut_store().trim(applied, shared.tail_keep);
+        self.trim_tail(shared);
+    }
+
+    /// Keeps applied entries up to the group's share, as far as the other groups leave room.
+    fn trim_tail(&mut self, shared: &mut Shared) {
+        let others = shared.tails.saturating_sub(self.tail_kept);
+        let keep = shared.tail_keep.min(shared.config.tails_bytes.saturating_sub(others));
+        self.raw.mut_store().trim(self.state.applied, keep);
+        self.tail_kept = self.raw.store().tail_bytes().min(keep);
+        shared.tails = others + self.tail_kept;
     }
 
     fn apply_entry(&mut self, entry: &eraftpb::Entry, shared: &mut Shared) {

@@ -104,6 +104,7 @@ impl<M: StateMachine> Driver<M> {
                 work: Vec::new(),
                 events: Vec::new(),
                 tail_keep,
+                tails: 0,
                 transfers,
                 down: FxHashSet::default(),
                 elections: 0,
@@ -250,6 +251,11 @@ impl<M: StateMachine> Driver<M> {
         let busy = self.groups.iter().flatten().filter(|g| g.is_busy(tick)).count();
         let config = &self.shared.config;
         self.shared.tail_keep = (config.tails_bytes / busy.max(1)).min(config.tail_bytes);
+        self.shared.tails = 0;
+        for group in self.groups.iter_mut().flatten() {
+            group.tail_kept = group.tail_kept.min(group.raw.store().tail_bytes());
+            self.shared.tails += group.tail_kept;
+        }
     }
 
     /// Writes up to `number` are durable.

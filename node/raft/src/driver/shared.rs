@@ -33,6 +33,8 @@ pub(crate) struct Shared {
     pub events: Vec<Event>,
     /// Bytes of applied entries that a group keeps, for now.
     pub tail_keep: usize,
+    /// Bytes of applied entries that all groups keep. What idle and deleted groups gave up is deducted every ten ticks.
+    pub tails: usize,
     /// Entries read from disk for appends, and for snapshot transfers.
     pub append_reads: Meter,
     pub transfer_reads: Meter,
