@@ -136,6 +136,8 @@ pub(super) fn receive_frames(transport: &Transport, meta: &Host<MetaMachine>, ho
             }),
         );
     }
+    let queues = hosts.quorum.clone();
+    transport.throttle(Lane::Append, Box::new(move || queues.is_backlogged()));
     let hosts = Arc::downgrade(hosts);
     transport.on_frame(
         Lane::Queue,

@@ -1,5 +1,6 @@
 //! The thin half of the Raft host: shard threads around drivers, one writer thread, and a handle for everybody else.
 
+mod backlog;
 mod clock;
 mod inspect;
 mod mailbox;
@@ -15,7 +16,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, TrySendError};
@@ -30,6 +31,7 @@ use crate::driver::{
 };
 use crate::log_store::{Entry, GroupRecord, LogStore, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
+use backlog::Backlog;
 use clock::Clock;
 use mailbox::{Inbox, Mailbox, SharedCore, Waker};
 use registry::Registry;
@@ -58,6 +60,8 @@ pub struct HostConfig {
     pub tick: Duration,
     /// Bytes of recent entries kept in memory for readers.
     pub cache_bytes: usize,
+    /// Bytes that may wait for the disk before the host stops taking appends from other nodes.
+    pub backlog_bytes: usize,
     /// Prefix of the threads' names.
     pub name: String,
     /// A write of the log that takes longer than this is reported as failed: the disk does not answer.
@@ -75,6 +79,7 @@ impl HostConfig {
             in_place: false,
             tick: Duration::from_millis(100),
             cache_bytes: 128 << 20,
+            backlog_bytes: 64 << 20,
             name: "raft".into(),
             stall_limit: Duration::from_secs(60),
             driver: DriverConfig::new(node, seed),
@@ -145,6 +150,7 @@ struct Inner<M: StateMachine> {
     verdicts: Vec<(Arc<Verdicts>, Arc<dyn Waker>)>,
     registry: Arc<Registry>,
     cache: Arc<EntryCache>,
+    backlog: Backlog,
     unopened: Vec<Unopened>,
     stats: Arc<WriterStats>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -180,6 +186,8 @@ pub struct HostFigures {
     pub cache_bytes: u64,
     /// What they may be.
     pub cache_limit: u64,
+    /// Bytes that wait for the disk.
+    pub backlog_bytes: u64,
     /// Mail that waits for the shards.
     pub waiting_mail: u64,
     /// Batches of writes that wait for the log's writer.
@@ -204,6 +212,7 @@ impl<M: StateMachine> Host<M> {
         for record in store.groups()? {
             records[shard_of(record.group, shards)].push(record);
         }
+        let backlog = Backlog::new(config.backlog_bytes);
         let hooks = Arc::new(hooks);
         let registry = Arc::new(Registry::new());
         let stats = Arc::new(WriterStats::default());
@@ -228,6 +237,8 @@ impl<M: StateMachine> Host<M> {
                 persisted: persisted.clone(),
                 writer: write_to.clone(),
                 held: VecDeque::new(),
+                backlog: backlog.meter.clone(),
+                taken_in: Vec::new(),
                 bulk: bulk_to.clone(),
                 peers: peers.clone(),
                 registry: registry.clone(),
@@ -250,7 +261,17 @@ impl<M: StateMachine> Host<M> {
         let (mailboxes, verdicts) = (start.mailboxes.clone(), std::mem::take(&mut start.verdicts));
         let threads = start.spawn(&config, store, to_write, to_bulk, stats.clone(), hooks)?;
         let node = config.driver.node;
-        let inner = Inner { node, mailboxes, verdicts, registry, cache, unopened, stats, threads: Mutex::new(threads) };
+        let inner = Inner {
+            node,
+            mailboxes,
+            verdicts,
+            registry,
+            cache,
+            backlog,
+            unopened,
+            stats,
+            threads: Mutex::new(threads),
+        };
         Ok(Host { inner: Arc::new(inner) })
     }
 
@@ -333,21 +354,31 @@ impl<M: StateMachine> Host<M> {
         })
     }
 
+    /// Whether the disk is so far behind that appends should not be [delivered](Self::deliver) for the moment.
+    pub fn is_backlogged(&self) -> bool {
+        self.inner.backlog.should_pause(Instant::now())
+    }
+
     /// Messages from another node, in the order in which it sent them. False: some were dropped, since a shard is
     /// behind; Raft sends again what matters.
-    pub fn deliver(&self, from: NodeId, batch: RaftBatch) -> bool {
+    pub fn deliver(&self, from: NodeId, mut batch: RaftBatch) -> bool {
+        let mut all = self.inner.backlog.shed(&mut batch, Instant::now());
+        backlog::detach_entries(&mut batch);
+        let mail = |messages: Vec<RaftMessage>| {
+            let charge = self.inner.backlog.meter.charge(messages.iter().map(shard::entry_bytes).sum());
+            Mail::Messages(from, messages, charge)
+        };
         let shards = self.inner.mailboxes.len();
         if shards == 1 {
-            return self.inner.mailboxes[0].try_send(Mail::Messages(from, batch.messages)).is_ok();
+            return self.inner.mailboxes[0].try_send(mail(batch.messages)).is_ok() && all;
         }
         let mut parts: Vec<Vec<RaftMessage>> = (0..shards).map(|_| Vec::new()).collect();
         for message in batch.messages {
             parts[shard_of(GroupId(message.group), shards)].push(message);
         }
-        let mut all = true;
         for (mailbox, part) in self.inner.mailboxes.iter().zip(parts) {
             if !part.is_empty() {
-                all &= mailbox.try_send(Mail::Messages(from, part)).is_ok();
+                all &= mailbox.try_send(mail(part)).is_ok();
             }
         }
         all
@@ -531,6 +562,7 @@ impl<M: StateMachine> Host<M> {
             groups,
             cache_bytes: cache_bytes as u64,
             cache_limit: cache_limit as u64,
+            backlog_bytes: self.inner.backlog.meter.used() as u64,
             waiting_mail,
             waiting_writes: self.inner.stats.waiting.load(Ordering::Relaxed),
             written: self.stats(),

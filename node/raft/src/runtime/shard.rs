@@ -23,6 +23,7 @@ use crate::driver::{
     WorkDone,
 };
 use crate::machine::StateMachine;
+use crate::meter::{Charge, Meter};
 
 /// Ticks that a shard whose groups all sleep leaves out, at most.
 const RESTING_TICKS: u32 = 50;
@@ -30,7 +31,7 @@ const RESTING_TICKS: u32 = 50;
 pub(super) enum Mail<M: StateMachine> {
     Request(GroupId, M::Request),
     Requests(GroupId, Vec<M::Request>),
-    Messages(NodeId, Vec<RaftMessage>),
+    Messages(NodeId, Vec<RaftMessage>, Charge),
     Create(Box<GroupSpec<M>>, oneshot::Sender<Result<(), OpenError>>),
     Remove(GroupId, oneshot::Sender<bool>),
     Close(GroupId),
@@ -91,6 +92,10 @@ pub(super) struct Core<M: StateMachine> {
     pub writer: Sender<Handed>,
     /// What the writer had no room for, at most one batch a tick.
     pub held: VecDeque<Handed>,
+    /// Bytes that wait for the disk, of all shards.
+    pub backlog: Meter,
+    /// What this round's messages count there, until its write does.
+    pub taken_in: Vec<Charge>,
     pub bulk: Sender<Bulk>,
     pub peers: Arc<dyn PeerSink>,
     pub registry: Arc<Registry>,
@@ -242,7 +247,8 @@ impl<M: StateMachine> Core<M> {
             Mail::Requests(group, requests) => {
                 self.driver.requests(group, requests);
             }
-            Mail::Messages(from, messages) => {
+            Mail::Messages(from, messages, charge) => {
+                self.taken_in.push(charge);
                 for message in messages {
                     self.driver.step(from, message);
                 }
@@ -351,8 +357,10 @@ impl<M: StateMachine> Core<M> {
         // First to the disk, then to the network: both then work at the same time.
         if let Some(batch) = out.write.take() {
             crate::failpoint!("raft.before_persist");
-            self.hand_over(Handed { shard: self.number, batch });
+            let charge = self.backlog.charge(batch.writes.iter().map(writer::size).sum());
+            self.hand_over(Handed { shard: self.number, batch, charge });
         }
+        self.taken_in.clear();
         for message in out.messages.drain(..) {
             batches.add(message.to, message.lane, message.message);
         }

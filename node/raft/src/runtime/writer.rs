@@ -11,6 +11,7 @@ use super::mailbox::Waker;
 use super::watch::Progress;
 use crate::driver::WriteBatch;
 use crate::log_store::{LogStore, StoreError, Write};
+use crate::meter::Charge;
 
 /// One write takes no further batches once it has this many bytes or changes.
 const MAX_BYTES: usize = 4 << 20;
@@ -32,6 +33,8 @@ pub(super) const QUEUE: usize = 256;
 pub(super) struct Handed {
     pub shard: usize,
     pub batch: WriteBatch,
+    /// The size of the batch.
+    pub charge: Charge,
 }
 
 /// How the writer tells a shard: a number it can read any time, and a nudge.
@@ -64,6 +67,7 @@ pub(super) fn run(
     fatal: Arc<dyn Fn(StoreError) + Send + Sync>,
 ) {
     let mut writes: Vec<Write> = Vec::new();
+    let mut charges = Vec::new();
     let mut newest: Vec<Option<u64>> = vec![None; shards.len()];
     let mut began = Instant::now();
     while let Ok(first) = queue.recv() {
@@ -71,7 +75,8 @@ pub(super) fn run(
         let mut next = Some(first);
         while let Some(handed) = next.take() {
             newest[handed.shard] = Some(handed.batch.number);
-            bytes += handed.batch.writes.iter().map(size).sum::<usize>();
+            bytes += handed.charge.bytes();
+            charges.push(handed.charge);
             stats.batches.fetch_add(1, Ordering::Relaxed);
             writes.extend(handed.batch.writes);
             if bytes >= MAX_BYTES || writes.len() >= MAX_WRITES {
@@ -98,6 +103,7 @@ pub(super) fn run(
         stats.syncs.fetch_add(1, Ordering::Relaxed);
         stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         writes.clear();
+        charges.clear();
         for (shard, number) in shards.iter().zip(&mut newest) {
             if let Some(number) = number.take() {
                 shard.persisted.store(number, Ordering::Release);
@@ -115,7 +121,7 @@ fn patience(bytes: usize, since_last: Duration) -> Duration {
     if WORTH_WAITING.contains(&bytes) { LULL.min(SPACING.saturating_sub(since_last)) } else { Duration::ZERO }
 }
 
-fn size(write: &Write) -> usize {
+pub(super) fn size(write: &Write) -> usize {
     match write {
         Write::Append(_, entries) => entries.iter().map(|e| e.data.len() + 64).sum(),
         Write::Snapshot(_, _, state) | Write::Install(_, _, state) => state.len(),

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -32,6 +32,9 @@ use super::{Inner, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, PeerEvent};
 
 /// Of how many beats one is answered, where this node's own do not: enough for a peer whose silence limit is ten.
 const ANSWER_EVERY: u64 = 3;
+
+/// Interval between checks of a throttled lane.
+const THROTTLE_POLL: Duration = Duration::from_millis(1);
 
 /// What a stranger may send at once.
 const MAX_CHALLENGE: usize = 16 << 10;
@@ -232,6 +235,9 @@ impl PeerService {
     ) {
         let life = Life { incarnation: peer.incarnation, start: peer.start };
         loop {
+            while self.inner.throttles[lane.number()].get().is_some_and(|throttled| throttled()) {
+                tokio::time::sleep(THROTTLE_POLL).await;
+            }
             let frame = tokio::select! {
                 frame = frames.message() => frame,
                 () = self.inner.stop.cancelled() => break,

@@ -71,7 +71,7 @@ const FOLLOW_AFTER: Duration = Duration::from_millis(80);
 /// So much longer than the one that it follows does a node wait before it begins by itself.
 const FOLLOWS_LATER: Duration = Duration::from_millis(10);
 /// HTTP/2 flow control: what may be under way on a connection.
-const WINDOW: u32 = 16 << 20;
+const WINDOW: u32 = 4 << 20;
 /// Largest message taken from a peer. Callers keep frames below 8 MiB where they can; a client's message, of 512 MiB at most, goes in
 /// one.
 const MAX_MESSAGE: usize = 640 << 20;
@@ -154,6 +154,9 @@ pub enum PeerEvent {
 /// Takes frames of one lane. Called in order per peer, from the transport's threads: must not block.
 pub type FrameHandler = Arc<dyn Fn(NodeId, Frame) + Send + Sync>;
 
+/// Whether a lane should not be read for the moment.
+pub type Throttle = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// Connections to all peers. Clones share them.
 #[derive(Clone)]
 pub struct Transport {
@@ -172,6 +175,7 @@ pub(crate) struct Inner {
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
     detectors: Mutex<HashMap<NodeId, Arc<Mutex<Detector>>>>,
     handlers: RwLock<[Option<FrameHandler>; 4]>,
+    throttles: [std::sync::OnceLock<Throttle>; 4],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     #[cfg(feature = "test-service")]
     tested: std::sync::OnceLock<tested::Answering>,
@@ -227,6 +231,7 @@ impl Transport {
             inlets: Mutex::default(),
             detectors: Mutex::default(),
             handlers: RwLock::new([const { None }; 4]),
+            throttles: Default::default(),
             call_handler: RwLock::default(),
             #[cfg(feature = "test-service")]
             tested: std::sync::OnceLock::new(),
@@ -322,6 +327,11 @@ impl Transport {
     /// the control lane are dropped until then.
     pub fn on_frame(&self, lane: Lane, handler: FrameHandler) {
         self.inner.handlers.write()[lane.number()] = Some(handler);
+    }
+
+    /// Stops reading a lane while `throttle` says so, which slows its senders down. The first call for a lane counts.
+    pub fn throttle(&self, lane: Lane, throttle: Throttle) {
+        let _ = self.inner.throttles[lane.number()].set(throttle);
     }
 
     /// Sets who answers calls.
