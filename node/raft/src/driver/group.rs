@@ -368,11 +368,15 @@ impl<M: StateMachine> Group<M> {
                 | MessageType::MsgReadIndexResp
         );
         // A leader's entries may travel while they are written here; but not before its own vote in this term is.
-        let after = if leads && promises_nothing { self.vote_write } else { self.last_write };
+        let mut after = if leads && promises_nothing { self.vote_write } else { self.last_write };
         let to = message.to;
         let Some(mut message) = wire::message_to_wire(self.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
             self.vouch_or_doubt(&mut message);
+            // It acknowledges the term and no entry. Held behind a large write, it would make the leader step down.
+            if shared.congested && !shared.stalled && !message.reject {
+                after = self.vote_write;
+            }
         }
         while let Some(part) = wire::split_append(&mut message, shared.config.max_piece_bytes) {
             self.send(to, part, after, shared);

@@ -96,6 +96,7 @@ impl<M: StateMachine> Driver<M> {
                 now_ms: 0,
                 tick: 0,
                 stalled: false,
+                congested: false,
                 persisted: 0,
                 number: 1,
                 writes: Vec::new(),
@@ -128,6 +129,11 @@ impl<M: StateMachine> Driver<M> {
     /// Sets the node's time for what follows, in ms since 1970. It neither jumps nor goes back.
     pub fn set_clock(&mut self, now_ms: u64) {
         self.shared.now_ms = now_ms;
+    }
+
+    /// Says whether so much waits for the disk that responses to heartbeats should not wait behind it.
+    pub fn set_congested(&mut self, congested: bool) {
+        self.shared.congested = congested;
     }
 
     /// Runs `f` on a group and marks it as having work. A panic stops that group alone. `None`: no such group, or it

@@ -21,6 +21,8 @@ pub(crate) struct Shared {
     pub tick: u64,
     /// The disk has not finished a write for too long.
     pub stalled: bool,
+    /// So much waits for the disk that a healthy one may need longer than an election timeout.
+    pub congested: bool,
     /// Highest number of a durable write.
     pub persisted: u64,
     /// Number that the writes gathered now will have.

@@ -27,6 +27,8 @@ use crate::meter::{Charge, Meter};
 
 /// Ticks that a shard whose groups all sleep leaves out, at most.
 const RESTING_TICKS: u32 = 50;
+/// Bytes waiting for the disk from which it counts as congested.
+const CONGESTED_BYTES: usize = 4 << 20;
 
 pub(super) enum Mail<M: StateMachine> {
     Request(GroupId, M::Request),
@@ -191,6 +193,7 @@ impl<M: StateMachine> Core<M> {
     pub fn work(&mut self, on_thread: bool) {
         let durable = self.persisted.load(Ordering::Acquire);
         self.driver.persisted(durable);
+        self.driver.set_congested(self.backlog.used() >= CONGESTED_BYTES);
         self.take_verdicts();
         let now = Instant::now();
         let ticks = on_thread && now >= self.pace.next_tick;
