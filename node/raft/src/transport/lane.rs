@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use warren_proto::peer::{Frame, LaneOpen, frame};
 
+use super::fragment;
+
 /// What travels together to a peer. Small things never wait behind big ones: each lane has its own connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
@@ -76,6 +78,8 @@ struct State {
     /// Identifies the stream that may take frames; see [`next_attempt`].
     attempt: u64,
     waker: Option<Waker>,
+    /// Whether that stream's listener takes fragments.
+    fragments: bool,
 }
 
 enum Link {
@@ -100,6 +104,7 @@ impl Outbox {
                 link: Link::DownSince(Instant::now()),
                 attempt: next_attempt(),
                 waker: None,
+                fragments: false,
             }),
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -109,8 +114,9 @@ impl Outbox {
     /// Takes a frame, or gives it back: the lane is full, or has had no stream for [`HOLD`].
     #[allow(clippy::result_large_err, reason = "giving the frame back is the point")]
     pub(crate) fn push(&self, frame: Frame) -> Result<(), Frame> {
-        let len = frame.encoded_len();
         let bounds = self.lane.bounds();
+        // A huge frame counts for less than the bound, so that it can be sent and does not shut out those behind it.
+        let len = frame.encoded_len().min(bounds.bytes / 4 * 3);
         let mut state = self.state.lock();
         match state.link {
             Link::Open => {}
@@ -119,8 +125,7 @@ impl Outbox {
         }
         let frames = self.frames.load(Ordering::Relaxed);
         let bytes = self.bytes.load(Ordering::Relaxed);
-        // A frame above the byte bound passes when it is alone, so that no frame is unsendable.
-        if frames >= bounds.frames || (bytes + len > bounds.bytes && frames > 0) {
+        if frames >= bounds.frames || bytes + len > bounds.bytes {
             return Err(frame);
         }
         self.frames.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +146,14 @@ impl Outbox {
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
-        LaneStream { outbox: self.clone(), attempt: state.attempt, opened: false, taken: VecDeque::new() }
+        LaneStream {
+            outbox: self.clone(),
+            attempt: state.attempt,
+            opened: false,
+            taken: VecDeque::new(),
+            fragments: false,
+            parts: VecDeque::new(),
+        }
     }
 
     /// Bytes of the frames that wait.
@@ -158,6 +170,11 @@ impl Outbox {
     /// Whether a stream takes frames.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.state.lock().link, Link::Open)
+    }
+
+    /// Says whether the listener takes fragments, before the stream is [opened](Self::opened).
+    pub(crate) fn set_fragments(&self, fragments: bool) {
+        self.state.lock().fragments = fragments;
     }
 
     /// The listener accepted the stream.
@@ -219,6 +236,9 @@ pub(crate) struct LaneStream {
     opened: bool,
     /// Taken from the outbox in one go, so that its lock is held once for many frames.
     taken: VecDeque<(Frame, usize)>,
+    fragments: bool,
+    /// What is left of a fragmented frame.
+    parts: VecDeque<Frame>,
 }
 
 impl Stream for LaneStream {
@@ -231,6 +251,9 @@ impl Stream for LaneStream {
             let open = LaneOpen { lane: this.outbox.lane.number() as u32, sequence: this.attempt };
             return Poll::Ready(Some(Frame { kind: Some(frame::Kind::Open(open)) }));
         }
+        if let Some(part) = this.parts.pop_front() {
+            return Poll::Ready(Some(part));
+        }
         if this.taken.is_empty() {
             let mut state = this.outbox.state.lock();
             if state.attempt != this.attempt {
@@ -241,6 +264,7 @@ impl Stream for LaneStream {
                 state.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
+            this.fragments = state.fragments;
             std::mem::swap(&mut state.waiting, &mut this.taken);
         }
         let Some((frame, len)) = this.taken.pop_front() else {
@@ -248,6 +272,10 @@ impl Stream for LaneStream {
         };
         this.outbox.frames.fetch_sub(1, Ordering::Relaxed);
         this.outbox.bytes.fetch_sub(len, Ordering::Relaxed);
+        if this.fragments && len > fragment::LARGE {
+            this.parts = fragment::split(frame);
+            return Poll::Ready(this.parts.pop_front());
+        }
         Poll::Ready(Some(frame))
     }
 }

@@ -12,6 +12,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{Beat, Frame, frame};
 
 use super::dial::{self, DialError, Dialed};
+use super::fragment;
 use super::lane::{Lane, Outbox};
 use super::{INCOMPATIBLE_LOG, Inner, KEEPALIVE_INTERVAL, PeerEvent, QUIET_KEEPALIVE};
 
@@ -207,7 +208,9 @@ impl Keeper {
         let opening = tokio::time::timeout(OPEN_TIME, dialed.client.lane(outbox.attach())).await;
         let unreachable = |status: tonic::Status| DialError::Unreachable(status.message().to_owned());
         let response = opening.map_err(|_| DialError::Unreachable("the lane was not accepted in time".into()))?;
-        let mut acks = response.map_err(unreachable)?.into_inner();
+        let response = response.map_err(unreachable)?;
+        outbox.set_fragments(response.metadata().contains_key(fragment::HEADER));
+        let mut acks = response.into_inner();
         outbox.opened();
         if let Some(tell) = tell {
             info!(peer = %self.link.name, address = %self.link.address, tls = dialed.tls, "connected to peer");

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 use warren_net::PeerTls;
@@ -24,6 +25,7 @@ use warren_proto::peer::{
 
 use super::call::{CallHandler, Caller, IncomingCall, Replies};
 use super::connection::{Connection, PeerIdentity, Standing};
+use super::fragment::{self, Malformed, Reassembly};
 use super::lane::Lane;
 use super::liveness::Life;
 use super::secret::{self, NONCE_LEN, Side};
@@ -234,6 +236,7 @@ impl PeerService {
         acks: mpsc::Sender<Result<LaneAck, Status>>,
     ) {
         let life = Life { incarnation: peer.incarnation, start: peer.start };
+        let mut reassembly = Reassembly::default();
         loop {
             while self.inner.throttles[lane.number()].get().is_some_and(|throttled| throttled()) {
                 tokio::time::sleep(THROTTLE_POLL).await;
@@ -251,6 +254,17 @@ impl PeerService {
                 }
             };
             self.inner.heard(peer.node, life);
+            let frame = match reassembly.push(frame) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => {
+                    tokio::task::yield_now().await;
+                    continue;
+                }
+                Err(Malformed) => {
+                    warn!(peer = %peer.name, ?lane, "malformed fragments, closing the lane");
+                    break;
+                }
+            };
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.noted(peer.node, life, beat);
                 if !self.inner.answers_by_beat(peer.node, beat) && beat.sequence % ANSWER_EVERY == 0 {
@@ -327,7 +341,9 @@ impl Peer for PeerService {
         let (acks, response) = mpsc::channel(1);
         let service = self.clone();
         tokio::spawn(service.deliver(peer, lane, inlet, mine, frames, acks));
-        Ok(Response::new(ReceiverStream::new(response)))
+        let mut response = Response::new(ReceiverStream::new(response));
+        response.metadata_mut().insert(fragment::HEADER, MetadataValue::from_static("1"));
+        Ok(response)
     }
 
     type CallStream = Pin<Box<dyn Stream<Item = Result<CallReply, Status>> + Send>>;

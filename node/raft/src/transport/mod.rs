@@ -10,6 +10,7 @@
 mod call;
 mod connection;
 mod dial;
+mod fragment;
 mod lane;
 mod link;
 mod listener;
