@@ -34,6 +34,9 @@ pub(super) struct Batch<'a> {
 impl RocksStore {
     pub(super) fn write_all(&self, writes: &[Write]) -> Result<(), StoreError> {
         self.in_batch(|store, batch| {
+            batch.reserve(
+                writes.iter().flat_map(|write| if let Write::Append(_, entries) = write { &entries[..] } else { &[] }),
+            );
             writes.iter().try_for_each(|write| match write {
                 Write::Create(record) => batch.create(store, record),
                 Write::Append(group, entries) => batch.append(store, *group, entries),
@@ -56,7 +59,10 @@ impl RocksStore {
     }
 
     pub(super) fn stage_entries(&self, group: GroupId, snapshot: u64, entries: &[Entry]) -> Result<(), StoreError> {
-        self.in_batch(|store, batch| batch.stage(store, group, snapshot, entries))
+        self.in_batch(|store, batch| {
+            batch.reserve(entries);
+            batch.stage(store, group, snapshot, entries)
+        })
     }
 
     /// Closes the open segment if it is full, then fills, writes and publishes a batch.
@@ -115,6 +121,14 @@ impl RocksStore {
 }
 
 impl Batch<'_> {
+    /// Sizes a batch that is still empty for these entries: growing later would hold them twice.
+    fn reserve<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) {
+        let bytes: usize = entries.into_iter().map(|entry| entry.data.len() + 2 * ENTRY_KEY).sum();
+        if self.batch.is_empty() {
+            self.batch = WriteBatch::with_capacity_bytes(bytes + bytes / 8);
+        }
+    }
+
     /// The group's index as of the changes so far, to be changed.
     pub fn index(&mut self, store: &RocksStore, group: GroupId) -> Result<&mut Index, StoreError> {
         let slot = match self.changed.entry(group) {
@@ -149,6 +163,10 @@ impl Batch<'_> {
         count.entries += 1;
         count.alive += 1;
         count.bytes += (ENTRY_KEY + self.value.len()) as u64;
+        if self.value.len() > CHUNK {
+            // Freed before the memtable makes its copy.
+            self.value = Vec::new();
+        }
         Run { first: entry.index, last: entry.index, term: entry.term, segment, staged }
     }
 

@@ -67,7 +67,7 @@ pub(super) fn families(config: &StoreConfig) -> Vec<ColumnFamilyDescriptor> {
     log.set_block_based_table_factory(&table(16 << 10));
     log.set_arena_block_size(ARENA_STEP);
     // The store itself decides when a memtable ends: when the segment does. RocksDB never gets there first.
-    log.set_write_buffer_size(config.segment_bytes.saturating_mul(4).clamp(64 << 20, 4 << 30));
+    log.set_write_buffer_size(config.segment_bytes.saturating_mul(4).clamp(1 << 30, 4 << 30));
     log.set_max_write_buffer_number(3);
     log.set_disable_auto_compactions(true);
     log.set_level_zero_file_num_compaction_trigger(NEVER);

@@ -18,6 +18,8 @@ use crate::log_store::{Entry, StoreError, StoreFigures};
 const IDLE_WORTH: usize = 1 << 20;
 /// A segment that grew by less than this in the idle time is idle.
 const IDLE_GROWTH: usize = 256 << 10;
+/// An open segment that is this much beyond its size is closed, idle or not.
+const OVERFULL: usize = 8 << 20;
 /// How long upkeep waits for a flush that it started.
 const FLUSH_WAIT: Duration = Duration::from_secs(10);
 /// A closed segment is worth copying if less than half of it is alive and its files have this many bytes ...
@@ -80,19 +82,21 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Closes the open segment if it holds something and hardly grew since the last look.
+    /// Closes the open segment if it is overfull, or holds something and hardly grew since the last look.
     fn close_if_idle(&self) -> Result<bool, StoreError> {
         let mut writer = self.writer.lock();
         self.check_failed(&mut writer)?;
         let (since, then) = writer.idle_mark;
-        if since.elapsed() < self.config.idle_close {
+        // Otherwise a huge entry would stay in memory until the next write.
+        let overfull = writer.unflushed >= self.config.segment_bytes.saturating_add(OVERFULL);
+        if !overfull && since.elapsed() < self.config.idle_close {
             return Ok(false);
         }
         let grown = writer.unflushed.saturating_sub(then);
         // A flush in between makes it less than it was.
         let busy = writer.unflushed < then || grown > IDLE_GROWTH;
         writer.idle_mark = (Instant::now(), writer.unflushed);
-        if busy || writer.unflushed < IDLE_WORTH {
+        if !overfull && (busy || writer.unflushed < IDLE_WORTH) {
             return Ok(false);
         }
         self.flush(&mut writer, false)?;
