@@ -57,8 +57,8 @@ const MOVE_AWAY: &str = "stop this node, move that directory away and start the 
 /// Sizes and times of a store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// Bytes of entries after which a segment closes. It is one memtable, so twice this is what a busy store holds in
-    /// memory: one segment open, one being flushed.
+    /// Bytes of entries after which a segment closes. It is one memtable, and a busy store holds up to three in
+    /// memory: one segment open, two being flushed.
     pub segment_bytes: usize,
     /// Cache of table file blocks.
     pub block_cache: usize,
@@ -102,6 +102,8 @@ struct Segment {
     alive: u64,
     /// Its files were moved to where they can be dropped.
     settled: bool,
+    /// The value of `alive` when those entries were last measured, and their bytes on disk.
+    measured: (u64, u64),
 }
 
 /// What only the writer and upkeep use.

@@ -105,7 +105,10 @@ fn closed_segments(db: &DB) -> Result<BTreeMap<u32, Segment>, StoreError> {
     for_each(db, keys::META, keys::ALL_SEGMENTS, |key, value| {
         let number = keys::parse_segment(key).ok_or_else(|| corrupt("a segment's key has the wrong length"))?;
         let stored: StoredSegment = values::parse_message("segment record", value)?;
-        segments.insert(number, Segment { entries: stored.entries, bytes: stored.bytes, alive: 0, settled: false });
+        segments.insert(
+            number,
+            Segment { entries: stored.entries, bytes: stored.bytes, alive: 0, settled: false, measured: (0, 0) },
+        );
         Ok(())
     })?;
     Ok(segments)

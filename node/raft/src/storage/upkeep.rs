@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use rocksdb::{CompactOptions, LiveFile, WriteBatch, properties};
+use rocksdb::{CompactOptions, LiveFile, Range, WriteBatch, properties};
 use warren_proto::ids::GroupId;
 use warren_proto::peer::StoredTombstone;
 
@@ -22,7 +22,7 @@ const IDLE_GROWTH: usize = 256 << 10;
 const OVERFULL: usize = 8 << 20;
 /// How long upkeep waits for a flush that it started.
 const FLUSH_WAIT: Duration = Duration::from_secs(10);
-/// A closed segment is worth copying if less than half of it is alive and its files have this many bytes ...
+/// A closed segment is worth copying if less than half of its bytes are alive and its files have this many bytes ...
 const SPARSE_WORTH: u64 = 1 << 20;
 /// ... or there are more closed segments than this.
 const MANY_SEGMENTS: usize = 64;
@@ -223,7 +223,7 @@ impl RocksStore {
             let writer = self.writer.lock();
             closed(&writer).filter(|(_, s)| s.settled && s.alive > 0).collect()
         };
-        if !segments.iter().any(|(_, s)| s.alive * 2 < s.entries) {
+        if !segments.iter().any(|(_, s)| s.alive < s.entries) {
             return Ok(false);
         }
         let mut disk: HashMap<u32, OnDisk> = HashMap::new();
@@ -237,8 +237,8 @@ impl RocksStore {
                 on_disk.entries += file.num_entries;
                 continue;
             }
-            let alive: u64 = segments.iter().filter(|(n, _)| (first..=last).contains(n)).map(|(_, s)| s.alive).sum();
-            if alive * 2 < file.num_entries && file.size as u64 >= SPARSE_WORTH {
+            let within = segments.iter().filter(|(n, _)| (first..=last).contains(n));
+            if self.is_sparse(within, OnDisk { bytes: file.size as u64, entries: file.num_entries })? {
                 together.extend(first..=last);
             }
         }
@@ -247,7 +247,7 @@ impl RocksStore {
         let mut copied = false;
         for (number, segment) in segments {
             let on_disk = disk.get(&number).copied().unwrap_or_default();
-            let sparse = segment.alive * 2 < on_disk.entries && on_disk.bytes >= SPARSE_WORTH;
+            let sparse = self.is_sparse([(number, segment)].iter(), on_disk)?;
             let crowded = many && segment.alive * 2 < segment.entries;
             if budget > 0 && (sparse || crowded || together.contains(&number)) {
                 self.copy_segment(number, &mut budget)?;
@@ -255,6 +255,43 @@ impl RocksStore {
             }
         }
         Ok(copied)
+    }
+
+    /// Whether copying what is alive in these segments would free more than half of their files.
+    fn is_sparse<'a>(
+        &self,
+        segments: impl Iterator<Item = &'a (u32, Segment)> + Clone,
+        files: OnDisk,
+    ) -> Result<bool, StoreError> {
+        if files.bytes < SPARSE_WORTH || segments.clone().map(|(_, s)| s.alive).sum::<u64>() >= files.entries {
+            return Ok(false);
+        }
+        let alive = segments.map(|(number, segment)| self.alive_bytes(*number, segment)).sum::<Result<u64, _>>()?;
+        Ok(alive * 2 < files.bytes)
+    }
+
+    /// Bytes of a closed segment's alive entries, estimated from its files' indexes. Measured again only after some have died.
+    fn alive_bytes(&self, number: u32, segment: &Segment) -> Result<u64, StoreError> {
+        if segment.measured.0 == segment.alive {
+            return Ok(segment.measured.1);
+        }
+        let indexes: Vec<_> = self.groups.read().iter().map(|(group, index)| (*group, index.clone())).collect();
+        let mut bounds = Vec::new();
+        for (group, index) in indexes {
+            let here = |run: &&Run| run.segment == number;
+            let logged = index.runs.iter().filter(here).flat_map(|run| index.alive_within(run.first, run.last));
+            let staged = index.staging.iter().flat_map(|staging| &staging.runs).filter(here);
+            let key = |index| keys::entries_from(number, group, index);
+            bounds.extend(
+                logged.chain(staged.map(|run| run.first..=run.last)).map(|r| (key(*r.start()), key(r.end() + 1))),
+            );
+        }
+        let ranges: Vec<_> = bounds.iter().map(|(from, to)| Range::new(from, to)).collect();
+        let bytes = self.db.get_approximate_sizes_cf(self.family(keys::LOG)?, &ranges).iter().sum();
+        if let Some(known) = self.writer.lock().segments.get_mut(&number) {
+            known.measured = (segment.alive, bytes);
+        }
+        Ok(bytes)
     }
 
     pub(super) fn copy_segment(&self, segment: u32, budget: &mut u64) -> Result<(), StoreError> {
