@@ -549,6 +549,7 @@ impl Server {
                 memory: settings.alarms.memory,
                 memory_interval: settings.alarms.memory_interval,
                 total_memory: settings.alarms.total_memory,
+                budget: settings.alarms.budget,
                 memory_used: memory::used(settings.alarms.strategy),
                 disk: settings.alarms.disk,
             },

@@ -8,6 +8,7 @@
 mod abandon;
 pub mod access;
 pub mod alarms;
+pub mod budget;
 mod capabilities;
 pub mod cluster;
 mod config;

@@ -208,6 +208,7 @@ fn alarms(settings: &Settings) -> Row {
         disk,
         ("total_memory_available_override_value", json!(alarms.total_memory)),
         ("vm_memory_calculation_strategy", json!(alarms.strategy.name())),
+        ("memory_budget", json!(alarms.budget)),
         ("memory_monitor_interval", json!(millis(alarms.memory_interval))),
     ])
 }

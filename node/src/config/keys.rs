@@ -504,6 +504,10 @@ pub const KEYS: &[(&str, Apply)] = &[
         ];
         set(&mut d.settings.alarms.strategy, value::word(v, &known))
     }),
+    ("memory_budget", |d, _, v| match value::bytes(v)? {
+        ..warren_broker::budget::MIN_BYTES => Err("must be at least 48MiB".into()),
+        size => set(&mut d.settings.alarms.budget, Ok(Some(size))),
+    }),
     ("memory_monitor_interval", |d, _, v| set(&mut d.settings.alarms.memory_interval, more_than_zero(v))),
     ("disk_free_limit.relative", |d, _, v| set(&mut d.disk_relative, value::number(v, f64::MAX).map(Some))),
     ("disk_free_limit.absolute", |d, _, v| set(&mut d.disk_absolute, value::bytes(v).map(Some))),

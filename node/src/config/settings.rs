@@ -329,6 +329,8 @@ pub struct Alarms {
     pub memory_interval: Duration,
     /// The machine's memory, if it is not to be asked.
     pub total_memory: Option<u64>,
+    /// Bytes for caches and buffers, where they are not to follow from the watermark.
+    pub budget: Option<u64>,
     /// The disk space that must be free.
     pub disk: DiskLimit,
 }
@@ -542,6 +544,7 @@ impl Default for Settings {
                 strategy: MemoryStrategy::Resident,
                 memory_interval: Duration::from_millis(2500),
                 total_memory: None,
+                budget: None,
                 disk: DiskLimit::Absolute(50_000_000),
             },
             passwords: Default::default(),

@@ -185,6 +185,7 @@ fn alarms_are_read_and_absolute_limits_come_first() {
         "total_memory_available_override_value = 0",
         "vm_memory_calculation_strategy = some",
         "memory_monitor_interval = 0",
+        "memory_budget = 1MB",
         "disk_free_limit.relative = -1",
         "disk_free_limit.absolute = much",
     ] {

@@ -37,8 +37,6 @@ const FLUSH_AT: usize = 64 << 10;
 const HIGH_WATER: usize = 1 << 20;
 /// Bytes of unsent output, besides one message, at which input pauses too.
 const MAX_UNSENT: usize = 16 << 20;
-/// Bytes of unconfirmed publishes at which input pauses. Credit counts messages, so it is no bound on memory.
-const MAX_UNCONFIRMED: usize = 256 << 20;
 /// Operations in progress at which input pauses. They can outlive their sessions.
 const MAX_OPERATIONS: usize = 4096;
 
@@ -206,7 +204,9 @@ impl Running {
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.egress.len();
         self.events.pause_deliveries(unsent >= HIGH_WATER);
-        let held = self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= MAX_UNCONFIRMED
+        // Credit counts messages, so it is no bound on memory.
+        let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
+        let held = self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
         self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
         if held {

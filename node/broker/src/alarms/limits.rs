@@ -53,10 +53,19 @@ pub struct AlarmSettings {
     pub memory_interval: Duration,
     /// The machine's memory, where it is not to be asked (`total_memory_available_override_value`).
     pub total_memory: Option<u64>,
+    /// The memory budget, where it is not to follow from the watermark (`memory_budget`).
+    pub budget: Option<u64>,
     /// Tells the bytes in use, by the strategy that was chosen (`vm_memory_calculation_strategy`).
     pub memory_used: fn() -> Option<u64>,
     /// The free space that a node starts with as its limit (`disk_free_limit`).
     pub disk: DiskLimit,
+}
+
+impl AlarmSettings {
+    /// The configured watermark in bytes.
+    pub(crate) fn watermark(&self) -> u64 {
+        self.memory.bytes(super::memory::available(self.total_memory))
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::{mpsc, oneshot};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
+use warren_raft::meter::Charge;
 
+use crate::budget::{self, Budget};
 use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
 
 /// Something that a connection has to hand to one of its sessions, or to all.
@@ -58,6 +60,8 @@ pub enum CloseReason {
 /// Body bytes of deliveries that wait for one connection. What comes then is dropped and asked for again, when half of
 /// them have been taken: a client that does not read costs no more than this, however many messages its prefetch allows.
 const INBOX_BYTES: usize = 8 << 20;
+/// Body bytes that may wait for one connection although the node's budget is spent.
+const INBOX_RESERVE: usize = 256 << 10;
 
 /// Where a connection's events go. Unbounded as a channel, bounded in content: the bodies of deliveries by
 /// `INBOX_BYTES`, their number by consumers' credit, replies by the sessions' pending limits, one signal per node and
@@ -73,6 +77,8 @@ pub struct EventSender {
 struct Inbox {
     /// Body bytes of deliveries.
     bytes: usize,
+    /// The same in the budget, once a session is registered.
+    charge: Option<Charge>,
     /// Whose deliveries were dropped since the last `Missed`.
     missed: FxHashSet<(SessionRef, GroupId)>,
 }
@@ -91,19 +97,26 @@ impl EventSender {
 }
 
 impl Inbox {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        if let Some(charge) = &mut self.charge {
+            charge.set(bytes);
+        }
+    }
+
     fn admit(&mut self, bytes: usize, session: SessionRef, group: GroupId) -> bool {
         // What is behind a gap is of no use either.
         if self.bytes >= INBOX_BYTES || self.missed.contains(&(session, group)) {
             self.missed.insert((session, group));
             return false;
         }
-        self.bytes += bytes;
+        self.set_bytes(self.bytes + bytes);
         true
     }
 
     /// Body bytes were taken: who has to ask again.
     fn release(&mut self, bytes: usize) -> FxHashSet<(SessionRef, GroupId)> {
-        self.bytes = self.bytes.saturating_sub(bytes);
+        self.set_bytes(self.bytes.saturating_sub(bytes));
         if self.bytes > INBOX_BYTES / 2 { FxHashSet::default() } else { std::mem::take(&mut self.missed) }
     }
 }
@@ -216,6 +229,7 @@ const SHARDS: usize = 16;
 pub struct Sessions {
     me: NodeId,
     incarnation: u64,
+    budget: Budget,
     next_session: AtomicU64,
     next_call: AtomicU64,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
@@ -229,12 +243,31 @@ impl Sessions {
         Sessions {
             me,
             incarnation,
+            budget: Budget::new(budget::MIN_BYTES),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             shards: std::array::from_fn(|_| Mutex::default()),
             connections: Mutex::default(),
             calls: Mutex::default(),
         }
+    }
+
+    /// Sets the budget, which is otherwise the smallest.
+    pub(crate) fn with_budget(self, budget: Budget) -> Self {
+        Sessions { budget, ..self }
+    }
+
+    /// The node's memory budget.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Whether deliveries to a session of this node should leave their bodies in the log: the budget for deliveries is spent,
+    /// and its connection is one of those that hold it.
+    pub fn is_crowded(&self, session: SessionRef) -> bool {
+        self.budget.deliveries.is_spent()
+            && session.node == self.me
+            && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.inbox.lock().bytes >= INBOX_RESERVE)
     }
 
     /// This process's start, part of every session's identity.
@@ -265,6 +298,7 @@ impl Sessions {
 
     /// Makes a session that gets its events through `sender`.
     pub fn register(&self, sender: EventSender) -> SessionRef {
+        sender.inbox.lock().charge.get_or_insert_with(|| self.budget.deliveries.charge(0));
         let id = self.next_session.fetch_add(1, Ordering::Relaxed);
         self.shard(id).lock().insert(id, sender);
         SessionRef { node: self.me, incarnation: self.incarnation, id }

@@ -22,6 +22,7 @@ pub use error::StartError;
 
 use crate::access;
 use crate::alarms::{self, Alarms};
+use crate::budget::Budget;
 use crate::cluster::hello::HelloService;
 use crate::cluster::identity_file::NodeIdentity;
 use crate::cluster::{LocalMember, formation, removal};
@@ -59,8 +60,8 @@ impl Broker {
         let mut boot = Boot::open_peer_port(config, admin)?;
 
         progress("recovering");
-        let (meta_store, queue_store) = stores::open(&boot.config).await?;
-        let classic_store = stores::open_classic(&boot.config).await?;
+        let (meta_store, queue_store) = stores::open(&boot.config, boot.sessions.budget()).await?;
+        let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
@@ -173,7 +174,7 @@ impl Boot {
         let hello = HelloService::register(&identity, Arc::clone(&flags), &calls);
         transport.on_call(calls.clone());
 
-        let sessions = Arc::new(Sessions::new(me, random_u64()));
+        let sessions = Arc::new(Sessions::new(me, random_u64()).with_budget(budget(&config)));
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
@@ -231,6 +232,15 @@ impl Boot {
         broker.transport.on_test(Arc::new(crate::test_service::TestService::new(&broker)));
         broker
     }
+}
+
+fn budget(config: &NodeConfig) -> Budget {
+    let watermark = config.alarms.watermark();
+    let bytes = config.alarms.budget.unwrap_or_else(|| Budget::default_size(watermark, raft::shards(config.shards)));
+    if bytes > watermark / 2 {
+        tracing::warn!(bytes, watermark, "memory budget exceeds half the watermark; caches alone may set the alarm");
+    }
+    Budget::new(bytes)
 }
 
 fn open_flags(identity: &NodeIdentity, config: &NodeConfig) -> Result<FeatureFlags, FlagsError> {

@@ -12,6 +12,7 @@ use warren_raft::transport::{Lane, Transport};
 use super::stores::log_write_failed;
 use super::{Boot, StartError};
 use crate::abandon::EXIT_INTERNAL;
+use crate::budget::{Budget, Part};
 use crate::config::NodeConfig;
 use crate::metadata::MetaMachine;
 use crate::queue::group::GroupContext;
@@ -20,7 +21,7 @@ use crate::queue::machine::GroupMachine;
 use crate::session::registry::Sessions;
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
-const METADATA_CACHE: usize = 16 << 20;
+const METADATA_CACHE: usize = 1 << 20;
 /// A stalled disk costs the node its leaderships after `disk_stall`; after this multiple of it the process exits.
 const STALLS_TO_EXIT: u32 = 6;
 
@@ -52,12 +53,25 @@ pub(super) fn start_quorum_host(
     streams: &Arc<crate::stream::Streams>,
 ) -> Result<Host<GroupMachine>, StartError> {
     let Boot { config, sessions, transport, .. } = boot;
-    let settings = HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
+    let mut settings =
+        HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
+    fit(&mut settings, sessions.budget());
     let hooks = hooks("queues", false);
     Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
 }
 
-fn shards(configured: usize) -> usize {
+/// Sizes the queue host's caches and buffers.
+fn fit(settings: &mut HostConfig, budget: &Budget) {
+    settings.cache_bytes = budget.share(Part::EntryCache);
+    settings.backlog_bytes = budget.share(Part::LogWrites);
+    settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
+    // A third each for appends, the entries of snapshots and their states.
+    let third = budget.share(Part::Transfers) / settings.shards / 3;
+    settings.driver.max_read_bytes = third;
+    settings.driver.max_transfer_bytes = third as u64;
+}
+
+pub(super) fn shards(configured: usize) -> usize {
     match configured {
         0 => std::thread::available_parallelism().map_or(1, usize::from).min(8),
         n => n,

@@ -10,6 +10,7 @@ use warren_raft::storage::{RocksStore, StoreConfig};
 
 use super::membership::is_alone;
 use crate::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
+use crate::budget::{Budget, Part};
 use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
@@ -41,23 +42,42 @@ pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) 
 }
 
 /// Opens the databases of the metadata and of the queues.
-pub(super) async fn open(config: &NodeConfig) -> Result<(Arc<RocksStore>, Arc<RocksStore>), StoreError> {
+pub(super) async fn open(
+    config: &NodeConfig,
+    budget: &Budget,
+) -> Result<(Arc<RocksStore>, Arc<RocksStore>), StoreError> {
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
     let sync = !config.faults.has(Fault::NoFsync);
+    let (metadata_sizes, queue_sizes) = sizes(budget);
     let opened = tokio::task::spawn_blocking(move || {
-        let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..StoreConfig::metadata() })?;
-        let queues = RocksStore::open(&queues, StoreConfig { sync, ..StoreConfig::queues() })?;
+        let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
+        let queues = RocksStore::open(&queues, StoreConfig { sync, ..queue_sizes })?;
         Ok::<_, StoreError>((metadata, queues))
     });
     let (metadata, queues) = opened.await.map_err(|e| StoreError::Read(e.to_string()))??;
     Ok((Arc::new(metadata), Arc::new(queues)))
 }
 
+/// The sizes of the metadata's database and of the queues'.
+fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
+    let (mut metadata, mut queues) = (StoreConfig::metadata(), StoreConfig::queues());
+    // Three memtables, and a sixth of one for the cache.
+    queues.block_cache = budget.share(Part::LogStore) / 19;
+    queues.segment_bytes = queues.segment_bytes.min(6 * queues.block_cache);
+    metadata.block_cache = metadata.block_cache.min(queues.block_cache);
+    metadata.segment_bytes = metadata.segment_bytes.min(4 * queues.block_cache);
+    (metadata, queues)
+}
+
 /// Opens the store of classic queues and recovers them.
-pub(super) async fn open_classic(config: &NodeConfig) -> Result<(classic_store::Store, classic::Machines), StoreError> {
+pub(super) async fn open_classic(
+    config: &NodeConfig,
+    budget: &Budget,
+) -> Result<(classic_store::Store, classic::Machines), StoreError> {
     let path = config.data.join("classic");
     let fsync = config.classic_fsync && !config.faults.has(Fault::NoFsync);
-    let settings = classic_store::StoreConfig { fsync, ..Default::default() };
+    let settings =
+        classic_store::StoreConfig { fsync, cache_bytes: budget.share(Part::ClassicCache), ..Default::default() };
     let opened = tokio::task::spawn_blocking(move || {
         classic::recover(&path, settings, |error| log_write_failed("classic", StoreError::Write(error.to_string())))
     });

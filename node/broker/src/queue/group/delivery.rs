@@ -13,11 +13,12 @@ use crate::queue::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, T
 impl QuorumMachine {
     /// Sends deliveries on, in events of a bounded size.
     pub(super) fn deliver(&self, deliver: &Deliver<Delivered>, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
-        bodies.lean = self.context.links.is_crowded(deliver.session.node);
         // The one to be asked for what is missed. Without one, the next will speak up.
         let leader = cx.leader.unwrap_or(self.context.me);
         let mut rest = deliver.messages.as_slice();
         while !rest.is_empty() {
+            bodies.lean = self.context.links.is_crowded(deliver.session.node)
+                || self.context.sessions.is_crowded(deliver.session);
             let mut room = Room::new(DELIVERY_BYTES);
             let fits = rest.iter().take_while(|m| room.take(m.size)).count();
             let (now, later) = rest.split_at(fits);

@@ -1,0 +1,122 @@
+//! The node's memory budget: one size, fixed at boot, of which each cache and buffer gets a share.
+//!
+//! The shares are fixed so that no part can starve another that it depends on: publishes complete only while replication and
+//! the log make progress. A cache that is full evicts, and a buffer that is full makes its source wait.
+
+use warren_raft::meter::Meter;
+
+/// The smallest budget. Below it batches are too small to be of use.
+pub const MIN_BYTES: u64 = 48 << 20;
+/// The default budget grows with the Raft shards that can use it, counting at least two.
+const BYTES_PER_SHARD: u64 = 96 << 20;
+/// The sum of all parts' weights.
+const WEIGHTS: usize = 48;
+
+/// What draws from the budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    /// The memtables and block cache of the queues' Raft log.
+    LogStore,
+    /// Messages of classic queues.
+    ClassicCache,
+    /// Committed entries, for deliveries.
+    EntryCache,
+    /// Recent entries, for followers that are a little behind.
+    LogTails,
+    /// Publishes that were sent to a queue and have no outcome, counted once per queue.
+    Publishes,
+    /// Entries and snapshots that were read from disk for followers.
+    Transfers,
+    /// Entries that wait for the disk.
+    LogWrites,
+    /// Deliveries that wait for client connections.
+    Deliveries,
+}
+
+impl Part {
+    /// All of them.
+    pub const ALL: [Part; 8] = [
+        Part::LogStore,
+        Part::ClassicCache,
+        Part::EntryCache,
+        Part::LogTails,
+        Part::Publishes,
+        Part::Transfers,
+        Part::LogWrites,
+        Part::Deliveries,
+    ];
+
+    /// The name that operators see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Part::LogStore => "log_store",
+            Part::ClassicCache => "classic_cache",
+            Part::EntryCache => "entry_cache",
+            Part::LogTails => "log_tails",
+            Part::Publishes => "publishes",
+            Part::Transfers => "transfers",
+            Part::LogWrites => "log_writes",
+            Part::Deliveries => "deliveries",
+        }
+    }
+
+    const fn weight(self) -> usize {
+        match self {
+            Part::LogStore => 19,
+            Part::ClassicCache => 8,
+            Part::EntryCache | Part::LogTails | Part::Publishes | Part::Transfers => 4,
+            Part::LogWrites => 3,
+            Part::Deliveries => 2,
+        }
+    }
+
+    const fn share_of(self, total: usize) -> usize {
+        total / WEIGHTS * self.weight()
+    }
+}
+
+/// The budget of a node.
+#[derive(Debug)]
+pub struct Budget {
+    total: usize,
+    /// What [`Part::Publishes`] uses.
+    pub publishes: Meter,
+    /// What [`Part::Deliveries`] uses.
+    pub deliveries: Meter,
+}
+
+impl Budget {
+    pub(crate) fn new(total: u64) -> Self {
+        let total = usize::try_from(total).unwrap_or(usize::MAX);
+        let meter = |part: Part| Meter::new(part.share_of(total));
+        Budget { total, publishes: meter(Part::Publishes), deliveries: meter(Part::Deliveries) }
+    }
+
+    /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.
+    pub(crate) fn default_size(watermark: u64, shards: usize) -> u64 {
+        (watermark / 2).clamp(MIN_BYTES, BYTES_PER_SHARD * shards.max(2) as u64)
+    }
+
+    /// The bytes of one part.
+    pub fn share(&self, part: Part) -> usize {
+        part.share_of(self.total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_add_up_to_the_budget() {
+        let budget = Budget::new(MIN_BYTES);
+        assert_eq!(Part::ALL.map(|part| budget.share(part) as u64).iter().sum::<u64>(), MIN_BYTES);
+    }
+
+    #[test]
+    fn the_default_follows_the_watermark_within_bounds() {
+        let sizes =
+            [(0, 8), (300, 8), (9000, 1), (9000, 8)].map(|(mib, shards)| Budget::default_size(mib << 20, shards) >> 20);
+        assert_eq!(sizes, [48, 150, 192, 768]);
+    }
+}
