@@ -4,6 +4,7 @@
 //! each queue what it got since the last flush as one request. What queues answer arrives through the connection's
 //! [`EventReceiver`](registry::EventReceiver) and is given to [`Session::handle`].
 
+mod admission;
 mod barrier;
 mod close;
 pub mod confirms;
@@ -27,6 +28,7 @@ mod transaction;
 pub mod unacked;
 pub mod window;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -62,6 +64,8 @@ pub struct Session {
     events: EventSender,
     clients: FxHashMap<GroupId, QueueClient>,
     dirty: Vec<GroupId>,
+    /// Queues whose publishes wait for room in the node's budget.
+    deferred: VecDeque<GroupId>,
     confirms: Confirms,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
@@ -86,6 +90,7 @@ impl Session {
             events,
             clients: FxHashMap::default(),
             dirty: Vec::new(),
+            deferred: VecDeque::new(),
             confirms: Confirms::default(),
             last_token: None,
             transaction: None,
@@ -160,29 +165,18 @@ impl Session {
     pub fn flush(&mut self) {
         self.request_credit();
         self.flush_counts();
-        if self.dirty.is_empty() && self.outbox.is_empty() {
+        if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
             return;
         }
         let now = Instant::now();
-        let broker = &self.broker;
-        let next_correlation = &mut self.next_correlation;
-        for group in self.dirty.drain(..) {
-            if let Some(client) = self.clients.get_mut(&group) {
-                client.flush(
-                    now,
-                    &mut |target, member| broker.find_leader(target, member),
-                    &mut || {
-                        *next_correlation += 1;
-                        *next_correlation
-                    },
-                    &mut self.outbox,
-                );
-            }
-        }
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.drain(..).for_each(|group| self.flush_queue(group, now));
+        self.dirty = dirty;
         self.send();
     }
 
     fn send(&mut self) {
+        self.admit();
         for (node, to) in self.outbox.drain(..) {
             self.broker.links().to_queue(node, to);
         }

@@ -102,9 +102,9 @@ impl Session {
         }
     }
 
-    /// Whether the connection should stop reading publishes: some queue has not answered enough.
+    /// Whether the connection should stop reading publishes: some queue has not answered enough, or the node's budget is spent.
     pub fn is_blocked(&self) -> bool {
-        self.clients.values().any(QueueClient::is_blocked)
+        self.is_over_budget() || self.clients.values().any(QueueClient::is_blocked)
     }
 
     /// Publishes that were resolved since the last call; `None` if none was.

@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
+use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queues::{MsgIds, Run};
+use warren_raft::meter::{Charge, Meter};
 
+use super::admission::Deferred;
 use crate::capabilities::Capabilities;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue};
 
@@ -17,8 +20,11 @@ use crate::queue_rpc::protocol::{EnqueueOutcome, QueueItem, QueueRequest, Queued
 pub const REQUESTS_SOFT_LIMIT: usize = 32;
 /// Bytes of bodies without an answer after which the session reports itself blocked.
 pub const BYTES_SOFT_LIMIT: usize = 2 << 20;
-/// Messages of one resent request; a long backlog of pending publishes goes out in several.
+/// Messages and bytes of one request; a long backlog of pending publishes goes out in several.
 const RESEND_CHUNK: usize = 2048;
+const CHUNK_BYTES: usize = 2 << 20;
+/// Each time so many bytes are pending, the queue gets another second before they are sent again.
+const BYTES_PER_SECOND: usize = 4 << 20;
 /// Pending bytes that cost less to send twice than to wait for.
 const CHEAP_RESEND_BYTES: usize = 16 << 10;
 /// How long a publish may wait for a first leader before it is refused.
@@ -85,6 +91,10 @@ pub struct QueueClient {
     /// How many of `pending`, from the back, were not sent yet.
     unsent: usize,
     pending_bytes: usize,
+    /// Counts the publishes that are on their way against the node's budget.
+    in_flight: Option<Charge>,
+    /// What waits for room in that budget.
+    pub(super) deferred: Option<Deferred>,
     /// Last sequence number of each request on its way.
     requests: VecDeque<u64>,
     commands: VecDeque<PendingCommand>,
@@ -129,6 +139,8 @@ impl QueueClient {
             pending: VecDeque::new(),
             unsent: 0,
             pending_bytes: 0,
+            in_flight: None,
+            deferred: None,
             requests: VecDeque::new(),
             commands: VecDeque::new(),
             commands_unsent: 0,
@@ -237,6 +249,7 @@ impl QueueClient {
         }
         self.unsent = 0;
         self.pending_bytes = 0;
+        self.in_flight = None;
         self.requests.clear();
         if self.is_idle() {
             self.waiting_since = None;
@@ -325,6 +338,43 @@ impl QueueClient {
         self.requests.len() >= REQUESTS_SOFT_LIMIT || self.pending_bytes >= BYTES_SOFT_LIMIT
     }
 
+    /// Whether a flush would send publishes.
+    pub(super) fn has_unsent_publishes(&self) -> bool {
+        self.unsent > 0 && self.may_publish()
+    }
+
+    /// Whether publishes count against the budget. An answer, a refusal or a timeout will then release them.
+    pub(super) fn is_charged(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|charge| charge.bytes() > 0)
+    }
+
+    /// Counts the pending publishes against the budget, if all of them were just sent.
+    pub(super) fn charge(&mut self, meter: &Meter) {
+        if self.unsent == 0 && self.retry_at.is_none() && self.pending_bytes > 0 {
+            self.in_flight.get_or_insert_with(|| meter.charge(0)).set(self.pending_bytes);
+        }
+    }
+
+    /// What was sent is taken for lost.
+    fn release(&mut self) {
+        self.in_flight = None;
+    }
+
+    /// The pending publishes from `start` on as the next request: `most` of them at most, and about [`CHUNK_BYTES`].
+    fn request(&mut self, start: usize, most: usize) -> (QueueItem, usize) {
+        let mut bytes = 0;
+        let fits = |p: &&PendingPublish| {
+            let room = bytes < CHUNK_BYTES;
+            bytes += p.message.len();
+            room
+        };
+        let end = start + self.pending.range(start..).take(most).take_while(fits).count();
+        let messages = self.pending.range(start..end).map(|p| p.message.clone()).collect();
+        self.requests.push_back(self.first_seq + end as u64 - 1);
+        self.attempts += u32::from(start == 0);
+        (QueueItem::Publishes { first_seq: self.first_seq + start as u64, messages }, end)
+    }
+
     /// Turns the settlements so far into commands.
     pub fn seal_settlements(&mut self, next_correlation: &mut dyn FnMut() -> u64) {
         for run in std::mem::take(&mut self.settlements) {
@@ -365,14 +415,13 @@ impl QueueClient {
         }
         self.leader = Some(leader);
         let mut items = Vec::with_capacity(2);
-        if self.unsent > 0 && self.may_publish() {
-            let start = self.pending.len() - self.unsent;
-            let first_seq = self.first_seq + start as u64;
-            let messages = self.pending.range(start..).map(|p| p.message.clone()).collect();
-            items.push(QueueItem::Publishes { first_seq, messages });
-            self.requests.push_back(self.first_seq + self.pending.len() as u64 - 1);
-            self.unsent = 0;
-            self.attempts += u32::from(start == 0);
+        while self.has_unsent_publishes() {
+            if !items.is_empty() {
+                self.push(leader, std::mem::take(&mut items), out);
+            }
+            let (item, end) = self.request(self.pending.len() - self.unsent, FULL_COMMANDS);
+            items.push(item);
+            self.unsent = self.pending.len() - end;
         }
         let start = self.commands.len() - self.commands_unsent;
         for command in self.commands.range(start..) {
@@ -414,12 +463,8 @@ impl QueueClient {
         self.requests.clear();
         let mut at = 0;
         while at < publishes {
-            let end = (at + RESEND_CHUNK).min(publishes);
-            let messages = self.pending.range(at..end).map(|p| p.message.clone()).collect();
-            let first_seq = self.first_seq + at as u64;
-            self.requests.push_back(self.first_seq + end as u64 - 1);
-            self.attempts += u32::from(at == 0);
-            self.push(leader, vec![QueueItem::Publishes { first_seq, messages }], out);
+            let (item, end) = self.request(at, RESEND_CHUNK);
+            self.push(leader, vec![item], out);
             at = end;
         }
         let items: Vec<_> = self
@@ -450,6 +495,7 @@ impl QueueClient {
                     // Known already: a late word of whoever led then says nothing about now.
                     return false;
                 }
+                let before = self.pending_bytes;
                 let mut resend = false;
                 if first > self.first_seq {
                     // An answer to later publishes while earlier ones have none: theirs was lost on the way, and they
@@ -465,6 +511,9 @@ impl QueueClient {
                             resolved(tag, outcome == EnqueueOutcome::Enqueued);
                         }
                     }
+                }
+                if let Some(charge) = &mut self.in_flight {
+                    charge.set(charge.bytes().saturating_sub(before - self.pending_bytes));
                 }
                 while self.requests.front().is_some_and(|last| *last < self.first_seq) {
                     self.requests.pop_front();
@@ -530,6 +579,7 @@ impl QueueClient {
         if first_seq.is_some_and(|seq| seq <= self.first_seq) {
             // Nothing of what is pending was appended by this attempt. Earlier ones may have been.
             self.attempts = self.attempts.saturating_sub(1);
+            self.release();
         }
         match leader {
             // Of several refusals on their way the first moves everything; the others name a leader that has it.
@@ -550,7 +600,7 @@ impl QueueClient {
 
     /// Time passed: answers whether to send everything again, and refuses publishes that never found a leader.
     pub fn tick(&mut self, now: Instant, resolved: Resolutions<'_>) -> bool {
-        if self.is_idle() {
+        if self.is_idle() || (self.deferred.is_some() && self.waiting_since.is_none()) {
             return false;
         }
         let waited = self.waiting_since.is_some_and(|since| now.duration_since(since) >= FIRST_LEADER);
@@ -562,7 +612,8 @@ impl QueueClient {
         if self.retry_at.is_some_and(|at| now >= at) {
             return true;
         }
-        now.duration_since(self.heard) >= RESEND_AFTER
+        now.duration_since(self.heard)
+            >= RESEND_AFTER + Duration::from_secs((self.pending_bytes / BYTES_PER_SECOND) as u64)
     }
 
     /// Where to send when no leader is known.
@@ -576,6 +627,13 @@ impl QueueClient {
     /// Nobody to send to: try again soon.
     pub fn retry_later(&mut self, now: Instant) {
         self.retry_at = Some(now + RETRY_AFTER);
+    }
+
+    /// Everything will be sent again, to `leader` if that is known. Nothing new is sent before.
+    pub(super) fn await_resend(&mut self, leader: Option<NodeId>, now: Instant) {
+        self.release();
+        self.leader = leader.or(self.leader);
+        self.retry_later(now);
     }
 
     /// Replies in flight are lost. Resends what is pending at once if it is little, and otherwise soon.
@@ -597,6 +655,7 @@ impl QueueClient {
         }
         self.unsent = 0;
         self.pending_bytes = 0;
+        self.in_flight = None;
         self.requests.clear();
         self.commands.clear();
         self.commands_unsent = 0;

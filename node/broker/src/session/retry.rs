@@ -39,19 +39,6 @@ impl Session {
         }
     }
 
-    pub(super) fn resend(&mut self, group: GroupId, leader: Option<NodeId>, now: Instant) {
-        let broker = &self.broker;
-        let Some(client) = self.clients.get_mut(&group) else { return };
-        if client.gone {
-            return;
-        }
-        let leader = leader.or_else(|| client.find_leader(&mut |target, member| broker.find_leader(target, member)));
-        match leader {
-            Some(leader) => client.resend(leader, now, &mut self.outbox),
-            None => client.retry_later(now),
-        }
-    }
-
     /// A node is reachable again.
     pub fn node_up(&mut self, node: NodeId) {
         let now = Instant::now();

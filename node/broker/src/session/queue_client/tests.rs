@@ -268,3 +268,29 @@ fn too_much_without_an_answer_blocks_and_the_answer_unblocks() {
     f.enqueued(1, REQUESTS_SOFT_LIMIT as u64, EnqueueOutcome::Enqueued);
     assert!(!f.client.is_blocked());
 }
+
+#[test]
+fn publishes_count_against_the_budget_from_sending_until_their_outcome() {
+    let (mut f, meter) = (Fixture::new(), Meter::new(100));
+    f.publish(1..=3);
+    f.flush(None);
+    f.client.charge(&meter);
+    assert_eq!(meter.used(), 0, "a queue without a leader takes no room");
+    f.client.resend(A, f.now, &mut f.sent);
+    f.client.charge(&meter);
+    f.publish(4..=4);
+    f.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    assert_eq!(meter.used(), 4);
+    f.client.refused(None, A, false, Some(2), f.now);
+    assert_eq!(meter.used(), 0);
+}
+
+#[test]
+fn requests_are_bounded_in_bytes() {
+    let mut f = Fixture::new();
+    let message = QueuedMessage { body: vec![0; CHUNK_BYTES / 2].into(), ..QueuedMessage::default() };
+    (0..3).for_each(|_| f.client.publish(message.clone(), None));
+    f.flush(Some(A));
+    f.client.resend(B, f.now, &mut f.sent);
+    assert_eq!(f.publishes(), [(A, 1, 2), (A, 3, 1), (B, 1, 2), (B, 3, 1)]);
+}
