@@ -15,7 +15,7 @@ use super::pins::Pins;
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
 use crate::queue_rpc::protocol::Delivery;
-use crate::queue_rpc::registry::{SessionEvent, Sessions};
+use crate::queue_rpc::registry::{EventReceiver, SessionEvent, Sessions};
 use crate::session::Session;
 
 /// How long the task waits for more before it ends.
@@ -186,7 +186,7 @@ async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::Unbounded
         tokio::select! {
             post = posts.recv(), if open && !task.session.is_blocked() => {
                 match post {
-                    Some(post) => task.publish(post).await,
+                    Some(post) => task.publish(post, &mut receiver).await,
                     None => open = false,
                 }
                 idle_since = Instant::now();
@@ -226,11 +226,26 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    async fn publish(&mut self, post: Post) {
+    /// Waits until the targets take more: one post can stand for gigabytes.
+    async fn wait_for_room(&mut self, events: &mut EventReceiver) {
+        while self.session.is_blocked() {
+            match tokio::time::timeout(TICK, events.recv()).await {
+                Ok(Some(SessionEvent::Queue(to))) => self.session.handle(to, &mut Vec::new()),
+                Ok(Some(SessionEvent::NodeUp(node))) => self.session.node_up(node),
+                Ok(Some(_)) => {}
+                Ok(None) => return,
+                Err(_) => self.session.tick(&mut Vec::new()),
+            }
+            self.session.flush();
+        }
+    }
+
+    async fn publish(&mut self, post: Post, events: &mut EventReceiver) {
         let Post { reason, to, messages, published, waiting, posted_at } = post;
         let mut unread = messages.len();
         let mut messages = messages.into_iter();
         while let Some(chunk) = self.source.load(&mut messages).await.filter(|chunk| !chunk.is_empty()) {
+            self.wait_for_room(events).await;
             for delivery in chunk {
                 let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
                 else {

@@ -58,9 +58,16 @@ impl Source {
     pub async fn load(&self, messages: &mut impl Iterator<Item = Delivery>) -> Option<Vec<Delivery>> {
         let mut bytes = 0;
         let mut chunk = Vec::new();
+        let mut last_entry = None;
         while chunk.len() < CHUNK && bytes < CHUNK_BYTES {
             let Some(message) = messages.next() else { break };
             bytes += message.body.len();
+            if let Body::InLog(reference, _) = &message.body
+                && last_entry.replace(reference.index()) != Some(reference.index())
+            {
+                // Its size is not known before it is read.
+                bytes += CHUNK_BYTES / 2;
+            }
             chunk.push(message);
         }
         if chunk.iter().any(|message| message.body.needs_read()) {
