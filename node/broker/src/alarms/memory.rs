@@ -2,9 +2,21 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 /// Where control groups are mounted, of either version.
 const GROUPS: &str = "/sys/fs/cgroup";
+
+/// Bytes by which publishers can make the process grow in a millisecond.
+const GROWTH_PER_MS: u64 = 1 << 20;
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+/// Also the shortest alarm, so that clients and the log do not see it flap.
+const ALARM_PAUSE: Duration = Duration::from_millis(500);
+
+/// Time until the next check: before the watermark can be passed.
+pub(super) fn pause(used: u64, limit: u64) -> Duration {
+    limit.checked_sub(used).map_or(ALARM_PAUSE, |room| Duration::from_millis(room / GROWTH_PER_MS).max(MIN_PAUSE))
+}
 
 /// Memory that this process can have. `total` is the machine's, where it is not to be asked.
 pub(super) fn available(total: Option<u64>) -> u64 {
@@ -49,6 +61,12 @@ mod tests {
         let path = root.join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
+    }
+
+    #[test]
+    fn checks_are_more_frequent_near_the_watermark() {
+        let pauses = [0, 999, 1001].map(|mib| pause(mib << 20, 1000 << 20));
+        assert_eq!(pauses, [Duration::from_secs(1), MIN_PAUSE, ALARM_PAUSE]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod state;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -126,7 +127,8 @@ impl Alarms {
         tracing::info!(bytes = self.figures().disk_limit, "free disk space limit set");
     }
 
-    fn look_at_memory(&self) {
+    /// Returns the time until the next check.
+    fn look_at_memory(&self) -> Duration {
         let used = (self.settings.memory_used)();
         // Asked each time: a container may be given more, or less, while it runs.
         let available = memory::available(self.settings.total_memory);
@@ -139,6 +141,7 @@ impl Alarms {
             }
         }
         self.compare();
+        memory::pause(used.unwrap_or(0), self.figures().memory_limit).min(self.settings.memory_interval)
     }
 
     async fn look_at_disk(&self) {

@@ -47,11 +47,8 @@ async fn hear_others(alarms: Weak<Alarms>) {
 }
 
 async fn watch_memory(alarms: Weak<Alarms>) {
-    while let Some(interval) = alarms.upgrade().map(|alarms| alarms.settings.memory_interval) {
-        tokio::time::sleep(interval).await;
-        if let Some(alarms) = alarms.upgrade() {
-            alarms.look_at_memory();
-        }
+    while let Some(pause) = alarms.upgrade().map(|alarms| alarms.look_at_memory()) {
+        tokio::time::sleep(pause).await;
     }
 }
 
