@@ -11,6 +11,28 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const SETTINGS: &[u8] =
     b"background_thread:true,narenas:4,dirty_decay_ms:1000,muzzy_decay_ms:0,metadata_thp:disabled\0";
 
+/// jemalloc serves allocations of this size from an arena of their own, which follows the four of [`SETTINGS`].
+const OVERSIZE: usize = 8 << 20;
+
+/// Has large allocations go back to the system when they are freed. Otherwise the successive copies of a large message
+/// are all resident together.
+pub fn release_large_at_once() {
+    // The arena exists from its first use.
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(OVERSIZE)));
+    let mut decay_ms: isize = 0;
+    // SAFETY: passes an ssize_t with its size, as the name requires.
+    let result = unsafe {
+        tikv_jemalloc_sys::mallctl(
+            c"arena.4.dirty_decay_ms".as_ptr(),
+            std::ptr::null_mut(),
+            std::ptr::null_mut(),
+            std::ptr::from_mut(&mut decay_ms).cast(),
+            size_of::<isize>(),
+        )
+    };
+    debug_assert_eq!(result, 0);
+}
+
 /// What jemalloc says of itself, in bytes: allocated, active (whole pages of it), resident, retained (mapped without
 /// memory), metadata (its own records). 0 where it does not say.
 pub fn figures() -> [(&'static str, u64); 5] {

@@ -106,6 +106,7 @@ struct Words {
 }
 
 fn main() -> ExitCode {
+    allocator::release_large_at_once();
     if let Some(feature) = processor::missing() {
         complain!(
             "Error: this binary needs a processor with {feature}; build it on this machine without .cargo/config.toml"
