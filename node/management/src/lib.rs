@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod any_node;
+pub mod budget;
 pub mod cluster;
 pub mod connections;
 pub mod definitions;

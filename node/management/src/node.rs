@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use warren_broker::alarms::{DiskLimit, MemoryLimit, Resource};
 use warren_broker::{Broker, identity};
 
+use crate::budget;
 use crate::feature_flags::{self, FlagInfo};
 use crate::{Actor, Code, Error, Listening, Process, ProcessInfo, Result};
 
@@ -84,6 +85,8 @@ pub struct MemoryBreakdown {
     pub categories: BTreeMap<&'static str, u64>,
     pub strategy: &'static str,
     pub total: MemoryTotal,
+    /// The parts of the memory budget, which are contained in the categories.
+    pub budget: BTreeMap<&'static str, budget::Usage>,
 }
 
 /// The memory of the process in bytes, by method of measurement.
@@ -211,5 +214,6 @@ pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> 
     }
     // Resident memory outside the allocator: code and stacks.
     categories.insert("other_system", left);
-    Ok(MemoryBreakdown { categories, strategy: "rss", total: MemoryTotal { rss, allocated, erlang: 0 } })
+    let budget = budget::usage(process.broker()?).await;
+    Ok(MemoryBreakdown { categories, budget, strategy: "rss", total: MemoryTotal { rss, allocated, erlang: 0 } })
 }

@@ -157,6 +157,10 @@ fn memory_breakdown(value: &Value, (unit, size): &Unit) -> String {
     for (name, bytes) in parts {
         let _ = writeln!(out, "{name}: {:.4} {unit} ({:.2}%)", bytes / size, bytes * 100.0 / total);
     }
+    for (name, part) in value["budget"].as_object().into_iter().flatten() {
+        let [used, limit] = ["used", "limit"].map(|key| part[key].as_f64().unwrap_or_default() / size);
+        let _ = writeln!(out, "budget.{name}: {used:.4} {unit} ({:.2}%) of {limit:.4} {unit}", used * 100.0 / limit);
+    }
     out
 }
 
