@@ -4,16 +4,66 @@
 use serde_json::{Map, Value};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-/// Tables and arrays in each other, at most.
-const MAX_DEPTH: usize = 32;
+use crate::error::BrokerError;
+
+/// The deepest level at which arguments, client properties and parameters may have a value. A table's own fields are at level 1.
+pub const MAX_DEPTH: usize = 32;
+/// Stands for deeper levels, which earlier versions stored: JSON parsers would refuse the whole document.
+const OMITTED: &str = "(nested too deeply)";
+
+/// A value lies below [`MAX_DEPTH`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("tables and arrays are nested deeper than {MAX_DEPTH}")]
+pub struct TooDeep;
+
+impl From<TooDeep> for BrokerError {
+    fn from(error: TooDeep) -> Self {
+        BrokerError::PreconditionFailed(format!("invalid arguments: {error}"))
+    }
+}
+
+/// Refuses a table that could not be listed, exported and imported as it is.
+pub fn check_depth(table: &FieldTable) -> Result<(), TooDeep> {
+    fn fits(field: &FieldValue, depth: usize) -> bool {
+        depth <= MAX_DEPTH
+            && match field {
+                FieldValue::Table(table) => table.iter().all(|(_, field)| fits(field, depth + 1)),
+                FieldValue::Array(items) => items.iter().all(|item| fits(item, depth + 1)),
+                _ => true,
+            }
+    }
+    if table.iter().all(|(_, field)| fits(field, 1)) { Ok(()) } else { Err(TooDeep) }
+}
+
+/// The value with a marker in place of what lies below [`MAX_DEPTH`].
+pub fn clipped(mut value: Value) -> Value {
+    fn clip(value: &mut Value, depth: usize) {
+        match value {
+            Value::Object(fields) if depth < MAX_DEPTH || fields.is_empty() => {
+                fields.values_mut().for_each(|field| clip(field, depth + 1))
+            }
+            Value::Array(items) if depth < MAX_DEPTH || items.is_empty() => {
+                items.iter_mut().for_each(|item| clip(item, depth + 1))
+            }
+            Value::Object(_) | Value::Array(_) => *value = OMITTED.into(),
+            _ => {}
+        }
+    }
+    clip(&mut value, 0);
+    value
+}
 
 /// A table without its length, as metadata holds it; what cannot be read is shown as null.
 pub fn encoded(bytes: &[u8]) -> Value {
     FieldTable::decode_bare(bytes).map_or(Value::Null, |table| object(&table))
 }
 
-/// A table.
+/// A table, [`clipped`].
 pub fn object(table: &FieldTable) -> Value {
+    clipped(whole(table))
+}
+
+fn whole(table: &FieldTable) -> Value {
     let fields: Map<String, Value> = table.iter().map(|(name, field)| (name.to_owned(), value(field))).collect();
     Value::Object(fields)
 }
@@ -24,7 +74,7 @@ pub fn value(field: &FieldValue) -> Value {
         FieldValue::Bool(flag) => Value::Bool(*flag),
         FieldValue::LongStr(_) => field.as_str().map_or(Value::Null, Value::from),
         FieldValue::ByteArray(bytes) => std::str::from_utf8(bytes).map_or(Value::Null, Value::from),
-        FieldValue::Table(table) => object(table),
+        FieldValue::Table(table) => whole(table),
         FieldValue::Array(items) => items.iter().map(value).collect(),
         FieldValue::Timestamp(seconds) => Value::from(*seconds),
         FieldValue::Decimal { scale, value } => Value::from(f64::from(*value) / 10f64.powi(i32::from(*scale))),
@@ -60,7 +110,7 @@ fn table_at(from: &Value, depth: usize) -> Result<FieldTable, String> {
 
 fn field(from: &Value, depth: usize) -> Result<FieldValue, String> {
     if depth > MAX_DEPTH {
-        return Err(format!("tables and arrays are nested deeper than {MAX_DEPTH}"));
+        return Err(TooDeep.to_string());
     }
     Ok(match from {
         Value::Null => FieldValue::Void,
@@ -83,6 +133,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_table_that_is_accepted_comes_back_and_a_deeper_one_is_still_shown() {
+        for depth in [MAX_DEPTH, MAX_DEPTH + 1, 126] {
+            let nest = |inner, _| FieldTable::new().with("d", FieldValue::Table(inner));
+            let deep = (1..depth).fold(FieldTable::new().with("d", FieldValue::I64(1)), nest);
+            let shown = object(&deep);
+            let fits = depth == MAX_DEPTH;
+            assert_eq!((check_depth(&deep).is_ok(), table(&shown).unwrap() == deep), (fits, fits));
+            assert_eq!(shown.to_string().contains(OMITTED), !fits);
+        }
+    }
 
     #[test]
     fn what_json_can_say_comes_back_as_it_was() {

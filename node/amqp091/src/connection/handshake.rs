@@ -117,6 +117,8 @@ async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -
     let client = ClientProperties::read(&start_ok.client_properties);
     let (mechanism, user) = login(broker, settings, link.socket(), &offered, &start_ok, &client).await?;
 
+    warren_broker::field_json::check_depth(&start_ok.client_properties)
+        .map_err(|error| ProtocolError::new(ReplyCode::SyntaxError, format!("invalid client properties: {error}")))?;
     link.send(0, &settings.tuning.offer().into());
     link.flush().await?;
     let tuning = match method(link).await? {

@@ -78,6 +78,8 @@ async fn negotiate(
         return Err(Fault::new(condition::NOT_ALLOWED, text).into());
     }
     let properties = open.properties.to_table(Unrepresentable::Skip).unwrap_or_default();
+    warren_broker::field_json::check_depth(&properties)
+        .map_err(|error| Fault::invalid(format!("invalid connection properties: {error}")))?;
     let info = ConnectionInfo {
         user: login.user.name.to_string(),
         vhost: vhost.to_owned(),

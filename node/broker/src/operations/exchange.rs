@@ -10,6 +10,7 @@ use super::arguments::show;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, no_exchange};
+use crate::field_json;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 
@@ -67,6 +68,9 @@ impl Broker {
         }
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
+        if self.metadata.exchange(&cx.vhost, &name).is_none() {
+            field_json::check_depth(&spec.arguments)?;
+        }
         let wanted = Exchange {
             vhost: cx.vhost.clone(),
             name: name.as_str().into(),

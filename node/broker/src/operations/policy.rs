@@ -10,6 +10,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
 use crate::feature_flags::Feature;
+use crate::field_json;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::policy::{Kind, problems, term};
@@ -346,6 +347,9 @@ fn name_fault(name: &str) -> Option<String> {
 }
 
 fn value_fault(what: &str, value: &Value) -> Option<String> {
+    if field_json::clipped(value.clone()) != *value {
+        return Some(format!("{what}: {}", field_json::TooDeep));
+    }
     (value.to_string().len() > MAX_VALUE).then(|| format!("{what} is longer than {MAX_VALUE} bytes"))
 }
 

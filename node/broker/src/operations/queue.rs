@@ -21,6 +21,7 @@ use crate::capabilities::Capabilities;
 use crate::cluster::identity_file::random_u64;
 use crate::error::{BrokerError, no_queue};
 use crate::feature_flags::Feature;
+use crate::field_json;
 use crate::metadata::batch::{FEW, Item, write_all};
 use crate::metadata::{WriteError, now_ms};
 use crate::node::{Broker, LeaderLocator, QUEUE_TIMEOUT};
@@ -141,6 +142,7 @@ impl Broker {
         home: Option<NodeId>,
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
+        field_json::check_depth(&spec.arguments)?;
         arguments::check(kind, &spec.arguments, named)?;
         arguments::check_flags(kind, &spec.arguments, &self.flags)?;
         if !Capabilities::of(kind).temporary {
