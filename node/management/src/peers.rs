@@ -21,7 +21,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Listing<T> {
     /// What was gathered.
     pub items: Vec<T>,
-    /// Names of the nodes or queues that should have replied and timed out.
+    /// Names of the nodes or queues that timed out, or whose reply could not be read.
     pub unresponsive: Vec<String>,
 }
 
@@ -75,15 +75,17 @@ pub(crate) async fn gather<T: DeserializeOwned>(
     }
     let mut replies = Vec::new();
     while let Some(joined) = calls.join_next().await {
-        let Ok((node, reply @ (Ok(_) | Err(CallError::Failed { .. })))) = joined else { continue };
-        unresponsive.retain(|other| *other != node);
-        match reply.ok().flatten().map(serde_json::from_value) {
-            Some(Ok(reply)) => replies.push((node, reply)),
-            Some(Err(error)) => {
-                tracing::warn!(peer = name(broker, node), command, %error, "failed to decode admin reply")
+        let Ok((node, reply)) = joined else { continue };
+        match reply.map(|reply| serde_json::from_value(reply.unwrap_or_default())) {
+            Ok(Ok(reply)) => replies.push((node, reply)),
+            Err(CallError::Failed { .. }) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(peer = name(broker, node), command, %error, "failed to decode admin reply");
+                continue;
             }
-            None => {}
+            Err(_) => continue,
         }
+        unresponsive.retain(|other| *other != node);
     }
     Gathered { replies, unresponsive }
 }
