@@ -416,13 +416,16 @@ impl Server {
         state.set_ready(true);
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
+        let mut maintenance = Box::pin(warren_management::maintenance::follow(state));
         let transition = loop {
             tokio::select! {
+                never = &mut maintenance => match never {},
                 () = signals.stop() => break Transition::Exit,
                 transition = state.requested() => break transition,
                 _ = hangup.recv() => self.reopen_log(),
             }
         };
+        drop(maintenance);
         tracing::info!("stopping");
         listeners.close().await;
         Ok(transition)

@@ -65,6 +65,7 @@ pub struct Broker {
     pub(crate) stranger: User,
     /// Something happened that may let a queue have a member that it lacks.
     pub(crate) may_grow: Arc<tokio::sync::Notify>,
+    pub(crate) drained: tokio::sync::Mutex<bool>,
     pub(crate) limits: Arc<ConnectionLimits>,
     /// Definitions that wait until the cluster has its nodes.
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,

@@ -1,10 +1,11 @@
 //! Maintenance mode, and suspending the client listeners.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::Instant;
-use warren_broker::CloseReason;
+use warren_broker::{Broker, CloseReason};
 
 use crate::{Actor, Process, Result};
 
@@ -12,6 +13,8 @@ use crate::{Actor, Process, Result};
 const REASON: &str = "Node was put into maintenance mode";
 /// How long clients may take to complete the close handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between comparisons of the node with its stored state.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of draining a node.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -29,19 +32,17 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let broker = process.broker()?;
+    let mut drained = broker.drained().lock().await;
     broker.begin_maintenance().await?;
     tracing::info!(%actor, "entering maintenance mode");
-    process.suspend_listeners().await?;
-    let (staying, leaving): (Vec<_>, Vec<_>) =
-        broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
-    for connection in leaving {
-        broker.sessions().close_connection(connection.id, CloseReason::Operator(REASON.to_owned()));
-    }
+    let staying = shut_out_clients(process, broker).await?;
+    *drained = true;
+    drop(drained);
     let deadline = Instant::now() + CLOSE_TIMEOUT;
-    while broker.sessions().connection_count() > staying.len() && Instant::now() < deadline {
+    while broker.sessions().connection_count() > staying && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let connections = broker.sessions().connection_count().saturating_sub(staying.len());
+    let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections })
@@ -51,10 +52,50 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
 pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
+    let mut drained = process.broker()?.drained().lock().await;
     process.broker()?.end_maintenance().await?;
     process.resume_listeners().await?;
+    *drained = false;
     tracing::info!(%actor, "left maintenance mode");
     Ok(())
+}
+
+/// Keeps the node in its stored state: the write of a `drain` or `revive` that timed out may still commit.
+pub async fn follow(process: &dyn Process) -> Infallible {
+    loop {
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        if let Err(error) = apply_stored_state(process).await {
+            tracing::warn!(%error, "failed to apply the stored maintenance state");
+        }
+    }
+}
+
+async fn apply_stored_state(process: &dyn Process) -> Result<()> {
+    let broker = process.broker()?;
+    let mut drained = broker.drained().lock().await;
+    let marked = broker.is_in_maintenance();
+    if marked != *drained {
+        broker.leave_leading_to_others(marked);
+        if marked {
+            shut_out_clients(process, broker).await?;
+        } else {
+            process.resume_listeners().await?;
+        }
+        *drained = marked;
+        tracing::info!(maintenance = marked, "applied the stored maintenance state");
+    }
+    Ok(())
+}
+
+/// Closes the listeners and asks connections to close. Returns how many are exempt.
+async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usize> {
+    process.suspend_listeners().await?;
+    let (staying, leaving): (Vec<_>, Vec<_>) =
+        broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
+    for connection in leaving {
+        broker.sessions().close_connection(connection.id, CloseReason::Operator(REASON.to_owned()));
+    }
+    Ok(staying.len())
 }
 
 /// Stops accepting client connections. Existing ones stay open.

@@ -68,7 +68,13 @@ impl Broker {
         Ok(())
     }
 
-    fn leave_leading_to_others(&self, leave: bool) {
+    /// Whether this process has shut its clients out for maintenance. Locked while that changes.
+    pub fn drained(&self) -> &tokio::sync::Mutex<bool> {
+        &self.drained
+    }
+
+    /// Has this node's members campaign only if nobody else can lead, or as usual again.
+    pub fn leave_leading_to_others(&self, leave: bool) {
         let metadata = self.metadata.host().map_or(Ok(()), |host| host.set_abstains(leave));
         if let Err(error) = metadata.and(self.queues.set_abstains(leave)) {
             tracing::warn!(leave, %error, "failed to apply maintenance mode to all Raft groups");

@@ -218,6 +218,7 @@ impl Boot {
             started: Instant::now(),
             stranger: access::stranger(),
             may_grow: Arc::default(),
+            drained: tokio::sync::Mutex::default(),
             waiting_definitions: parking_lot::Mutex::default(),
             exclusive: parking_lot::Mutex::default(),
             config,
