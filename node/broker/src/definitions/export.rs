@@ -12,7 +12,7 @@ use warren_metastore::records::{
     Policy, TopicPermission, User, Vhost,
 };
 
-use crate::field_json::encoded;
+use crate::field_json::{clipped, encoded};
 use crate::identity;
 use crate::operations::policy::OPERATOR_POLICY;
 
@@ -207,7 +207,12 @@ pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> 
                 out.item(&ParameterOut { vhost, component: OPERATOR_POLICY, name: &policy.name, value })?;
             }
             for p in &Parameter::list(tree, vhost)? {
-                out.item(&ParameterOut { vhost, component: &p.component, name: &p.name, value: &p.value })?;
+                out.item(&ParameterOut {
+                    vhost,
+                    component: &p.component,
+                    name: &p.name,
+                    value: &clipped(p.value.clone()),
+                })?;
             }
         }
         Ok(())
@@ -215,7 +220,9 @@ pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> 
     out.list("global_parameters", |out| {
         let all = GlobalParameter::list(tree)?;
         let shown = all.iter().filter(|(name, _)| is_shown(name));
-        shown.into_iter().try_for_each(|(name, p)| out.item(&GlobalParameterOut { name, value: &p.value }))
+        shown
+            .into_iter()
+            .try_for_each(|(name, p)| out.item(&GlobalParameterOut { name, value: &clipped(p.value.clone()) }))
     })?;
     out.list_in(
         "policies",
