@@ -556,6 +556,27 @@ fn a_sparse_segment_is_copied_forward() {
 }
 
 #[test]
+fn a_segment_is_sparse_by_its_bytes_and_not_by_its_entries() {
+    for (deleted, sparse) in [(G, true), (GroupId(8), false)] {
+        let dir = TempDir::new().unwrap();
+        let store = RocksStore::open(dir.path(), StoreConfig { segment_bytes: 2 << 20, ..small() }).unwrap();
+        append_to_new(&store, GroupId(8), entries(1..=300, 1, 10));
+        append_to_new(&store, G, entries(1..=3, 1, 1 << 20));
+        let first = store.writer.lock().open;
+        store.write(&[Write::Delete(deleted)]).unwrap();
+        store.await_flush().unwrap();
+        let before = (dump(&store, G), dump(&store, GroupId(8)));
+        store.maintain().unwrap();
+        assert_eq!(store.writer.lock().segments.contains_key(&first), !sparse);
+        assert!((dump(&store, G), dump(&store, GroupId(8))) == before);
+    }
+}
+
+fn append_to_new(store: &RocksStore, group: GroupId, entries: Vec<Entry>) {
+    store.write(&[Write::Create(record(group)), Write::Append(group, entries)]).unwrap();
+}
+
+#[test]
 fn a_torn_last_record_is_cut_and_everything_before_it_is_there() {
     for damage in 0..3 {
         let dir = TempDir::new().unwrap();

@@ -1,6 +1,7 @@
 //! The driver's behaviour on a few simulated nodes.
 
 mod abstention;
+mod byte_limits;
 mod cluster;
 mod forgetful_disks;
 mod hibernation;
