@@ -40,3 +40,10 @@ pub fn wait_stopped(pid: u32) {
         std::thread::sleep(Duration::from_micros(200));
     }
 }
+
+/// The most memory that the process has had resident, in MiB.
+pub fn peak_mebibytes(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the process runs");
+    line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") >> 10
+}

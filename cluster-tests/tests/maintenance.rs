@@ -177,3 +177,24 @@ fn a_node_may_be_stopped_once_one_more_than_a_majority_runs() {
     let rows = cluster[0].ctl_rows(&["post_upgrade"]).expect("the verb succeeds");
     assert_eq!(rows.len(), 3, "{rows:?}");
 }
+
+#[test]
+fn a_node_follows_a_drain_and_a_revive_that_commit_after_they_timed_out() {
+    let cluster = Setup::new().line("metadata_store.default_timeout = 2s").start(2);
+    let leader = wait_for("a metadata leader", SOON, || {
+        let status = document(&cluster[0], "cluster_status")?;
+        cluster.iter().position(|node| status["metadata_leader"] == node.name())
+    });
+    for command in ["drain", "revive"] {
+        cluster[1 - leader].suspend();
+        assert!(!cluster[leader].ctl(&[command]).status.success());
+        cluster[1 - leader].resume();
+        // Behind a later write, the command's has either committed or never will.
+        wait_for("a majority", SOON, || {
+            cluster[leader].ctl(&["set_cluster_name", command]).status.success().then_some(())
+        });
+        let marked = document(&cluster[leader], "status").unwrap()["is_under_maintenance"] == true;
+        println!("marked after {command}: {marked}");
+        wait_for("the listeners to follow", SOON, || (connects(&cluster[leader]) != marked).then_some(()));
+    }
+}

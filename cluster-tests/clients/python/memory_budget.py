@@ -1,0 +1,182 @@
+"""Loads that are larger than a node's memory. The caller watches the nodes."""
+
+import argparse
+import itertools
+import random
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+import scenario
+from pika.adapters.blocking_connection import BlockingChannel
+from scenario import QUORUM, Scenario
+
+PERSISTENT = pika.BasicProperties(delivery_mode=2)
+# Of a prime length, so that a misplaced part of a body shows.
+PATTERN = bytes(range(251))
+
+
+def body_of(size: int) -> bytes:
+    return (PATTERN * (size // len(PATTERN) + 1))[:size]
+
+
+def declare(run: Scenario, *queues: str) -> BlockingChannel:
+    """A channel in confirm mode that has declared these quorum queues."""
+    channel = run.connect(run.options.node, heartbeat=0).channel()
+    channel.confirm_delivery()
+    for queue in queues:
+        channel.queue_declare(queue, durable=True, arguments=QUORUM)
+    return channel
+
+
+def ready(channel: BlockingChannel, queue: str) -> int:
+    return channel.queue_declare(queue, passive=True).method.message_count
+
+
+def publish(run: Scenario) -> None:
+    channel, body = declare(run, "q"), body_of(run.options.size)
+    for _ in range(run.options.count):
+        channel.basic_publish("", "q", body, PERSISTENT)
+
+
+def consume(run: Scenario, queue: str = "q") -> None:
+    channel = declare(run)
+    channel.basic_qos(prefetch_count=100)
+    intact = 0
+    for method, _, body in itertools.islice(channel.consume(queue, inactivity_timeout=120), run.options.count):
+        if method is None:
+            break
+        intact += body == body_of(len(body))
+        channel.basic_ack(method.delivery_tag)
+    run.equal("intact messages", intact, run.options.count)
+    channel.close()
+
+
+def fanout(run: Scenario) -> None:
+    queues = [f"q{n}" for n in range(run.options.count)]
+    channel, body = declare(run, *queues), body_of(run.options.size)
+    for queue in queues:
+        channel.queue_bind(queue, "amq.fanout")
+    channel.basic_publish("amq.fanout", "", body, PERSISTENT)
+    run.equal("messages per queue", {ready(channel, queue) for queue in queues}, {1})
+    run.check("the body is intact", channel.basic_get(queues[-1])[2] == body)
+
+
+def flood(run: Scenario) -> None:
+    """Fills each queue from a connection of its own without confirms, then drains them."""
+    queues = [f"q{n}" for n in range(run.options.queues)]
+    declare(run, *queues)
+
+    def fill(queue: str) -> None:
+        channel, body = run.connect(heartbeat=0).channel(), body_of(run.options.size)
+        for _ in range(run.options.count):
+            channel.basic_publish("", queue, body, PERSISTENT)
+
+    with ThreadPoolExecutor(len(queues)) as pool:
+        list(pool.map(fill, queues))
+        list(pool.map(lambda queue: consume(run, queue), queues))
+
+
+def interleave(run: Scenario) -> None:
+    channel, body = declare(run, "large", "q"), body_of(run.options.size)
+    for _ in range(run.options.count):
+        channel.basic_publish("", "large", body, PERSISTENT)
+        for _ in range(3):
+            channel.basic_publish("", "q", body_of(10), PERSISTENT)
+    channel.queue_delete("large")
+
+
+def expire(run: Scenario) -> None:
+    """Expired messages wait behind one that does not expire, until that is taken."""
+    channel, body = declare(run, "q"), body_of(run.options.size)
+    to_q = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
+    channel.queue_declare("source", durable=True, arguments=QUORUM | to_q)
+    channel.basic_publish("", "source", b"head")
+    for _ in range(run.options.count):
+        channel.basic_publish("", "source", body, pika.BasicProperties(expiration="1"))
+    channel.basic_get("source", auto_ack=True)
+    run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
+
+
+class Mixed:
+    """Publishers and consumers on all nodes, which move on when theirs is killed."""
+
+    def __init__(self, run: Scenario) -> None:
+        self.run = run
+        self.direct = ["d0", "d1", "d2"]
+        self.fanned = [f"f{n}" for n in range(12)]
+        self.numbers = itertools.count()
+        self.confirmed: dict[tuple[str, str], int] = {}
+        self.received: set[tuple[str, str]] = set()
+        self.published = threading.Event()
+        self.consumed = threading.Event()
+
+    def persist(self, work: Callable[[BlockingChannel], None], first_node: int) -> None:
+        for node in itertools.count(first_node):
+            try:
+                with pika.BlockingConnection(self.run.parameters(node)) as connection:
+                    return work(connection.channel())
+            except (pika.exceptions.AMQPError, pika.adapters.utils.connection_workflow.AMQPConnectorException, OSError):
+                time.sleep(0.1)
+
+    def publish(self, channel: BlockingChannel) -> None:
+        channel.confirm_delivery()
+        while not self.published.is_set():
+            number = next(self.numbers)
+            draw = random.Random(number)
+            size = max(10, self.run.options.size >> draw.randrange(22))
+            queues = self.fanned if draw.random() < 0.1 else [draw.choice(self.direct)]
+            properties = pika.BasicProperties(delivery_mode=2, message_id=str(number))
+            channel.basic_publish("amq.fanout" if queues is self.fanned else "", queues[0], body_of(size), properties)
+            self.confirmed.update({(queue, str(number)): size for queue in queues})
+
+    def consume(self, channel: BlockingChannel) -> None:
+        def take(_: BlockingChannel, method: pika.spec.Basic.Deliver, sent: pika.BasicProperties, body: bytes) -> None:
+            if body == body_of(len(body)):
+                self.received.add((method.consumer_tag, sent.message_id))
+            channel.basic_ack(method.delivery_tag)
+
+        channel.basic_qos(prefetch_count=10)
+        for queue in self.direct + self.fanned:
+            channel.basic_consume(queue, take, consumer_tag=queue)
+        while not self.consumed.is_set():
+            channel.connection.process_data_events(time_limit=0.1)
+
+
+def mixed(run: Scenario) -> None:
+    """Publishes for `--count` seconds. Queue `q` tells the caller that it has begun."""
+    load = Mixed(run)
+    channel = declare(run, *load.direct, *load.fanned)
+    for queue in load.fanned:
+        channel.queue_bind(queue, "amq.fanout")
+    declare(run, "q")
+    run.close()
+    pool = ThreadPoolExecutor(6)
+    publishers = [pool.submit(load.persist, load.publish, node) for node in range(3)]
+    consumers = [pool.submit(load.persist, load.consume, node) for node in range(3)]
+    time.sleep(run.options.count)
+    load.published.set()
+    for publisher in publishers:
+        publisher.result()
+    scenario.eventually(lambda: all(key in load.received for key in load.confirmed), 400)
+    load.consumed.set()
+    for consumer in consumers:
+        consumer.result()
+    run.facts["confirmed_mib"] = sum(load.confirmed.values()) >> 20
+    run.check("messages were confirmed", load.confirmed)
+    run.equal("confirmed and not received", len(load.confirmed.keys() - load.received), 0)
+
+
+CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, mixed)}
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--case", choices=CASES, required=True)
+    for name in ("count", "size", "queues", "node"):
+        parser.add_argument(f"--{name}", type=int, default=0)
+
+
+if __name__ == "__main__":
+    scenario.run("memory_budget", lambda run: CASES[run.options.case](run), arguments)

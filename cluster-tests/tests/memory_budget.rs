@@ -1,0 +1,149 @@
+//! Loads that are larger than a node's memory. `WARREN_TEST_FULL_SIZE=1` runs them at full size.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use warren_cluster_tests::process::peak_mebibytes;
+use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, wait_for};
+
+const MIB: u64 = 1 << 20;
+const SOON: Duration = Duration::from_secs(120);
+
+fn scaled(usual: u64, full: u64) -> u64 {
+    if std::env::var_os("WARREN_TEST_FULL_SIZE").is_some() { full } else { usual }
+}
+
+fn start(nodes: usize, total_mib: u64) -> Cluster {
+    let total = format!("total_memory_available_override_value = {total_mib}MiB");
+    Setup::new().line(&total).line("max_message_size = 134217728").start(nodes)
+}
+
+fn load(cluster: &Cluster, case: &str, count: u64, size: u64) -> Program {
+    let program = Program::python("memory_budget.py").arg("--ports", cluster.ports()).arg("--limit", 1100);
+    program.arg("--case", case).arg("--count", count).arg("--size", size)
+}
+
+fn peak(node: &Node) -> u64 {
+    peak_mebibytes(node.pid().expect("the node runs"))
+}
+
+fn assert_peaks(cluster: &Cluster, most_mib: u64) {
+    let peaks: Vec<u64> = cluster.iter().map(peak).collect();
+    println!("peak MiB: {peaks:?} of {most_mib}");
+    assert!(peaks.iter().all(|peak| *peak <= most_mib), "peaks of {peaks:?} MiB, above {most_mib}");
+}
+
+fn terms(cluster: &Cluster) -> Option<u64> {
+    let members = cluster[0].ctl_rows(&["quorum_status", "q"])?;
+    members.iter().filter_map(|member| member["Term"].as_u64()).max()
+}
+
+#[test]
+fn a_fanout_larger_than_memory_is_confirmed() {
+    let total = scaled(320, 512);
+    let cluster = start(3, total);
+    load(&cluster, "fanout", scaled(200, 1000), MIB).pass();
+    assert_peaks(&cluster, total);
+}
+
+#[test]
+fn a_follower_gets_large_messages_behind_small_ones_in_one_transfer() {
+    let (total, count, size) = (scaled(320, 512), scaled(60, 130), scaled(4, 16) * MIB);
+    let mut cluster = start(3, total);
+    load(&cluster, "publish", 1, 10).pass();
+    let behind = if cluster.wait_leader("q") == 2 { 1 } else { 2 };
+    cluster[behind].stop(Stop::Kill);
+    load(&cluster, "publish", 100, 10).pass();
+    load(&cluster, "publish", count, size).pass();
+    let failures = |cluster: &Cluster| -> usize {
+        cluster.iter().map(|node| node.log().matches("snapshot transfer failed").count()).sum()
+    };
+    let before = failures(&cluster);
+    cluster.restart(behind);
+    wait_for("the snapshot", SOON, || cluster[behind].log().contains("snapshot installed").then_some(()));
+    assert_eq!(failures(&cluster), before);
+    load(&cluster, "consume", 101 + count, 0).arg("--node", behind).pass();
+    assert_peaks(&cluster, total);
+}
+
+#[test]
+fn publishers_without_confirms_stay_within_memory() {
+    let total = scaled(256, 512);
+    let cluster = start(scaled(1, 3) as usize, total);
+    load(&cluster, "flood", scaled(1500, 15_000), 100_000).arg("--queues", 2).pass();
+    assert_peaks(&cluster, total);
+}
+
+#[test]
+fn drained_queues_leave_no_alarm() {
+    let cluster = start(1, 256);
+    load(&cluster, "flood", scaled(300, 3000), 100_000).arg("--queues", 8).pass();
+    let clear = || cluster[0].ctl(&["check_local_alarms"]).status.success().then_some(());
+    wait_for("the alarm to clear", Duration::from_secs(scaled(60, 5)), clear);
+    assert_peaks(&cluster, 256);
+
+    let memory: Value = serde_json::from_str(&cluster[0].ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
+    let limits = memory["budget"].as_object().unwrap().values().map(|part| part["limit"].as_u64().unwrap());
+    assert_eq!(limits.sum::<u64>() / MIB, 76, "half the watermark: {memory}");
+    let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());
+    assert!((1..=limit).contains(&used), "{memory}");
+    assert_eq!(memory["budget"]["publishes"]["used"], 0);
+    assert!(cluster[0].ctl_ok(&["memory_breakdown"]).contains("budget.entry_cache: "));
+}
+
+#[test]
+fn a_huge_message_costs_four_times_its_size_and_no_election() {
+    /// Socket and write buffers, in MiB.
+    const BUFFERS: u64 = 32;
+    let size = scaled(48, 128);
+    let cluster = start(3, 2048);
+    load(&cluster, "publish", 1, 10).pass();
+    let (idle, term) = (cluster.iter().map(peak).max().unwrap(), wait_for("the term", SOON, || terms(&cluster)));
+    load(&cluster, "publish", 1, size * MIB).pass();
+    assert_peaks(&cluster, idle + 4 * size + BUFFERS);
+    load(&cluster, "consume", 2, 0).arg("--node", 1).pass();
+    assert_peaks(&cluster, idle + 4 * size + BUFFERS);
+    assert_eq!(terms(&cluster), Some(term));
+    assert!(cluster.iter().all(|node| !node.log().contains("peer is down")));
+}
+
+#[test]
+fn small_messages_do_not_keep_a_deleted_queues_disk_space() {
+    let cluster = start(1, scaled(256, 2048));
+    let rounds = scaled(80, 1000);
+    load(&cluster, "interleave", rounds, MIB).pass();
+    wait_for("the log to shrink", Duration::from_secs(60), || {
+        let files = std::fs::read_dir(cluster[0].database("queues")).unwrap();
+        let bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+        (bytes < scaled(30, 100) * 1_000_000).then_some(())
+    });
+    load(&cluster, "consume", 3 * rounds, 0).pass();
+}
+
+#[test]
+fn a_backlog_that_expires_at_once_is_dead_lettered_within_memory() {
+    let cluster = start(1, 256);
+    load(&cluster, "expire", scaled(200, 2000), MIB).pass();
+    assert_peaks(&cluster, 256);
+}
+
+#[test]
+fn a_mixed_load_with_kills_stays_within_memory() {
+    let mut cluster = start(3, 512);
+    let (seconds, phase) = (scaled(8, 600), Duration::from_secs(scaled(2, 15)));
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let clients = load(&cluster, "mixed", seconds, 16 * MIB).start();
+    wait_for("the queues", SOON, || cluster.leader_of("q"));
+    for victim in (0..3).cycle() {
+        std::thread::sleep(phase);
+        assert_peaks(&cluster, 512);
+        cluster[victim].stop(Stop::Kill);
+        std::thread::sleep(phase);
+        cluster.restart(victim);
+        if Instant::now() + 2 * phase > end {
+            break;
+        }
+    }
+    println!("confirmed MiB: {}", clients.pass().number("confirmed_mib"));
+    assert_peaks(&cluster, 512);
+}
