@@ -65,6 +65,8 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.cache_bytes = budget.share(Part::EntryCache);
     settings.backlog_bytes = budget.share(Part::LogWrites);
     settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
+    // A millisecond per MiB: a busy queue has to release its entries before their segment is flushed.
+    settings.driver.snapshot_small_interval_ms = (budget.share(Part::LogStore) >> 20) as u64;
     // A third each for appends, the entries of snapshots and their states.
     let third = budget.share(Part::Transfers) / settings.shards / 3;
     settings.driver.max_read_bytes = third;

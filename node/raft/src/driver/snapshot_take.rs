@@ -57,7 +57,7 @@ impl Snapshots {
     /// written often, so that its entries are dead before the database writes them a second time.
     fn pause(&self, config: &DriverConfig) -> u64 {
         let longest = config.snapshot_interval_ms;
-        (longest / 5 + self.state_len / STATE_PER_MS).min(longest)
+        (config.snapshot_small_interval_ms.min(longest / 5) + self.state_len / STATE_PER_MS).min(longest)
     }
 
     fn draw_threshold(&mut self, config: &DriverConfig, group: GroupId) {
