@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::message::Message;
 use warren_queues::quorum::Annotations;
@@ -555,11 +556,18 @@ fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>
             .and_then(|at| batches.get(at))
             .and_then(|batch| batch.as_ref());
         let container = batch
-            .and_then(|batch| batch.get(usize::from(reference.position())))
+            .and_then(|batch| detached(batch, reference.position()))
             .and_then(|command| warren_queues::quorum::stored_message(&command));
         **body =
             container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
     }
+}
+
+/// A command that does not keep the rest of its entry in memory: each read from disk makes a new copy of that.
+fn detached(batch: &Batch, position: u16) -> Option<Bytes> {
+    const COPIED_BYTES: usize = 1 << 20;
+    let command = batch.get(usize::from(position))?;
+    Some(if batch.len() > 1 && command.len() < COPIED_BYTES { Bytes::copy_from_slice(&command) } else { command })
 }
 
 impl Body {

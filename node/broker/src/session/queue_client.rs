@@ -22,7 +22,7 @@ pub const REQUESTS_SOFT_LIMIT: usize = 32;
 pub const BYTES_SOFT_LIMIT: usize = 2 << 20;
 /// Messages and bytes of one request; a long backlog of pending publishes goes out in several.
 const RESEND_CHUNK: usize = 2048;
-const CHUNK_BYTES: usize = 2 << 20;
+const CHUNK_BYTES: usize = 512 << 10;
 /// Each time so many bytes are pending, the queue gets another second before they are sent again.
 const BYTES_PER_SECOND: usize = 4 << 20;
 /// Pending bytes that cost less to send twice than to wait for.

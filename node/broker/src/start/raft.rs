@@ -22,6 +22,8 @@ use crate::session::registry::Sessions;
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
 const METADATA_CACHE: usize = 1 << 20;
+/// Bytes at which a queue's log entry is closed. Reading one message from disk reads its whole entry.
+const ENTRY_BYTES: usize = 512 << 10;
 /// A stalled disk costs the node its leaderships after `disk_stall`; after this multiple of it the process exits.
 const STALLS_TO_EXIT: u32 = 6;
 
@@ -63,6 +65,7 @@ pub(super) fn start_quorum_host(
 /// Sizes the queue host's caches and buffers.
 fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.cache_bytes = budget.share(Part::EntryCache);
+    settings.driver.max_entry_bytes = ENTRY_BYTES;
     settings.backlog_bytes = budget.share(Part::LogWrites);
     settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
     // A millisecond per MiB: a busy queue has to release its entries before their segment is flushed.

@@ -25,6 +25,8 @@ pub struct DriverConfig {
     pub read_retry_ticks: u64,
     /// Ticks after which a read index request fails.
     pub read_deadline_ticks: u64,
+    /// Bytes of commands after which an entry takes no further request.
+    pub max_entry_bytes: usize,
     /// Bytes of entries in one append message.
     pub max_append_bytes: u64,
     /// Append messages on their way to one follower. Times the bytes of one: what a follower that catches up is sent,
@@ -100,6 +102,7 @@ impl DriverConfig {
             max_elections: 1024,
             read_retry_ticks: 3,
             read_deadline_ticks: 100,
+            max_entry_bytes: warren_proto::batch::MAX_BYTES,
             max_append_bytes: 512 << 10,
             max_inflight_messages: 32,
             max_read_bytes: 256 << 20,

@@ -60,7 +60,7 @@ impl<M: StateMachine> Group<M> {
         }
         let cx = self.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
-            while !self.batch_is_full() {
+            while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
                 let Some(request) = self.queue.pop_front() else { break };
                 self.state.machine.prepare(request, &mut self.builder, &cx);
             }
