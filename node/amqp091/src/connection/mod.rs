@@ -42,7 +42,8 @@ async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) {
     let deadline = socket.opened_at() + settings.handshake_timeout;
     let mut link = Link::new(socket, settings.initial_frame_max);
     link.traffic.read(HEADER_0_9_1.len());
-    let opening = handshake(&mut link, &broker, &settings);
+    // Boxed, so that an open connection does not keep room for it.
+    let opening = Box::pin(handshake(&mut link, &broker, &settings));
     let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
@@ -57,7 +58,8 @@ async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) {
     };
     let Opened { user, vhost, .. } = &opened;
     info!(peer = %ends.peer, user = %user.name, vhost, name = opened.client.name, "connection opened");
-    match Running::new(link, opened, ends, broker, settings).run().await {
+    let running = Box::new(Running::new(link, opened, ends, broker, settings));
+    match running.run().await {
         Ok(()) => info!(peer = %ends.peer, "connection closed"),
         Err(LinkError::Eof) => {
             info!(peer = %ends.peer, "client closed the socket without saying goodbye")

@@ -194,12 +194,12 @@ impl Running {
     }
 
     /// Runs until the connection ends, and ends what was on it.
-    pub async fn run(mut self) -> Result<(), LinkError> {
+    pub async fn run(mut self: Box<Self>) -> Result<(), LinkError> {
         let end = match self.work().await {
             Ok(never) => match never {},
             Err(end) => end,
         };
-        self.close(end).await
+        Box::pin(self.close(end)).await
     }
 
     async fn work(&mut self) -> Result<std::convert::Infallible, End> {

@@ -68,7 +68,8 @@ const INBOX_RESERVE: usize = 256 << 10;
 /// per close.
 #[derive(Clone, Debug)]
 pub struct EventSender {
-    events: mpsc::UnboundedSender<SessionEvent>,
+    /// Boxed, because an empty channel has room for 32.
+    events: mpsc::UnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
 }
 
@@ -92,7 +93,7 @@ impl EventSender {
                 return true;
             }
         }
-        self.events.send(event).is_ok()
+        self.events.send(Box::new(event)).is_ok()
     }
 }
 
@@ -124,8 +125,8 @@ impl Inbox {
 /// A connection's events, with message bodies already read.
 #[derive(Debug)]
 pub struct EventReceiver {
-    events: mpsc::UnboundedReceiver<SessionEvent>,
-    sender: mpsc::WeakUnboundedSender<SessionEvent>,
+    events: mpsc::UnboundedReceiver<Box<SessionEvent>>,
+    sender: mpsc::WeakUnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
     entries: EntriesHandle,
     loading: Option<tokio::task::JoinHandle<SessionEvent>>,
@@ -162,7 +163,7 @@ impl EventReceiver {
             }
             let event = match self.next_deferred() {
                 Some(event) => event,
-                None => self.events.recv().await?,
+                None => *self.events.recv().await?,
             };
             match self.prepared(event) {
                 Some(event) => return Some(event),
@@ -176,7 +177,7 @@ impl EventReceiver {
         if self.loading.is_some() {
             return None;
         }
-        let event = self.next_deferred().or_else(|| self.events.try_recv().ok())?;
+        let event = self.next_deferred().or_else(|| self.events.try_recv().ok().map(|event| *event))?;
         self.prepared(event)
     }
 
@@ -216,7 +217,7 @@ impl EventReceiver {
         }
         let Some(sender) = self.sender.upgrade() else { return };
         for (session, group) in missed {
-            let _ = sender.send(SessionEvent::Missed { session, group });
+            let _ = sender.send(Box::new(SessionEvent::Missed { session, group }));
         }
     }
 }
