@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::RaftMessage;
 
@@ -241,7 +242,8 @@ impl Cluster {
                 let clock = self.clock(to);
                 if let Some(driver) = &mut self.nodes[to].driver {
                     driver.set_clock(clock);
-                    driver.step(from, *message);
+                    // A copy, as from a socket: the sender counts its buffers for as long as they live.
+                    driver.step(from, RaftMessage::decode(&message.encode_to_vec()[..]).expect("decodes"));
                     self.poll(to);
                 }
             }
