@@ -291,7 +291,10 @@ impl Broker {
         let members = match kind {
             QueueKind::Classic => Vec::new(),
             QueueKind::Quorum => self.place(home, arguments::initial_group_size(&spec.arguments)),
-            QueueKind::Stream => self.place(home, Some(policy::initial_cluster_size(&spec.arguments, &policies))),
+            QueueKind::Stream => {
+                let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
+                self.place(home, Some(policy::initial_cluster_size(&spec.arguments, &policies)))
+            }
         };
         Queue {
             vhost: Arc::clone(vhost),
