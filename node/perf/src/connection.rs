@@ -5,35 +5,20 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+use warren_client::amqp091::Client;
 use warren_net::Socket;
 use warren_proto::amqp091::{
-    BasicConsume, BasicQos, BasicQosOk, ChannelOpen, ChannelOpenOk, ConfirmSelect, ConfirmSelectOk, ConnectionClose,
-    ConnectionOpen, ConnectionOpenOk, ConnectionStartOk, ConnectionTuneOk, FieldTable, FieldValue, FrameKind, Method,
-    QueueBind, QueueBindOk, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, ShortStr,
+    BasicConsume, BasicQos, BasicQosOk, ConfirmSelect, ConfirmSelectOk, ConnectionClose, FieldTable, FieldValue,
+    FrameKind, Method, QueueBind, QueueBindOk, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, ShortStr,
 };
 
 use super::inbox::Inbox;
-use super::uri::Uri;
+use crate::Uri;
 
 /// How long a broker may take to answer a request. Declaring queues on a loaded cluster takes seconds.
 const ANSWER: Duration = Duration::from_secs(30);
-/// The channel that is used.
-pub const CHANNEL: u16 = 1;
-/// Frames larger than this are not asked for.
-const FRAME_MAX: u32 = 131_072;
-
-/// Connects, with TLS if the URI asks for it.
-pub async fn dial(uri: &Uri) -> io::Result<Socket> {
-    let stream = timeout(ANSWER, TcpStream::connect((uri.host.as_str(), uri.port))).await??;
-    stream.set_nodelay(true)?;
-    let mut stream = Socket::new(stream)?;
-    if let Some(tls) = &uri.tls {
-        stream = timeout(ANSWER, tls.connector.connect(stream, &tls.server_name)).await?.map_err(io::Error::other)?;
-    }
-    Ok(stream)
-}
+pub use warren_client::amqp091::CHANNEL;
 
 /// An open connection with an open channel.
 #[derive(Debug)]
@@ -50,56 +35,10 @@ pub struct Connection {
 impl Connection {
     /// Connects, logs in, and opens the channel.
     pub async fn open(uri: &Uri) -> io::Result<Self> {
-        let stream = dial(uri).await?;
-        let mut connection = Connection { stream, inbox: Inbox::new(), frame_max: FRAME_MAX, out: BytesMut::new() };
-        connection.out.extend_from_slice(b"AMQP\x00\x00\x09\x01");
-        connection.login(uri).await?;
-        connection
-            .request(ChannelOpen::default(), CHANNEL, |method| match method {
-                Method::ChannelOpenOk(ChannelOpenOk { .. }) => Some(()),
-                _ => None,
-            })
-            .await?;
-        Ok(connection)
-    }
-
-    async fn login(&mut self, uri: &Uri) -> io::Result<()> {
-        self.send().await?;
-        let Method::ConnectionStart(_) = self.receive().await? else {
-            return Err(unexpected());
-        };
-        let capabilities = FieldTable::new()
-            .with("publisher_confirms", true)
-            .with("basic.nack", true)
-            .with("consumer_cancel_notify", true)
-            .with("connection.blocked", true)
-            .with("authentication_failure_close", true);
-        let properties = FieldTable::new()
-            .with("product", FieldValue::text("warren perf"))
-            .with("version", FieldValue::text(env!("CARGO_PKG_VERSION")))
-            .with("capabilities", capabilities);
-        let start = ConnectionStartOk {
-            client_properties: properties,
-            mechanism: ShortStr::from_static("PLAIN"),
-            response: Bytes::from(format!("\0{}\0{}", uri.user, uri.password)),
-            locale: ShortStr::from_static("en_US"),
-        };
-        let tune = self
-            .request(start, 0, |method| match method {
-                Method::ConnectionTune(tune) => Some(tune),
-                _ => None,
-            })
-            .await?;
-        self.frame_max = if tune.frame_max == 0 { FRAME_MAX } else { tune.frame_max.min(FRAME_MAX) };
         // No heartbeats: a load run notices a dead broker by its missing progress.
-        ConnectionTuneOk { channel_max: tune.channel_max, frame_max: self.frame_max, heartbeat: 0 }
-            .write_frame(0, &mut self.out);
-        let open = ConnectionOpen { virtual_host: ShortStr::truncated(&uri.vhost), ..Default::default() };
-        self.request(open, 0, |method| match method {
-            Method::ConnectionOpenOk(ConnectionOpenOk { .. }) => Some(()),
-            _ => None,
-        })
-        .await
+        let uri = Uri { heartbeat: None, ..uri.clone() };
+        let (stream, frame_max) = Client::open(&uri, "warren perf").await.map_err(io::Error::other)?.into_socket();
+        Ok(Connection { stream, inbox: Inbox::new(), frame_max, out: BytesMut::new() })
     }
 
     /// Declares a durable queue of the given type.

@@ -14,8 +14,8 @@ use super::connection::{CHANNEL, Connection, checked};
 use super::inbox::Inbox;
 use super::measure::{Latencies, Run};
 use super::publication::STAMP;
-use super::uri::Uri;
 use super::{Protocol, amqp10};
+use crate::Uri;
 
 /// How long a consumer waits for more before it acknowledges what it has.
 pub const IDLE: Duration = Duration::from_millis(20);

@@ -13,7 +13,7 @@ use super::connection::Connection;
 use super::measure::Latencies;
 use super::options::QueueKind;
 use super::report::grouped;
-use super::uri::Uri;
+use crate::Uri;
 use crate::{Error, Report};
 
 /// More than this is a typing error, not a load.

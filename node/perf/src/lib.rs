@@ -19,7 +19,6 @@ mod progress;
 mod publication;
 mod report;
 mod stream;
-mod uri;
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -34,7 +33,7 @@ use measure::{Run, Snapshot};
 pub use options::Options;
 use options::Plan;
 use publication::Bodies;
-pub use uri::Uri;
+pub use warren_client::Uri;
 
 /// How often the end of the run is looked for.
 const POLL: Duration = Duration::from_millis(20);

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use super::consumer::ConsumerPlan;
 use super::producer::ProducerPlan;
-use super::uri::Uri;
+use crate::Uri;
 
 /// More workers or queues than this are a typing error, not a load.
 const MAX_WORKERS: usize = 100_000;

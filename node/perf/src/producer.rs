@@ -13,8 +13,8 @@ use super::connection::{Connection, checked};
 use super::inbox::Inbox;
 use super::measure::{Latencies, Run};
 use super::publication::{Bodies, Publication};
-use super::uri::Uri;
 use super::{Protocol, amqp10};
+use crate::Uri;
 
 /// Bytes that are laid out before they are written.
 const BATCH: usize = 64 * 1024;

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use warren_proto::amqp10::{Accepted, DeliveryId, Role, Sections};
 
 use super::{Client, Event};
+use crate::Uri;
 use crate::consumer::{ConsumerPlan, IDLE};
 use crate::measure::{Latencies, Run};
 use crate::publication::STAMP;
-use crate::uri::Uri;
 
 /// The credit that stands for a prefetch of 0.
 const UNLIMITED: u32 = 1 << 30;

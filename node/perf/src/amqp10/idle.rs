@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use super::Client;
-use crate::uri::Uri;
+use crate::Uri;
 use crate::{Error, Report, process};
 
 /// Time for the broker to free the buffers of the handshakes.

@@ -8,10 +8,10 @@ use bytes::BytesMut;
 use warren_proto::amqp10::{DeliveryId, DeliveryState, Encode, Header, Role, Sections};
 
 use super::{Client, Event};
+use crate::Uri;
 use crate::measure::{Latencies, Run};
 use crate::producer::{DRAIN, IDLE, ProducerPlan, Window};
 use crate::publication::{Bodies, STAMP};
-use crate::uri::Uri;
 
 pub async fn session(
     uri: &Uri,

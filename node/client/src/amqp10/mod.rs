@@ -1,21 +1,23 @@
-//! A pipelining AMQP 1.0 client for load and fault tests. Its links are on one session, with handles counted from 0.
+//! A pipelining AMQP 1.0 client. Its links are on one session, with handles counted from 0.
+
+mod management;
 
 use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use warren_net::Socket;
 use warren_proto::amqp10::{
     AMQP_HEADER, Attach, Begin, Binary, Close, Decode, DeliveryCount, DeliveryId, DeliveryState, Detach, Disposition,
     EMPTY_FRAME, Encode, Encoded, End, Flow, Frame, FrameKind, MIN_MAX_FRAME_SIZE, Open, Performative, Role,
-    SASL_HEADER, SaslInit, SaslOutcome, SenderSettleMode, Source, Symbol, Target, Transfer, TransferId, Value, address,
-    write_frame, write_sasl_frame, write_transfer,
+    SASL_HEADER, SaslInit, SaslMechanisms, SaslOutcome, SenderSettleMode, Source, Symbol, Target, Transfer, TransferId,
+    Value, address, write_frame, write_sasl_frame, write_transfer,
 };
 
-use crate::connection::dial;
 use crate::uri::Uri;
+use crate::wire::Wire;
 
 /// How long the broker may take to reply to a handshake.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +36,26 @@ pub enum Event<'a> {
     Message(DeliveryId, &'a [u8]),
 }
 
+/// A link to attach.
+#[derive(Default)]
+pub struct LinkSpec<'a> {
+    /// The link's name.
+    pub name: &'a str,
+    /// This end's role.
+    pub role: Role,
+    /// The address at the broker.
+    pub address: &'a str,
+    /// Whether messages are sent settled.
+    pub settled: bool,
+    /// The source's filter.
+    pub filter: warren_proto::amqp10::Map<'a>,
+    /// The link's properties.
+    pub properties: warren_proto::amqp10::Map<'a>,
+}
+
 #[derive(Default)]
 struct Link {
+    remote_handle: Option<u32>,
     role: Role,
     settled: bool,
     delivery_count: DeliveryCount,
@@ -58,23 +78,28 @@ struct State {
 
 /// A connection. Methods that are not `async` only buffer frames; [`exchange`](Self::exchange) sends them.
 pub struct Client {
-    socket: Socket,
-    input: BytesMut,
-    output: BytesMut,
-    last_write: Instant,
+    wire: Wire,
     state: State,
 }
 
 impl Client {
     /// Connects and begins `sessions` sessions, at least one.
     pub async fn open(uri: &Uri, sessions: u16) -> io::Result<Self> {
-        let mut socket = dial(uri).await?;
-        timeout(TIMEOUT, login(&mut socket, uri)).await??;
-        let (mut output, hostname) = (BytesMut::new(), format!("vhost:{}", uri.vhost));
+        Self::open_as(uri, sessions, "warren-perf").await
+    }
+
+    /// [`open`](Self::open) with a container id.
+    pub async fn open_as(uri: &Uri, sessions: u16, container_id: &str) -> io::Result<Self> {
+        let mut socket = uri.dial().await?;
+        timeout(uri.timeout, login(&mut socket, uri)).await??;
+        let hostname = uri.hostname.clone().unwrap_or_else(|| format!("vhost:{}", uri.vhost));
+        let (mut output, heartbeat) = (BytesMut::new(), uri.heartbeat.filter(|seconds| *seconds > 0));
         let open = Open {
-            container_id: "warren-perf",
+            container_id,
+            idle_time_out: heartbeat.map(|seconds| u32::from(seconds) * 1000),
+            channel_max: uri.channel_max.checked_sub(1),
             hostname: Some(&hostname),
-            max_frame_size: Some(MAX_FRAME_SIZE),
+            max_frame_size: Some(crate::lower_limit(uri.frame_max, MAX_FRAME_SIZE)),
             ..Open::default()
         };
         write_frame(&mut output, 0, &open);
@@ -86,19 +111,31 @@ impl Client {
             );
         }
         let state = State { awaited: sessions.into(), ..State::default() };
-        let mut client = Client { socket, input: BytesMut::new(), output, last_write: Instant::now(), state };
+        let mut client = Client { wire: Wire::new(socket, output, &EMPTY_FRAME), state };
         client.await_replies().await?;
+        client.wire.heartbeat_interval = client.state.heartbeat;
+        client.wire.idle_timeout = heartbeat.map(|seconds| Duration::from_secs(seconds.into()) * 2);
         Ok(client)
     }
 
     /// Attaches a link to a queue. To be called before anything is sent or granted.
     pub async fn attach(&mut self, role: Role, queue: &str, settled: bool) -> io::Result<()> {
         let address = address::of_queue(queue);
-        let source =
-            Encoded::new(Source { address: (role == Role::Receiver).then_some(&*address), ..Source::default() });
-        let target = Encoded::new(Target { address: (role == Role::Sender).then_some(&*address), ..Target::default() });
+        self.attach_link(LinkSpec { name: queue, role, address: &address, settled, ..LinkSpec::default() })
+            .await
+            .map(drop)
+    }
+
+    /// Attaches a link while no delivery is outstanding, and returns its handle.
+    pub async fn attach_link(&mut self, spec: LinkSpec<'_>) -> io::Result<usize> {
+        let LinkSpec { name, role, address, settled, filter, properties } = spec;
+        // RabbitMQ wants the management address at both ends of a pair.
+        let address_of = |end| (role == end || address == management::ADDRESS).then_some(address);
+        let source = Encoded::new(Source { address: address_of(Role::Receiver), filter, ..Source::default() });
+        let target = Encoded::new(Target { address: address_of(Role::Sender), ..Target::default() });
         let attach = Attach {
-            name: queue,
+            name,
+            properties,
             handle: self.state.links.len() as u32,
             role,
             snd_settle_mode: if settled { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled },
@@ -107,10 +144,11 @@ impl Client {
             initial_delivery_count: (role == Role::Sender).then_some(DeliveryCount(0)),
             ..Attach::default()
         };
-        write_frame(&mut self.output, 0, &attach);
+        write_frame(&mut self.wire.output, 0, &attach);
         self.state.links.push(Link { role, settled, ..Link::default() });
         self.state.awaited += 1;
-        self.await_replies().await
+        self.await_replies().await?;
+        Ok(self.state.links.len() - 1)
     }
 
     async fn await_replies(&mut self) -> io::Result<()> {
@@ -126,7 +164,7 @@ impl Client {
     /// Whether credit, the session window and the output buffer allow a message of `len` bytes.
     pub fn can_send(&self, handle: usize, len: usize) -> bool {
         let room = self.state.remote_window as usize * (self.state.max_frame_size as usize - TRANSFER_OVERHEAD);
-        self.state.links[handle].credit > 0 && len <= room && self.output.len() < MAX_FRAME_SIZE as usize
+        self.state.links[handle].credit > 0 && len <= room && self.wire.output.len() < MAX_FRAME_SIZE as usize
     }
 
     /// Publishes an encoded message, after [`can_send`](Self::can_send).
@@ -145,8 +183,8 @@ impl Client {
             ..Transfer::default()
         };
         while !message.is_empty() {
-            let fits = write_transfer(&mut self.output, 0, &transfer, message.len(), state.max_frame_size);
-            self.output.extend_from_slice(&message[..fits]);
+            let fits = write_transfer(&mut self.wire.output, 0, &transfer, message.len(), state.max_frame_size);
+            self.wire.output.extend_from_slice(&message[..fits]);
             message = &message[fits..];
             (state.next_outgoing_id, state.remote_window) = (state.next_outgoing_id.plus(1), state.remote_window - 1);
         }
@@ -155,23 +193,37 @@ impl Client {
 
     /// Restores the credit of the receiving links that have used half of it, whatever has been settled.
     pub fn top_up(&mut self, credit: u32) {
-        let State { links, next_incoming_id, next_outgoing_id, .. } = &mut self.state;
-        for (handle, link) in
-            (0..).zip(links).filter(|(_, link)| link.role == Role::Receiver && link.credit <= credit / 2)
-        {
-            link.credit = credit;
-            let flow = Flow {
-                next_incoming_id: Some(*next_incoming_id),
-                incoming_window: WINDOW,
-                next_outgoing_id: *next_outgoing_id,
-                outgoing_window: WINDOW,
-                handle: Some(handle),
-                delivery_count: Some(link.delivery_count),
-                link_credit: Some(credit),
-                ..Flow::default()
-            };
-            write_frame(&mut self.output, 0, &flow);
+        (0..self.state.links.len()).for_each(|handle| self.top_up_link(handle, credit));
+    }
+
+    /// [`top_up`](Self::top_up) for one link.
+    pub fn top_up_link(&mut self, handle: usize, credit: u32) {
+        let link = &mut self.state.links[handle];
+        if link.role == Role::Sender || credit == 0 || link.credit > credit / 2 {
+            return;
         }
+        link.credit = credit;
+        let flow = Flow {
+            next_incoming_id: Some(self.state.next_incoming_id),
+            incoming_window: WINDOW,
+            next_outgoing_id: self.state.next_outgoing_id,
+            outgoing_window: WINDOW,
+            handle: Some(handle as u32),
+            delivery_count: Some(link.delivery_count),
+            link_credit: Some(credit),
+            ..Flow::default()
+        };
+        write_frame(&mut self.wire.output, 0, &flow);
+    }
+
+    /// Stops or resumes reading. Heartbeats are still sent.
+    pub fn pause(&mut self, paused: bool) {
+        self.wire.paused = paused;
+    }
+
+    /// Writes what the socket takes now.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.wire.flush()
     }
 
     /// Settles a range of deliveries.
@@ -185,51 +237,42 @@ impl Client {
             state: state.value(),
             batchable: false,
         };
-        write_frame(&mut self.output, 0, &disposition);
+        write_frame(&mut self.wire.output, 0, &disposition);
     }
 
     /// Writes and reads once, waiting up to `wait` if neither is possible. Any end of a link is an error. Cancel safe.
     pub async fn exchange(&mut self, wait: Duration, mut on_event: impl FnMut(Event<'_>)) -> io::Result<()> {
-        if self.output.is_empty() && self.state.heartbeat.is_some_and(|every| self.last_write.elapsed() >= every) {
-            self.output.extend_from_slice(&EMPTY_FRAME);
-        }
         tokio::task::yield_now().await;
+        let read_size = if self.state.links.is_empty() { 1024 } else { MAX_FRAME_SIZE as usize };
         tokio::select! {
             biased;
-            ready = self.socket.writable(), if !self.output.is_empty() => ready?,
-            ready = self.socket.readable() => ready?,
+            done = self.wire.exchange(read_size) => done?,
             () = async { if !wait.is_zero() { sleep(wait).await } } => return Ok(()),
         }
-        if !self.output.is_empty()
-            && let Some(written) = unless_blocked(self.socket.try_write(&self.output))?
-        {
-            self.output.advance(written);
-            self.last_write = Instant::now();
-        }
-        self.input.reserve(if self.state.links.is_empty() { 1024 } else { MAX_FRAME_SIZE as usize });
-        if unless_blocked(self.socket.try_read_buf(&mut self.input))? == Some(0) {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed the connection"));
-        }
-        let mut rest = &self.input[..];
+        let mut rest = &self.wire.input[..];
         while let Some(frame) = Frame::read(&mut rest, FrameKind::Amqp, MAX_FRAME_SIZE).map_err(io::Error::other)? {
             if !frame.body.is_empty() {
                 self.state.handle(frame.body, &mut on_event)?;
             }
         }
-        self.input.advance(self.input.len() - rest.len());
+        self.wire.input.advance(self.wire.input.len() - rest.len());
         Ok(())
     }
 
     /// Sends what is buffered, and closes the connection.
     pub async fn close(mut self) {
-        write_frame(&mut self.output, 0, &Close::default());
+        write_frame(&mut self.wire.output, 0, &Close::default());
         let _ = timeout(TIMEOUT, async { while self.exchange(TIMEOUT, |_| {}).await.is_ok() {} }).await;
     }
 }
 
 impl State {
     fn link(&mut self, handle: u32) -> io::Result<&mut Link> {
-        self.links.get_mut(handle as usize).ok_or_else(|| io::Error::other("the broker used an unknown handle"))
+        let same = self.links.get(handle as usize).is_some_and(|link| link.remote_handle == Some(handle));
+        let rest = &mut self.links[if same { handle as usize } else { 0 }..];
+        rest.iter_mut()
+            .find(|link| link.remote_handle == Some(handle))
+            .ok_or_else(|| io::Error::other("the broker used an unknown handle"))
     }
 
     #[inline]
@@ -238,7 +281,7 @@ impl State {
         match &performative {
             Performative::Transfer(transfer) => {
                 self.next_incoming_id = self.next_incoming_id.plus(1);
-                self.link(transfer.handle)?.receive(transfer, payload, on_event);
+                self.link(transfer.handle)?.receive(transfer, payload, on_event)?;
             }
             Performative::Disposition(Disposition { role: Role::Sender, .. }) => {}
             Performative::Disposition(Disposition { first, last, state, .. }) => {
@@ -263,8 +306,12 @@ impl State {
                 self.awaited = self.awaited.saturating_sub(1);
             }
             Performative::Attach(attach) => {
-                self.link(attach.handle)?.delivery_count = attach.initial_delivery_count.unwrap_or_default();
-                self.awaited = self.awaited.saturating_sub(1);
+                let link = self.links.last_mut().ok_or_else(|| io::Error::other("the broker attached a link"))?;
+                link.remote_handle = Some(attach.handle);
+                link.delivery_count = attach.initial_delivery_count.unwrap_or_default();
+                // Without a terminus the link is refused, and a detach with the reason follows.
+                let terminus = if link.role == Role::Sender { attach.target } else { attach.source };
+                self.awaited = self.awaited.saturating_sub(usize::from(terminus != Value::Null));
             }
             Performative::Detach(Detach { error, .. })
             | Performative::End(End { error })
@@ -279,34 +326,39 @@ impl State {
 
 impl Link {
     #[inline]
-    fn receive(&mut self, transfer: &Transfer<'_>, payload: &[u8], on_event: &mut impl FnMut(Event<'_>)) {
+    fn receive(
+        &mut self,
+        transfer: &Transfer<'_>,
+        payload: &[u8],
+        on_event: &mut impl FnMut(Event<'_>),
+    ) -> io::Result<()> {
         let id = transfer.delivery_id.unwrap_or_default();
+        if self.partial.as_ref().is_some_and(|(_, bytes)| bytes.len() as u64 > warren_proto::amqp091::MAX_BODY_SIZE) {
+            return Err(io::Error::other("the broker sent too large a message"));
+        }
         if transfer.more || self.partial.is_some() {
             self.partial.get_or_insert((id, Vec::new())).1.extend_from_slice(payload);
         }
-        if !transfer.more {
+        if !transfer.more || transfer.aborted {
             (self.credit, self.delivery_count) = (self.credit.saturating_sub(1), self.delivery_count.plus(1));
             match self.partial.take() {
+                _ if transfer.aborted => {}
                 Some((id, message)) => on_event(Event::Message(id, &message)),
                 None => on_event(Event::Message(id, payload)),
             }
         }
-    }
-}
-
-fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-        other => other.map(Some),
+        Ok(())
     }
 }
 
 async fn login(socket: &mut Socket, uri: &Uri) -> io::Result<()> {
     exchange_headers(socket, SASL_HEADER).await?;
-    read_sasl_frame(socket).await?;
-    let (mut out, response) = (BytesMut::new(), format!("\0{}\0{}", uri.user, uri.password));
+    let frame = read_sasl_frame(socket).await?;
+    let offer = Value::read(&mut &frame[..]).and_then(SaslMechanisms::decode).map_err(io::Error::other)?;
+    let (mechanism, response) = uri.sasl(|name| offer.mechanisms.multiple().any(|m| m.as_str() == Some(name)))?;
+    let mut out = BytesMut::new();
     let init =
-        SaslInit { mechanism: Symbol("PLAIN"), initial_response: Some(Binary(response.as_bytes())), hostname: None };
+        SaslInit { mechanism: Symbol(mechanism), initial_response: Some(Binary(response.as_bytes())), hostname: None };
     write_sasl_frame(&mut out, &init);
     socket.write_all(&out).await?;
     socket.flush().await?;

@@ -1,0 +1,294 @@
+//! A pipelining AMQP 0-9-1 client with one channel.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::timeout;
+use warren_net::Socket;
+use warren_proto::amqp091::{
+    Assembly, BasicDeliver, BasicReturn, ChannelCloseOk, ChannelOpen, ConnectionClose, ConnectionCloseOk,
+    ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Content, FRAME_END, FieldTable, FrameKind, FrameLimits,
+    Method, OutgoingContent, ProtocolError, PublishRef, ShortStr, write_publish,
+};
+
+use crate::wire::Wire;
+use crate::{Uri, lower_limit};
+
+/// The channel that is used.
+pub const CHANNEL: u16 = 1;
+/// How long a broker may take to reply. Declaring a queue on a loaded cluster takes seconds.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const MIN_FRAME_MAX: u32 = 4096;
+const FRAME_MAX: u32 = 128 << 10;
+/// Unsent bytes above which nothing more is published.
+const MAX_OUTPUT: usize = 1 << 20;
+const HEARTBEAT: &[u8] = &[8, 0, 0, 0, 0, 0, 0, FRAME_END];
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The broker closed the channel with this code and text. [`Client::open_channel`] opens it again.
+    #[error("{0} {1}")]
+    ChannelClosed(u16, ShortStr),
+    /// The broker closed the connection with this code and text.
+    #[error("{0} {1}")]
+    ConnectionClosed(u16, ShortStr),
+    /// The broker sent a method out of turn.
+    #[error("the broker sent an unexpected method")]
+    Unexpected,
+    /// The broker sent a malformed frame.
+    #[error("the peer does not speak AMQP 0-9-1: {0}")]
+    Protocol(#[from] ProtocolError),
+    /// The connection failed or timed out.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// What the broker sent unasked.
+#[derive(Debug)]
+pub enum Event {
+    /// A message for a consumer.
+    Delivery(Content<BasicDeliver>),
+    /// The outcome of publishes.
+    Confirm {
+        /// The publish's sequence number.
+        tag: u64,
+        /// It covers all earlier publishes too.
+        multiple: bool,
+        /// `basic.ack` rather than `basic.nack`.
+        accepted: bool,
+    },
+    /// A mandatory message had no route. Its confirm follows.
+    Returned,
+    /// The broker cancelled a consumer.
+    Cancelled,
+}
+
+/// A connection. Methods that are not `async` only buffer frames.
+pub struct Client {
+    wire: Wire,
+    frame_max: u32,
+    server_properties: FieldTable,
+    blocked: bool,
+    /// Holds `None` for a returned message.
+    assembly: Assembly<Option<BasicDeliver>>,
+    awaited: usize,
+    replies: VecDeque<Method>,
+    events: VecDeque<Event>,
+}
+
+impl Client {
+    /// Connects under a connection name, logs in and opens the channel.
+    pub async fn open(uri: &Uri, name: &str) -> Result<Self, Error> {
+        let wire = Wire::new(uri.dial().await?, BytesMut::from(&b"AMQP\x00\x00\x09\x01"[..]), HEARTBEAT);
+        let mut client = Client {
+            wire,
+            frame_max: FRAME_MAX,
+            server_properties: FieldTable::new(),
+            blocked: false,
+            assembly: Assembly::default(),
+            awaited: 1,
+            replies: VecDeque::new(),
+            events: VecDeque::new(),
+        };
+        timeout(uri.timeout, client.login(uri, name)).await.map_err(io::Error::from)??;
+        client.open_channel().await?;
+        Ok(client)
+    }
+
+    async fn login(&mut self, uri: &Uri, name: &str) -> Result<(), Error> {
+        let Method::ConnectionStart(start) = self.reply().await? else { return Err(Error::Unexpected) };
+        let (mechanism, response) =
+            uri.sasl(|name| start.mechanisms.split(|byte| *byte == b' ').any(|m| m == name.as_bytes()))?;
+        self.server_properties = start.server_properties;
+        self.request_on(
+            0,
+            &ConnectionStartOk {
+                client_properties: client_properties(name),
+                mechanism: ShortStr::from_static(mechanism),
+                response: response.into(),
+                locale: ShortStr::from_static("en_US"),
+            }
+            .into(),
+        );
+        let Method::ConnectionTune(tune) = self.reply().await? else { return Err(Error::Unexpected) };
+        self.frame_max = lower_limit(lower_limit(tune.frame_max, uri.frame_max), FRAME_MAX).max(MIN_FRAME_MAX);
+        let channel_max = lower_limit(tune.channel_max.into(), uri.channel_max.into()) as u16;
+        let heartbeat = uri.heartbeat.unwrap_or(0);
+        ConnectionTuneOk { channel_max, frame_max: self.frame_max, heartbeat }.write_frame(0, &mut self.wire.output);
+        if heartbeat > 0 {
+            let period = Duration::from_secs(heartbeat.into());
+            (self.wire.heartbeat_interval, self.wire.idle_timeout) = (Some(period / 2), Some(period * 2));
+        }
+        self.request_on(
+            0,
+            &ConnectionOpen { virtual_host: ShortStr::truncated(&uri.vhost), ..Default::default() }.into(),
+        );
+        self.reply().await.map(drop)
+    }
+
+    /// Opens the channel after the broker has closed it.
+    pub async fn open_channel(&mut self) -> Result<(), Error> {
+        self.call(ChannelOpen::default()).await.map(drop)
+    }
+
+    /// What the broker said about itself.
+    pub fn server_properties(&self) -> &FieldTable {
+        &self.server_properties
+    }
+
+    /// The socket and frame size of a connection that was just opened, for callers with a loop of their own.
+    pub fn into_socket(self) -> (Socket, u32) {
+        (self.wire.socket, self.frame_max)
+    }
+
+    /// Sends a method that has no reply.
+    pub fn send(&mut self, method: impl Into<Method>) {
+        method.into().write_frame(CHANNEL, &mut self.wire.output);
+    }
+
+    /// Sends a method whose [`reply`](Self::reply) is taken later.
+    pub fn request(&mut self, method: &Method) {
+        self.request_on(CHANNEL, method);
+    }
+
+    fn request_on(&mut self, channel: u16, method: &Method) {
+        method.write_frame(channel, &mut self.wire.output);
+        self.awaited += 1;
+    }
+
+    /// Waits for the oldest outstanding reply. Events are kept meanwhile.
+    pub async fn reply(&mut self) -> Result<Method, Error> {
+        self.pause(false);
+        let reply = async {
+            loop {
+                match self.replies.pop_front() {
+                    Some(reply) => return Ok(reply),
+                    None => self.exchange().await?,
+                }
+            }
+        };
+        timeout(REPLY_TIMEOUT, reply).await.map_err(io::Error::from)?
+    }
+
+    /// Sends a method and waits for its reply.
+    pub async fn call(&mut self, method: impl Into<Method>) -> Result<Method, Error> {
+        self.request(&method.into());
+        self.reply().await
+    }
+
+    /// Whether the broker has a resource alarm.
+    pub fn is_blocked(&self) -> bool {
+        self.blocked
+    }
+
+    /// Whether the broker and the output buffer take another message.
+    pub fn can_publish(&self) -> bool {
+        !self.blocked && self.wire.output.len() < MAX_OUTPUT
+    }
+
+    /// Publishes a message whose property block `properties` writes.
+    pub fn publish(&mut self, publish: PublishRef<'_>, properties: impl FnOnce(&mut BytesMut), body: &Bytes) {
+        write_publish(
+            &mut self.wire.output,
+            publish,
+            OutgoingContent { channel: CHANNEL, frame_max: self.frame_max, properties, body },
+        );
+    }
+
+    /// Stops or resumes reading. Heartbeats are still sent.
+    pub fn pause(&mut self, paused: bool) {
+        self.wire.paused = paused;
+    }
+
+    /// Writes what the socket takes now.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.wire.flush()
+    }
+
+    /// The events that have arrived, oldest first.
+    pub fn events(&mut self) -> &mut VecDeque<Event> {
+        &mut self.events
+    }
+
+    /// Writes and reads once. Cancel safe.
+    pub async fn exchange(&mut self) -> Result<(), Error> {
+        self.wire.exchange(FRAME_MAX as usize).await?;
+        while let Some(frame) = FrameLimits::new(FRAME_MAX).decode(&mut self.wire.input)? {
+            match frame.kind {
+                FrameKind::Heartbeat => {}
+                FrameKind::Method => self.handle(Method::decode(&frame.payload)?)?,
+                FrameKind::Header | FrameKind::Body => {
+                    if let Some(Content { method, properties, body }) = self.assembly.frame(frame)? {
+                        self.events.push_back(
+                            method.map_or(Event::Returned, |method| {
+                                Event::Delivery(Content { method, properties, body })
+                            }),
+                        );
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, method: Method) -> Result<(), Error> {
+        if method.has_content() {
+            self.assembly.expect_method()?;
+        }
+        match method {
+            Method::BasicDeliver(deliver) => self.assembly.begin(Some(deliver), BasicDeliver::IDS),
+            Method::BasicReturn(_) => self.assembly.begin(None, BasicReturn::IDS),
+            Method::BasicAck(ack) => {
+                self.events.push_back(Event::Confirm { tag: ack.delivery_tag, multiple: ack.multiple, accepted: true })
+            }
+            Method::BasicNack(nack) => self.events.push_back(Event::Confirm {
+                tag: nack.delivery_tag,
+                multiple: nack.multiple,
+                accepted: false,
+            }),
+            Method::BasicCancel(_) => self.events.push_back(Event::Cancelled),
+            Method::ConnectionBlocked(_) => self.blocked = true,
+            Method::ConnectionUnblocked(_) => self.blocked = false,
+            Method::ChannelClose(close) => {
+                self.send(ChannelCloseOk {});
+                self.awaited = 0;
+                self.replies.clear();
+                return Err(Error::ChannelClosed(close.reply_code, close.reply_text));
+            }
+            Method::ConnectionClose(close) => {
+                ConnectionCloseOk {}.write_frame(0, &mut self.wire.output);
+                let _ = self.flush();
+                return Err(Error::ConnectionClosed(close.reply_code, close.reply_text));
+            }
+            reply => {
+                self.awaited = self.awaited.checked_sub(1).ok_or(Error::Unexpected)?;
+                self.replies.push_back(reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what is buffered, and closes the connection.
+    pub async fn close(mut self) {
+        self.request_on(0, &ConnectionClose { reply_code: 200, ..Default::default() }.into());
+        while self.reply().await.is_ok_and(|reply| !matches!(reply, Method::ConnectionCloseOk(_))) {}
+    }
+}
+
+fn client_properties(name: &str) -> FieldTable {
+    let capabilities = [
+        "publisher_confirms",
+        "basic.nack",
+        "consumer_cancel_notify",
+        "connection.blocked",
+        "authentication_failure_close",
+    ];
+    FieldTable::new()
+        .with("product", "Warren")
+        .with("version", env!("CARGO_PKG_VERSION"))
+        .with("connection_name", name)
+        .with("capabilities", capabilities.iter().fold(FieldTable::new(), |table, name| table.with(name, true)))
+}

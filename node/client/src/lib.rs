@@ -1,0 +1,18 @@
+//! Clients that dial other brokers, for shovels, federation, migration and load tests.
+//!
+//! A [`Uri`] says where to connect. [`amqp091::Client`] and [`amqp10::Client`] spawn no task: their methods buffer
+//! frames, and the owner drives the socket with `exchange`, so one read or write serves many messages.
+
+pub mod amqp091;
+pub mod amqp10;
+mod redact;
+mod uri;
+mod wire;
+
+pub use redact::redact;
+pub use uri::{Given, Tls, Uri};
+
+/// The lower of two limits, where 0 is no limit.
+fn lower_limit(a: u32, b: u32) -> u32 {
+    if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
+}
