@@ -128,7 +128,7 @@ fn comes_through(file: &str, expected_left_out: &[&str]) {
     assert_eq!(left_out, expected_left_out, "{warnings}");
     for (component, name) in [("shovel", "shov é"), ("federation-upstream", "up1")] {
         let named = warnings.lines().any(|line| line.contains(component) && line.contains(name));
-        assert!(named, "{component}:\n{warnings}");
+        assert!(!named, "{component} is valid:\n{warnings}");
     }
     // Old hashes of all three kinds are still passwords.
     for (user, password) in [("alice", "alice-secret"), ("carol", "carol-secret")] {

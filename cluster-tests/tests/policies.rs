@@ -198,7 +198,7 @@ fn policies_and_operator_policies_are_merged_listed_and_refused_as_with_rabbitmq
         "apply-to 'messages' unrecognised",
     );
     refused(&["set_operator_policy", "x", ".*", r#"{"dead-letter-exchange": "d"}"#], "are not recognised");
-    refused(&["set_parameter", "shovel", "s", "{}"], "component shovel not found");
+    refused(&["set_parameter", "sharding", "s", "{}"], "component sharding not found");
     refused(&["set_parameter", "policy", "s", "{}"], "policies may not be set using this method");
     assert_eq!(exit(node, &["set_policy", "x", ".*"]), 64);
     assert_eq!(exit(node, &["set_policy", "--priority", "high", "x", ".*", r#"{"expires": 1}"#]), 64);

@@ -45,6 +45,7 @@ impl ExchangeView {
             ExchangeKind::Headers => Table::Headers(Headers::default()),
             ExchangeKind::Other(_) => match record.kind.balancing() {
                 Some(balancing) => Table::Balancer(Box::new(Balancer::new(balancing, &record.arguments))),
+                None if record.kind.is_federation_upstream() => Table::Fanout(Fanout::default()),
                 None => Table::None,
             },
         };

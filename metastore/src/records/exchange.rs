@@ -40,6 +40,11 @@ pub enum Balancing {
 }
 
 impl ExchangeKind {
+    /// Whether it is the type that RabbitMQ's federation links declare at their upstream. It routes as a fanout.
+    pub fn is_federation_upstream(&self) -> bool {
+        self.name() == "x-federation-upstream"
+    }
+
     /// How the type chooses a destination, if it chooses one.
     pub fn balancing(&self) -> Option<Balancing> {
         match self.name() {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use prost::Message;
 use serde_json::Value;
+use warren_proto::ids::Reference;
 
 use super::layout;
 use super::policy::put_in_vhost;
 use super::stored::{self, Invalid, Record, Stored, Unknown};
 use crate::machine::Write;
-use crate::tree::{Condition, Node, Op, Payload, Tree};
+use crate::tree::{Comparison, Condition, Guard, Node, Op, Payload, Tree};
 
 /// A runtime parameter of a vhost. Policies are records of their own.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -84,6 +85,13 @@ impl Parameter {
     /// Sets it, whatever was there; aborts with `NoSuchVhost`.
     pub fn set(&self) -> Write {
         put_in_vhost(&self.vhost, layout::parameter(&self.vhost, &self.component, &self.name), self.encode())
+    }
+
+    /// Removes it unless it was written again after `mod_revision`.
+    pub fn clear_unchanged(vhost: &str, component: &str, name: &str, mod_revision: Reference) -> Write {
+        let path = layout::parameter(vhost, component, name);
+        let unchanged = Guard::Test(path.clone(), Condition::ModRevision(Comparison::Eq, mod_revision));
+        Op::If(unchanged, vec![Op::Delete(path.into())], Vec::new()).into()
     }
 
     /// Removes it. To remove none is no error.

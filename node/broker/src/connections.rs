@@ -221,6 +221,7 @@ pub struct Connections {
     pub amqp10_replies_dropped: AtomicU64,
     next: AtomicU64,
     stats: Arc<Stats>,
+    internal: Mutex<std::collections::HashSet<u64>>,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
 }
 
@@ -275,6 +276,18 @@ impl Connections {
 
     /// Whether it has not ended.
     pub fn contains(&self, id: u64) -> bool {
-        self.open.lock().contains_key(&id)
+        self.open.lock().contains_key(&id) || self.internal.lock().contains(&id)
+    }
+
+    /// An id for a client inside the node. It can own exclusive queues, and is neither listed nor counted.
+    pub fn add_internal(&self) -> u64 {
+        let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
+        self.internal.lock().insert(id);
+        id
+    }
+
+    /// Forgets such a client.
+    pub fn remove_internal(&self, id: u64) {
+        self.internal.lock().remove(&id);
     }
 }

@@ -18,6 +18,7 @@ pub mod definitions;
 mod definitions_document;
 pub mod direct_reply;
 pub mod error;
+pub mod extension;
 mod fault_injection;
 pub mod feature_flags;
 pub mod field_json;

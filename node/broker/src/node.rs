@@ -61,6 +61,7 @@ pub struct Broker {
     /// Of the metadata and of the queues.
     pub(crate) stores: [Arc<dyn LogStore>; 2],
     pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) extension: std::sync::OnceLock<std::sync::Weak<dyn crate::extension::Extension>>,
     pub(crate) started: Instant,
     pub(crate) stranger: User,
     /// Something happened that may let a queue have a member that it lacks.

@@ -5,27 +5,7 @@ use serde_json::{Map, Value};
 use warren_metastore::records::ExchangeKind;
 
 /// Keys of policies that are kept without effect.
-pub(super) const KEPT_POLICY_KEYS: &[&str] = &[
-    "federation-upstream",
-    "federation-upstream-set",
-    "federation-upstream-pattern",
-    "member-placement-tag",
-    "routing-key",
-    "shards-per-node",
-];
-
-/// Components of parameters that are kept without effect, and what they belong to.
-const KEPT_COMPONENTS: &[(&str, &str)] = &[
-    ("shovel", "shovels"),
-    ("federation-upstream", "federation"),
-    ("federation-upstream-set", "federation"),
-    ("federation", "federation"),
-];
-
-/// What a component that is kept without effect belongs to.
-pub(super) fn kept_component(component: &str) -> Option<&'static str> {
-    KEPT_COMPONENTS.iter().find(|(known, _)| *known == component).map(|(_, feature)| *feature)
-}
+pub(super) const KEPT_POLICY_KEYS: &[&str] = &["member-placement-tag", "routing-key", "shards-per-node"];
 
 /// Takes the keys of mirrored queues, which no version has any more, out of a policy's definition.
 pub(super) fn take_mirroring(definition: &mut Map<String, Value>) -> Vec<String> {

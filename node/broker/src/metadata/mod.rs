@@ -385,7 +385,7 @@ impl Metadata {
     }
 
     /// Whether a majority of the group's voters is there, as far as this node knows. The legacy store needs none.
-    pub(crate) fn has_majority(&self) -> bool {
+    pub fn has_majority(&self) -> bool {
         if self.is_legacy() {
             return true;
         }

@@ -63,7 +63,7 @@ impl Broker {
         }
         let kind = ExchangeKind::from_name(&spec.kind);
         check_type(&kind, &spec.arguments)?;
-        if kind.balancing().is_some() {
+        if kind.balancing().is_some() || kind.is_federation_upstream() {
             self.flags.require_warren_0_2(&format!("exchange type '{}'", spec.kind))?;
         }
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
@@ -134,7 +134,9 @@ impl Broker {
 /// Checks that the exchange type exists and takes these arguments.
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
-        (ExchangeKind::Other(name), None) => Err(format!("unknown exchange type '{name}'")),
+        (ExchangeKind::Other(name), None) if !kind.is_federation_upstream() => {
+            Err(format!("unknown exchange type '{name}'"))
+        }
         (_, Some(Balancing::ConsistentHash)) => {
             HashOn::from_arguments(TableRef::new(&bare(arguments))).map(drop).map_err(|error| error.to_string())
         }

@@ -12,6 +12,7 @@ mod legacy;
 pub mod maintenance;
 pub mod members;
 pub(crate) mod orphans;
+mod parameter;
 mod parameter_limits;
 pub mod policy;
 pub(crate) mod queue;

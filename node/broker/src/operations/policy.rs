@@ -9,6 +9,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
+use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::feature_flags::Feature;
 use crate::field_json;
 use crate::metadata::WriteError;
@@ -78,7 +79,7 @@ pub enum SetError {
 }
 
 impl SetError {
-    fn of_write(error: WriteError, vhost: &str) -> Self {
+    pub(super) fn of_write(error: WriteError, vhost: &str) -> Self {
         match error {
             WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchVhost }) => {
                 SetError::NoSuchVhost(vhost.to_owned())
@@ -144,9 +145,12 @@ impl Broker {
         name: &str,
         value: Value,
     ) -> Result<(), SetError> {
-        actor.require_administrator()?;
+        self.authorise_parameter(actor, vhost, component)?;
         self.check_parameter_limits(&[(vhost, component, name)])?;
         match component {
+            SHOVEL | UPSTREAM | UPSTREAM_SET => {
+                self.set_extension_parameter(actor, vhost, component, name, value).await
+            }
             POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
             OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
             VHOST_LIMITS => {
@@ -165,7 +169,7 @@ impl Broker {
         component: &str,
         name: &str,
     ) -> Result<(), SetError> {
-        actor.require_administrator()?;
+        self.authorise_parameter(actor, vhost, component)?;
         self.must_exist(vhost)?;
         match component {
             POLICY => return Err(SetError::OtherWay("policies may not be cleared using this method")),
@@ -263,6 +267,13 @@ impl Broker {
         }
     }
 
+    fn authorise_parameter(&self, actor: &Actor, vhost: &str, component: &str) -> Result<(), Denied> {
+        match component {
+            SHOVEL | UPSTREAM | UPSTREAM_SET => actor.require_policymaker(self.metadata(), vhost),
+            _ => actor.require_administrator(),
+        }
+    }
+
     fn must_exist(&self, vhost: &str) -> Result<(), SetError> {
         match self.metadata.vhost(vhost) {
             Some(_) => Ok(()),
@@ -342,11 +353,11 @@ pub(crate) fn checked_except(kind: Kind, spec: PolicySpec, kept: &[&str]) -> Res
     Ok(Policy { vhost, name, pattern: spec.pattern, apply_to, priority: spec.priority, definition, unknown })
 }
 
-fn name_fault(name: &str) -> Option<String> {
+pub(super) fn name_fault(name: &str) -> Option<String> {
     (name.is_empty() || name.len() > MAX_NAME).then(|| format!("a name has 1 to {MAX_NAME} bytes"))
 }
 
-fn value_fault(what: &str, value: &Value) -> Option<String> {
+pub(super) fn value_fault(what: &str, value: &Value) -> Option<String> {
     if field_json::clipped(value.clone()) != *value {
         return Some(format!("{what}: {}", field_json::TooDeep));
     }

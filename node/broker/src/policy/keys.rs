@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
+use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::Definition;
 
 use super::effective::locator;
@@ -40,6 +41,8 @@ enum Values {
     Integer,
     /// A text.
     Text,
+    /// A regular expression.
+    Pattern,
     /// One of these texts.
     OneOf(&'static [&'static str]),
     /// The name of a leader locator.
@@ -79,6 +82,9 @@ const KEYS: &[Key] = {
         key_of("delayed-retry-type", RETRIES, "a valid delayed retry type", Some(Operators)),
         key_of("delivery-limit", Integer, "a valid delivery limit", Some(DeliveryLimit)),
         key_of("expires", From(1), "a valid queue expiry", Some(Least)),
+        key_of("federation-upstream", Text, "a valid federation upstream name", None),
+        key_of("federation-upstream-pattern", Values::Pattern, "a valid federation upstream pattern", None),
+        key_of("federation-upstream-set", Text, "a valid federation upstream set name", None),
         key_of("initial-cluster-size", From(0), "a valid cluster size", None),
         key_of("max-age", Age, "a valid max age", None),
         key_of("max-in-memory-bytes", From(0), "a valid maximum memory in bytes", Some(Least)),
@@ -111,6 +117,7 @@ impl Values {
             Values::Between(least, most) => value.as_i64().is_some_and(|n| (least..=most).contains(&n)),
             Values::Integer => value.as_i64().is_some(),
             Values::Text => value.is_string(),
+            Values::Pattern => value.as_str().is_some_and(|text| ResourcePattern::fault(text).is_none()),
             Values::OneOf(words) => value.as_str().is_some_and(|text| words.contains(&text)),
             Values::Locator => value.as_str().is_some_and(|text| locator(text).is_some()),
             Values::Age => value.as_str().is_some_and(is_age),
@@ -149,6 +156,9 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
         problems.push(format!("{} are not recognised policy settings", pairs(&unknown)));
     }
     problems.extend(crossed(definition));
+    if definition.keys().filter(|key| key.starts_with("federation-upstream")).count() > 1 {
+        problems.push("only one of federation-upstream, -set and -pattern may be specified".to_owned());
+    }
     problems
 }
 

@@ -220,6 +220,7 @@ impl Boot {
             may_grow: Arc::default(),
             drained: tokio::sync::Mutex::default(),
             waiting_definitions: parking_lot::Mutex::default(),
+            extension: std::sync::OnceLock::new(),
             exclusive: parking_lot::Mutex::default(),
             config,
         });

@@ -6,7 +6,8 @@ use warren_metastore::tree::MetaError;
 
 use super::{Made, Run, Why, is_nothing, lines, name};
 use crate::definitions::document::{self, tags};
-use crate::definitions::unsupported::{KEPT_POLICY_KEYS, kept_component, queue_type, take_mirroring};
+use crate::definitions::unsupported::{KEPT_POLICY_KEYS, queue_type, take_mirroring};
+use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::metadata::WriteError;
 use crate::operations::Actor;
 use crate::operations::policy::{
@@ -147,14 +148,17 @@ impl Run<'_> {
             }
             POLICY => Err("policies have a place of their own in definitions".to_owned()),
             component => {
-                let feature = kept_component(component).ok_or_else(|| format!("component {component} not found"))?;
-                self.notice(format!(
-                    "parameter '{}' of component '{component}' in virtual host '{}' is imported, but has no effect: {feature} \
-                     {} not available in this version",
-                    of.name,
-                    of.vhost,
-                    if feature.ends_with('s') { "are" } else { "is" },
-                ));
+                let problems = match component {
+                    SHOVEL | UPSTREAM | UPSTREAM_SET => self
+                        .broker
+                        .parameter_problems(&Actor::Operator, &of.vhost, component, &of.value)
+                        .unwrap_or_default(),
+                    "federation" => vec!["the component is obsolete".to_owned()],
+                    _ => return Err(format!("component {component} not found")),
+                };
+                if !problems.is_empty() {
+                    self.notice(format!("parameter '{}' of component '{component}' in virtual host '{}' is imported, but cannot run: {}", of.name, of.vhost, problems.join("; ")));
+                }
                 let parameter = records::Parameter {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),

@@ -1,0 +1,29 @@
+//! The broker's side of shovels and federation, which are built on top of it: it stores their parameters.
+
+use std::any::Any;
+
+use serde_json::Value;
+
+/// The parameter component of dynamic shovels.
+pub const SHOVEL: &str = "shovel";
+/// The parameter component of federation upstreams, and the policy key that names one.
+pub const UPSTREAM: &str = "federation-upstream";
+/// The parameter component of upstream sets, and the policy key that names one.
+pub const UPSTREAM_SET: &str = "federation-upstream-set";
+
+/// What the author of a parameter may do.
+pub struct Author<'a> {
+    /// Whether they are an operator or administrator.
+    pub is_administrator: bool,
+    /// Whether they may set policies in a virtual host.
+    pub may_manage: &'a dyn Fn(&str) -> bool,
+}
+
+/// The service that acts on these parameters.
+pub trait Extension: Any + Send + Sync {
+    /// What is wrong with a parameter's value, a line each.
+    fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String>;
+
+    /// The type and state of each shovel and link on this node.
+    fn worker_states(&self) -> Vec<(&'static str, &'static str)>;
+}

@@ -1,0 +1,64 @@
+//! Setting the parameters of shovels and federation.
+
+use std::sync::{Arc, Weak};
+
+use serde_json::Value;
+use warren_metastore::records::Parameter;
+
+use super::Actor;
+use super::policy::{SetError, name_fault, value_fault};
+use crate::extension::{Author, Extension};
+use crate::node::Broker;
+
+impl Broker {
+    /// Registers the service that runs shovels and federation.
+    pub fn set_extension(&self, extension: Weak<dyn Extension>) {
+        let _ = self.extension.set(extension);
+    }
+
+    /// That service, while it runs.
+    pub fn extension(&self) -> Option<Arc<dyn Extension>> {
+        self.extension.get()?.upgrade()
+    }
+
+    /// What is wrong with a parameter's value; `None` while the node boots.
+    pub(crate) fn parameter_problems(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        component: &str,
+        value: &Value,
+    ) -> Option<Vec<String>> {
+        let may_manage = |vhost: &str| actor.require_policymaker(&self.metadata, vhost).is_ok();
+        let author = Author { is_administrator: actor.require_administrator().is_ok(), may_manage: &may_manage };
+        Some(self.extension()?.validate(&author, vhost, component, value))
+    }
+
+    pub(super) async fn set_extension_parameter(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        component: &str,
+        name: &str,
+        value: Value,
+    ) -> Result<(), SetError> {
+        let mut problems = self
+            .parameter_problems(actor, vhost, component, &value)
+            .unwrap_or_else(|| vec!["the node has not finished booting".to_owned()]);
+        problems.extend(self.flags.require_warren_0_2(component).err().map(|error| error.to_string()));
+        problems.extend(name_fault(name).into_iter().chain(value_fault("value", &value)));
+        if !problems.is_empty() {
+            return Err(SetError::Invalid(problems));
+        }
+        let parameter = Parameter {
+            vhost: vhost.into(),
+            component: component.into(),
+            name: name.into(),
+            value,
+            ..Parameter::default()
+        };
+        self.metadata.write(parameter.set()).await.map_err(|error| SetError::of_write(error, vhost))?;
+        tracing::info!(%actor, component, name, vhost, "parameter set");
+        Ok(())
+    }
+}
