@@ -1,1 +1,28 @@
-//! Shovels and federation.
+//! Shovels and federation: clients inside the broker that move messages between brokers.
+//!
+//! Each node's [`Service`] derives *jobs* from parameters, policies and its [`Settings`], and runs a worker for those that
+//! are placed on it. A worker connects two *ends*, each remote or inside this node, with a *pump*, which acknowledges
+//! a message at the source once the destination has confirmed it. [`control`] lists and restarts workers across
+//! the cluster.
+
+pub mod control;
+mod end;
+mod error;
+mod federation;
+mod fields;
+mod job;
+mod placement;
+mod pump;
+mod rewrite;
+mod rpc;
+mod service;
+mod settings;
+mod shovel;
+mod status;
+mod worker;
+
+pub use job::Kind;
+pub use rpc::{COMMAND, serve};
+pub use service::Service;
+pub use settings::Settings;
+pub use status::Status;

@@ -1,0 +1,82 @@
+//! Lists, restarts and deletes shovels and links, wherever in the cluster they run.
+
+use futures_util::future::join_all;
+use warren_broker::Broker;
+use warren_broker::extension::SHOVEL;
+use warren_management::{Actor, Code, Error, Result};
+use warren_metastore::records::Parameter;
+use warren_proto::ids::NodeId;
+
+use crate::job::Kind;
+use crate::rpc::{self, Call, PAGE};
+use crate::{Service, Status};
+
+/// One status for each shovel, by virtual host and name.
+pub async fn shovels(broker: &Broker) -> Result<Vec<Status>> {
+    Ok(all(broker).await?.into_iter().filter(|status| status.kind().is_shovel()).collect())
+}
+
+/// One status for each federation link, by virtual host and name.
+pub async fn links(broker: &Broker) -> Result<Vec<Status>> {
+    Ok(all(broker).await?.into_iter().filter(|status| !status.kind().is_shovel()).collect())
+}
+
+async fn all(broker: &Broker) -> Result<Vec<Status>> {
+    let service = Service::of(broker)?;
+    let mut all = join_all(rpc::running_nodes(broker).into_iter().map(|node| of_node(broker, node))).await.concat();
+    // Of the statuses of one job the first is kept: the newest worker's, or else that it waits for a node.
+    all.sort_by_key(|status| std::cmp::Reverse(status.changed_ms));
+    all.extend(service.jobs().values().map(|job| Status::new(job.key.clone(), None, service.obstacle(job))));
+    all.sort_by(|a, b| a.key.cmp(&b.key));
+    all.dedup_by(|a, b| a.key == b.key);
+    Ok(all)
+}
+
+async fn of_node(broker: &Broker, node: NodeId) -> Vec<Status> {
+    let (mut all, mut next) = (Vec::new(), Some(0));
+    while let Some(from) = next {
+        let page: Vec<Status> = rpc::call(broker, node, Call::Statuses { from }).await.unwrap_or_default();
+        next = page.get(PAGE - 1).and_then(|last| last.key.id().checked_add(1));
+        all.extend(page);
+    }
+    all
+}
+
+/// The dynamic shovel of this name, or else the static one.
+pub async fn shovel(broker: &Broker, vhost: &str, name: &str) -> Result<Status> {
+    let found = shovels(broker)
+        .await?
+        .into_iter()
+        .rfind(|status| status.name() == name && status.vhost().is_none_or(|own| own == vhost));
+    found.ok_or_else(|| Error::new(Code::NotFound, format!("no shovel '{name}' in vhost '{vhost}'")))
+}
+
+/// The link with this id.
+pub async fn link(broker: &Broker, id: &str) -> Result<Status> {
+    let found = links(broker).await?.into_iter().find(|status| status.link_id() == id);
+    found.ok_or_else(|| Error::new(Code::NotFound, format!("no federation link with the id '{id}'")))
+}
+
+/// Makes a shovel or link reconnect.
+pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<()> {
+    actor.require_policymaker(broker.metadata(), &status.key.vhost)?;
+    let calls =
+        rpc::running_nodes(broker).into_iter().map(|node| rpc::call(broker, node, Call::Restart(status.key.id())));
+    if !join_all(calls).await.contains(&Some(true)) {
+        return Err(Error::new(Code::Unavailable, format!("{} runs on no reachable node", status.key)));
+    }
+    tracing::info!(%actor, worker = %status.key, "restart requested");
+    Ok(())
+}
+
+/// Deletes a dynamic shovel. Fails with `WrongState` for a static one, and for an internal one without `force`.
+pub async fn delete_shovel(broker: &Broker, actor: &Actor, vhost: &str, name: &str, force: bool) -> Result<()> {
+    if shovel(broker, vhost, name).await?.kind() == Kind::Static {
+        return Err(Error::new(Code::WrongState, "a static shovel is removed from the configuration"));
+    }
+    let parameter = Parameter::get(&broker.metadata().tree(), vhost, SHOVEL, name)?;
+    if !force && parameter.is_some_and(|parameter| parameter.value["internal"] == true) {
+        return Err(Error::new(Code::WrongState, "an internal shovel is deleted only with --force"));
+    }
+    Ok(broker.clear_parameter(actor, vhost, SHOVEL, name).await?)
+}

@@ -1,0 +1,161 @@
+//! An end at another broker, over AMQP 0-9-1.
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use warren_client::Uri;
+use warren_client::amqp091::{self as client, Client};
+use warren_proto::amqp091::{
+    BasicAck, BasicCancel, BasicConsume, BasicNack, BasicQos, ChannelClose, ConfirmSelect, Content, FieldTable, Method,
+    PublishRef, QueueDeclareOk, ShortStr,
+};
+use warren_proto::message::{DeliveryCounts, Format, Message};
+
+use super::topology::short;
+use super::{Delivery, End, Event, Sink, Subscription, acks};
+use crate::error::{Error, Result};
+
+/// Bytes that are allocated at a time for the heads of messages.
+const ARENA: usize = 16 << 10;
+
+pub struct Remote {
+    client: Client,
+    arena: BytesMut,
+    consumer: Option<ShortStr>,
+    mandatory: bool,
+    published: u64,
+}
+
+impl Remote {
+    pub async fn open(uri: &Uri, name: &str) -> Result<Self> {
+        Ok(Remote {
+            client: Client::open(uri, name).await?,
+            arena: BytesMut::new(),
+            consumer: None,
+            mandatory: false,
+            published: 0,
+        })
+    }
+
+    fn translate(&mut self, event: client::Event) -> Result<Event> {
+        match event {
+            client::Event::Delivery(Content { method, properties, body }) => {
+                if self.arena.capacity() < ARENA / 16 {
+                    self.arena.reserve(ARENA);
+                }
+                let (exchange, key) = (&method.exchange, method.routing_key.as_bytes());
+                let message =
+                    Message::published(Format::Annotated, &mut self.arena, exchange, key, &properties, false, body);
+                Ok(Event::Delivery(Delivery { tag: method.delivery_tag, redelivered: method.redelivered, message }))
+            }
+            client::Event::Confirm { tag, multiple, accepted } => {
+                let range = if multiple { 0..=tag } else { tag..=tag };
+                Ok(if accepted { Event::Confirmed(range) } else { Event::Rejected(range) })
+            }
+            client::Event::Returned => Err(Error::Unroutable),
+            client::Event::Cancelled => Err(Error::Cancelled),
+        }
+    }
+}
+
+#[async_trait]
+impl End for Remote {
+    fn server_properties(&self) -> FieldTable {
+        self.client.server_properties().clone()
+    }
+
+    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk> {
+        methods.iter().for_each(|method| self.client.request(method));
+        let mut declared = QueueDeclareOk::default();
+        for _ in methods {
+            match self.client.reply().await {
+                Ok(Method::QueueDeclareOk(reply)) => declared = reply,
+                Ok(_) => {}
+                Err(error @ client::Error::ChannelClosed(..)) => {
+                    self.client.open_channel().await?;
+                    return Err(error.into());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(declared)
+    }
+
+    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result {
+        let qos = BasicQos { prefetch_count: subscription.prefetch, ..Default::default() };
+        let consume = BasicConsume {
+            queue: short(subscription.queue),
+            consumer_tag: short(subscription.tag),
+            arguments: subscription.arguments.clone(),
+            ..Default::default()
+        };
+        self.consumer = Some(consume.consumer_tag.clone());
+        self.apply(vec![qos.into(), consume.into()]).await.map(drop)
+    }
+
+    async fn unsubscribe(&mut self) -> Result {
+        if let Some(consumer_tag) = self.consumer.take() {
+            self.client.call(BasicCancel { consumer_tag, nowait: false }).await?;
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64) {
+        acks(tags, oldest_kept)
+            .for_each(|(delivery_tag, multiple)| self.client.send(BasicAck { delivery_tag, multiple }));
+    }
+
+    fn pause(&mut self, paused: bool) {
+        self.client.pause(paused);
+    }
+
+    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
+        self.mandatory = matches!(sink, Sink::Queue);
+        self.apply(vec![ConfirmSelect::default().into()]).await.map(drop)
+    }
+
+    fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
+        if !self.client.can_publish() {
+            return Ok(None);
+        }
+        let message = message.clone().into_amqp091();
+        let publish = PublishRef {
+            exchange: message.exchange(),
+            routing_key: message.routing_key_str(),
+            mandatory: self.mandatory,
+            immediate: false,
+        };
+        self.client.publish(
+            publish,
+            |out| message.write_delivered_properties(DeliveryCounts::default(), out),
+            message.body(),
+        );
+        self.published += 1;
+        Ok(Some(self.published))
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.client.is_blocked()
+    }
+
+    fn flush(&mut self) -> Result {
+        Ok(self.client.flush()?)
+    }
+
+    async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
+        let exchanged = if self.client.events().is_empty() { self.client.exchange().await } else { Ok(()) };
+        while let Some(event) = self.client.events().pop_front() {
+            events.push(self.translate(event)?);
+        }
+        Ok(exchanged?)
+    }
+
+    async fn close(mut self: Box<Self>) {
+        if self.consumer.is_some() && self.unsubscribe().await.is_ok() {
+            // Unlike a lost consumer, a nack does not count towards Warren's delivery limit.
+            self.client.send(BasicNack { delivery_tag: 0, multiple: true, requeue: true });
+            // RabbitMQ may drop the last acknowledgements of a channel that ends with its connection.
+            let _ = self.client.call(ChannelClose { reply_code: 200, ..Default::default() }).await;
+        }
+        self.client.close().await;
+    }
+}

@@ -1,0 +1,321 @@
+//! An end inside this node: a session without a connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep_until};
+use warren_broker::access::{Client, Principal};
+use warren_broker::alarms::Resources;
+use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
+use warren_broker::session::confirms::Cause;
+use warren_broker::session::registry::Sessions;
+use warren_broker::{
+    Broker, BrokerError, ConsumerSpec, EventReceiver, EventSender, Output, PublishOptions, Publisher, QueuedMessage,
+    Route, Session, SessionEvent, Settlement, Traits,
+};
+use warren_client::Uri;
+use warren_metastore::records::DestinationKind::{self, Exchange, Queue};
+use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclareOk};
+use warren_proto::message::{KeysHeader, Message};
+
+use super::topology::short;
+use super::{Delivery, End, Event, Sink, Subscription, acks};
+use crate::error::{Error, Result};
+use crate::worker::Worker;
+
+const TICK: Duration = Duration::from_millis(500);
+/// Queue events that one wait takes, at most.
+const BATCH: usize = 32;
+
+pub fn system(worker: &Worker) -> Arc<Principal> {
+    Principal::system(if worker.key.kind.is_shovel() { "rmq-shovel" } else { "rmq-federation" })
+}
+
+/// The user that a URI names, who needs no password, or else the unrestricted one.
+pub async fn login(worker: &Worker, uri: &Uri) -> Result<Arc<Principal>> {
+    if !uri.given.user {
+        return Ok(system(worker));
+    }
+    if !uri.password.is_empty() {
+        return Ok(worker.broker.authenticate(&uri.user, uri.password.as_bytes(), Client::local()).await?);
+    }
+    let missing = || BrokerError::AccessRefused(format!("user '{}' does not exist", uri.user));
+    let user = worker.broker.metadata().user(&uri.user).ok_or_else(missing)?;
+    Ok(Principal::internal(&user))
+}
+
+pub struct Local {
+    broker: Arc<Broker>,
+    caller: Context,
+    cluster_name: String,
+    session: Session,
+    sender: EventSender,
+    receiver: EventReceiver,
+    alarms: watch::Receiver<Resources>,
+    next_tick: Instant,
+    outputs: Vec<Output>,
+    consumer: Option<Bytes>,
+    publisher: Publisher,
+    /// The latest message's head, and what follows from it.
+    cached: (Bytes, Route, Traits),
+    max_message_size: usize,
+    mandatory: bool,
+    published: u64,
+}
+
+impl Local {
+    pub fn new(worker: &Worker, user: Arc<Principal>, vhost: &str) -> Result<Self> {
+        let broker = Arc::clone(&worker.broker);
+        broker.check_vhost_access(&user, vhost)?;
+        let (sender, receiver) = Sessions::channel(broker.entry_reader());
+        let mut session = Session::open(broker.router(), sender.clone());
+        session.count_as(warren_broker::stats::Protocol::Amqp091, &Arc::from(vhost));
+        Ok(Local {
+            publisher: Publisher::new(Arc::clone(&broker), Arc::clone(&user), vhost.into()),
+            caller: Context { user, vhost: vhost.into(), connection: broker.connections().add_internal() },
+            cluster_name: worker.cluster_name(),
+            session,
+            sender,
+            receiver,
+            alarms: broker.alarms().changes(),
+            next_tick: Instant::now(),
+            outputs: Vec::new(),
+            consumer: None,
+            cached: Default::default(),
+            max_message_size: worker.settings.max_message_size,
+            mandatory: false,
+            published: 0,
+            broker,
+        })
+    }
+
+    fn route(&mut self, message: &Message) -> Result {
+        let mut keys = vec![message.routing_key()];
+        if !self.mandatory {
+            keys.extend(message.keys_in(KeysHeader::Cc).into_iter().flatten());
+        }
+        let route = self.publisher.route(message.exchange(), &keys, Some(message))?;
+        if self.mandatory && route.is_empty() {
+            return Err(Error::Unroutable);
+        }
+        let traits = Traits { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
+        self.cached = (message.head().clone(), route, traits);
+        Ok(())
+    }
+
+    fn handle(&mut self, event: SessionEvent) {
+        match event {
+            SessionEvent::Queue(to) => self.session.handle(to, &mut self.outputs),
+            SessionEvent::Missed { group, .. } => self.session.missed(group),
+            SessionEvent::NodeUp(node) => self.session.node_up(node),
+            SessionEvent::Close(_) => {}
+        }
+    }
+
+    fn collect(&mut self, events: &mut Vec<Event>) -> Result {
+        for output in self.outputs.drain(..) {
+            match output {
+                Output::Deliver(delivered) => events.push(Event::Delivery(Delivery {
+                    tag: delivered.delivery_tag,
+                    redelivered: delivered.redelivered,
+                    message: Message::parse(delivered.container)?,
+                })),
+                Output::Credit { .. } => {}
+                Output::Cancelled { .. } | Output::TimedOut { .. } => return Err(Error::Cancelled),
+            }
+        }
+        let Some(resolved) = self.session.take_confirms() else { return Ok(()) };
+        if self.mandatory && resolved.failures.iter().any(|failure| failure.cause == Cause::Deleted) {
+            return Err(Error::Unroutable);
+        }
+        events.extend(
+            resolved.acks.chunk_by(|a, b| a + 1 == *b).map(|run| Event::Confirmed(run[0]..=run[run.len() - 1])),
+        );
+        events.extend(resolved.nacks.iter().map(|token| Event::Rejected(*token..=*token)));
+        Ok(())
+    }
+
+    /// Requeues first, so that a worker's restarts do not count towards a delivery limit.
+    fn close_session(&mut self) -> oneshot::Receiver<()> {
+        let consumer = self.consumer.take().unwrap_or_default();
+        self.session.cancel(&consumer);
+        self.session.flush();
+        // Deliveries that have arrived go back before those still on their way, which keeps their order.
+        self.session.recover();
+        self.session.flush();
+        self.session.cancelled(&consumer);
+        let blank = Session::open(self.broker.router(), self.sender.clone());
+        std::mem::replace(&mut self.session, blank).close()
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        drop(self.close_session());
+        let (broker, connection) = (Arc::clone(&self.broker), self.caller.connection);
+        broker.connections().remove_internal(connection);
+        tokio::spawn(async move { broker.delete_exclusive_queues(connection).await });
+    }
+}
+
+fn binding(source: &str, kind: DestinationKind, destination: &str, key: &str, arguments: FieldTable) -> BindingSpec {
+    BindingSpec { source: source.into(), kind, destination: destination.into(), key: key.into(), arguments }
+}
+
+async fn execute(broker: &Broker, cx: &Context, method: Method, declared: &mut QueueDeclareOk) -> Result {
+    match method {
+        Method::QueueDeclare(m) => {
+            let spec = QueueSpec {
+                name: m.queue.to_string(),
+                passive: m.passive,
+                durable: m.durable,
+                exclusive: m.exclusive,
+                auto_delete: m.auto_delete,
+                nowait: false,
+                arguments: m.arguments,
+            };
+            let queue = broker.queue_declare(cx, spec).await?;
+            (declared.queue, declared.message_count) =
+                (short(&queue.name), queue.messages.try_into().unwrap_or(u32::MAX));
+            declared.consumer_count = queue.consumers as u32;
+        }
+        Method::ExchangeDeclare(m) => {
+            let spec = ExchangeSpec {
+                name: m.exchange.to_string(),
+                kind: m.kind.to_string(),
+                passive: m.passive,
+                durable: m.durable,
+                auto_delete: m.auto_delete,
+                internal: m.internal,
+                arguments: m.arguments,
+            };
+            broker.exchange_declare(cx, spec).await?;
+        }
+        Method::QueueBind(m) => {
+            broker.bind(cx, binding(&m.exchange, Queue, &m.queue, &m.routing_key, m.arguments)).await?
+        }
+        Method::ExchangeBind(m) => {
+            broker.bind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments)).await?
+        }
+        Method::ExchangeUnbind(m) => {
+            broker.unbind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments)).await?
+        }
+        Method::QueueDelete(m) => _ = broker.queue_delete(cx, &m.queue, m.if_unused, m.if_empty).await?,
+        Method::ExchangeDelete(m) => broker.exchange_delete(cx, &m.exchange, m.if_unused).await?,
+        _ => return Err(Error::Unsupported("this declaration")),
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl End for Local {
+    fn server_properties(&self) -> FieldTable {
+        FieldTable::new()
+            .with("cluster_name", &*self.cluster_name)
+            .with("capabilities", FieldTable::new().with("consumer_priorities", true))
+    }
+
+    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk> {
+        let mut declared = QueueDeclareOk::default();
+        for method in methods {
+            execute(&self.broker, &self.caller, method, &mut declared).await?;
+        }
+        Ok(declared)
+    }
+
+    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result {
+        let queue = self.broker.queue_to_read(&self.caller, subscription.queue).await?;
+        let number = |name| subscription.arguments.get(name).and_then(FieldValue::as_int);
+        let spec = ConsumerSpec {
+            tag: short(subscription.tag).into_bytes(),
+            no_ack: false,
+            exclusive: false,
+            prefetch: subscription.prefetch,
+            priority: number("x-priority").unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32,
+            arguments: subscription.arguments.to_bytes(),
+            user: self.caller.user.name.to_string(),
+            timeout_ms: number("x-consumer-timeout").and_then(|ms| ms.try_into().ok()),
+        };
+        self.consumer = Some(spec.tag.clone());
+        Ok(self.session.consume(&queue, spec).await?)
+    }
+
+    async fn unsubscribe(&mut self) -> Result {
+        if let Some(tag) = self.consumer.take() {
+            self.session.cancel(&tag);
+            self.session.cancelled(&tag);
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64) {
+        for (tag, multiple) in acks(tags, oldest_kept) {
+            let settled = self.session.settle(tag, multiple, Settlement::Ack);
+            debug_assert!(settled.is_ok(), "each delivery is acknowledged once");
+        }
+    }
+
+    fn pause(&mut self, paused: bool) {
+        self.receiver.pause_deliveries(paused);
+    }
+
+    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
+        self.mandatory = matches!(sink, Sink::Queue);
+        Ok(())
+    }
+
+    fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
+        if self.is_blocked() || self.session.is_blocked() {
+            return Ok(None);
+        }
+        if message.body_size() > self.max_message_size {
+            return Err(Error::TooLarge(message.body_size()));
+        }
+        if self.cached.0 != message.head() || !self.publisher.may_reuse(&self.cached.1) {
+            self.route(message)?;
+        }
+        let (head, route, traits) = &self.cached;
+        self.published += 1;
+        let queued = QueuedMessage { head: head.clone(), body: message.body().clone(), traits: *traits };
+        self.session.submit(route, queued, PublishOptions { token: Some(self.published), mandatory: false })?;
+        Ok(Some(self.published))
+    }
+
+    fn is_blocked(&self) -> bool {
+        !self.broker.alarms().now().is_empty()
+    }
+
+    fn flush(&mut self) -> Result {
+        self.session.flush();
+        Ok(())
+    }
+
+    async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
+        // Some publishes are resolved without any queue's reply.
+        self.collect(events)?;
+        if !events.is_empty() {
+            return Ok(());
+        }
+        tokio::select! {
+            Some(event) = self.receiver.recv() => self.handle(event),
+            Ok(()) = self.alarms.changed() => {}
+            () = sleep_until(self.next_tick), if self.session.needs_tick() => {
+                self.next_tick = Instant::now() + TICK;
+                self.session.tick(&mut self.outputs);
+            }
+        }
+        for _ in 1..BATCH {
+            let Some(event) = self.receiver.try_recv() else { break };
+            self.handle(event);
+        }
+        self.session.flush();
+        self.collect(events)
+    }
+
+    async fn close(mut self: Box<Self>) {
+        let _ = self.close_session().await;
+    }
+}

@@ -1,0 +1,157 @@
+//! One end of a shovel or link: a connection to another broker, or a session in this node.
+
+mod amqp091;
+mod amqp10;
+mod local;
+pub mod topology;
+
+use std::ops::RangeInclusive;
+
+use async_trait::async_trait;
+use warren_client::Uri;
+use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
+use warren_proto::message::Message;
+
+use crate::error::{Error, Result};
+use crate::worker::Worker;
+
+/// Heartbeat timeout in seconds, unless the URI sets one.
+const HEARTBEAT: u16 = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Protocol {
+    Amqp091,
+    Amqp10,
+    Local,
+}
+
+impl Protocol {
+    pub fn name(self) -> &'static str {
+        match self {
+            Protocol::Amqp091 => "amqp091",
+            Protocol::Amqp10 => "amqp10",
+            Protocol::Local => "local",
+        }
+    }
+
+    /// Whether the URI means this node.
+    pub fn is_local(self, uri: &Uri) -> bool {
+        self == Protocol::Local || !uri.given.address
+    }
+}
+
+pub struct Delivery {
+    /// Ascends in delivery order.
+    pub tag: u64,
+    pub redelivered: bool,
+    pub message: Message,
+}
+
+pub enum Event {
+    Delivery(Delivery),
+    /// Publishes that the broker has taken over, by sequence number.
+    Confirmed(RangeInclusive<u64>),
+    Rejected(RangeInclusive<u64>),
+}
+
+pub struct Subscription<'a> {
+    /// A queue name; over AMQP 1.0, an address.
+    pub queue: &'a str,
+    pub tag: &'a str,
+    pub prefetch: u16,
+    pub arguments: &'a FieldTable,
+}
+
+/// What is published to.
+#[derive(Clone, Copy)]
+pub enum Sink<'a> {
+    /// The queue that each message's routing key names. It is an error if there is none.
+    Queue,
+    /// Each message's exchange, which may drop it.
+    Exchange,
+    /// An AMQP 1.0 address.
+    Address(&'a str),
+}
+
+/// An end either consumes or publishes. Methods that are not `async` take effect at the next [`flush`](End::flush).
+#[async_trait]
+pub trait End: Send {
+    fn server_properties(&self) -> FieldTable;
+
+    /// Declares, binds and deletes, in order. Returns the reply to the last `queue.declare`. An end that does not
+    /// consume or publish yet stays usable after a refusal.
+    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk>;
+
+    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result;
+
+    /// Stops further deliveries. Earlier ones can still be acknowledged.
+    async fn unsubscribe(&mut self) -> Result;
+
+    /// Acknowledges ascending `tags`. No other delivery before `oldest_kept` is unacknowledged.
+    fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64);
+
+    /// Stops or resumes taking deliveries into memory.
+    fn pause(&mut self, paused: bool);
+
+    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result;
+
+    /// Publishes a message and returns its sequence number, or `None` if there is no room for it now.
+    fn publish(&mut self, message: &Message) -> Result<Option<u64>>;
+
+    /// Whether a resource alarm holds publishes back.
+    fn is_blocked(&self) -> bool;
+
+    fn flush(&mut self) -> Result;
+
+    /// Waits until something may have changed, and appends the events. Cancel safe.
+    async fn wait(&mut self, events: &mut Vec<Event>) -> Result;
+
+    /// Requeues what is unacknowledged, and disconnects.
+    async fn close(self: Box<Self>);
+}
+
+/// Connects to the first of `uris` that works, in random order.
+pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Result<(Box<dyn End>, Uri)> {
+    let mut uris = uris.to_vec();
+    fastrand::shuffle(&mut uris);
+    let mut error = Error::Definition("no URI".into());
+    for mut uri in uris {
+        uri.heartbeat.get_or_insert(HEARTBEAT);
+        match open(worker, protocol, &uri).await {
+            Ok(end) => return Ok((end, uri)),
+            Err(cause) => error = Error::Connect { uri: uri.to_string(), cause: Box::new(cause) },
+        }
+    }
+    Err(error)
+}
+
+/// A session in the worker's own virtual host.
+pub fn downstream(worker: &Worker) -> Result<Box<dyn End>> {
+    Ok(Box::new(local::Local::new(worker, local::system(worker), &worker.key.vhost)?))
+}
+
+async fn open(worker: &Worker, protocol: Protocol, uri: &Uri) -> Result<Box<dyn End>> {
+    let name = worker.key.to_string();
+    Ok(if protocol.is_local(uri) {
+        Box::new(local::Local::new(worker, local::login(worker, uri).await?, &uri.vhost)?)
+    } else if protocol == Protocol::Amqp10 {
+        Box::new(amqp10::Remote::open(uri, name).await?)
+    } else {
+        Box::new(amqp091::Remote::open(uri, &name).await?)
+    })
+}
+
+/// The fewest pairs of a tag and a `multiple` flag that acknowledge exactly `tags`.
+fn acks(tags: &[u64], oldest_kept: u64) -> impl Iterator<Item = (u64, bool)> {
+    let (prefix, rest) = tags.split_at(tags.partition_point(|tag| *tag < oldest_kept));
+    prefix.last().map(|tag| (*tag, true)).into_iter().chain(rest.iter().map(|tag| (*tag, false)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_multiple_ack_never_covers_a_kept_delivery() {
+        assert!(super::acks(&[1, 2, 4, 5], 3).eq([(2, true), (4, false), (5, false)]));
+        assert!(super::acks(&[2], 1).eq([(2, false)]));
+    }
+}

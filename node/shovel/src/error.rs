@@ -1,0 +1,53 @@
+//! Why a worker's connections ended. The texts appear in status and logs, and hold no credentials.
+
+use warren_broker::BrokerError;
+use warren_client::amqp091;
+
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to connect to {uri}: {cause}")]
+    Connect { uri: String, cause: Box<Error> },
+    #[error("the consumer was cancelled: its queue was deleted or a delivery timed out")]
+    Cancelled,
+    #[error("the destination queue does not exist")]
+    Unroutable,
+    #[error("a message of {0} bytes is larger than max_message_size")]
+    TooLarge(usize),
+    #[error("the broker does not support {0}")]
+    Unsupported(&'static str),
+    #[error("invalid definition: {0}")]
+    Definition(String),
+    #[error("internal error: the worker panicked")]
+    Panicked,
+    #[error("malformed AMQP 1.0 message: {0}")]
+    Sections(#[from] warren_proto::amqp10::DecodeError),
+    #[error("malformed message properties: {0}")]
+    Properties(#[from] warren_proto::amqp091::MalformedArguments),
+    #[error(transparent)]
+    Stored(#[from] warren_proto::message::MessageError),
+    #[error(transparent)]
+    Record(#[from] warren_metastore::records::Invalid),
+    #[error(transparent)]
+    Write(#[from] warren_broker::metadata::WriteError),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Amqp091(#[from] amqp091::Error),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+impl Error {
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::Broker(BrokerError::NotFound(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(404, _)))
+    }
+
+    pub fn is_precondition_failed(&self) -> bool {
+        matches!(
+            self,
+            Error::Broker(BrokerError::PreconditionFailed(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(406, _))
+        )
+    }
+}

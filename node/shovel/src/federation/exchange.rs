@@ -1,0 +1,224 @@
+//! An exchange link. At the upstream it keeps a queue, fed by an internal exchange that is bound to the upstream
+//! exchange with copies of the downstream's bindings.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_broker::error::no_exchange;
+use warren_client::Uri;
+use warren_metastore::projections::ExchangeView;
+use warren_metastore::records::{Binding, ExchangeKind};
+use warren_proto::amqp091::{
+    ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, FieldTable, FieldValue, Method, QueueDelete,
+};
+
+use super::hops::{Hop, Site};
+use super::{INTERNAL_PURPOSE, RECEIVED_FROM, Upstream};
+use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, exists, short};
+use crate::end::{self, End, Protocol, Subscription};
+use crate::error::Result;
+use crate::job::hash;
+use crate::pump::{Pump, Transform};
+use crate::rewrite;
+use crate::worker::Worker;
+
+/// Interval between checks for changed bindings.
+const BINDING_POLL: Duration = Duration::from_millis(250);
+/// Bytes of the queue's name, at most. The internal exchange's has two more.
+const MAX_QUEUE_NAME: usize = 253;
+
+/// Routing keys with encoded arguments.
+type Bindings = HashSet<(Arc<[u8]>, Arc<[u8]>)>;
+
+pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
+    let (mut source, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
+    let cluster =
+        source.server_properties().get("cluster_name").and_then(FieldValue::as_str).unwrap_or_default().to_owned();
+    let hop = Hop {
+        upstream: Site { cluster, vhost: uri.vhost.clone() },
+        downstream: Site { cluster: worker.cluster_name(), vhost: worker.key.vhost.clone() },
+        max_hops: upstream.max_hops,
+    };
+    if uri.given.address && hop.upstream == hop.downstream {
+        tracing::warn!(worker = %worker.key, "upstream has this cluster's name: messages may be dropped as cycles");
+    }
+    let transform = transform(worker, upstream, &uri, hop.clone());
+    let (view, bindings) = read_bindings(worker)?;
+    let mut mirror = Mirror { worker, hop, queue: queue_name(worker, &uri), view, bindings };
+    mirror.declare(&mut *source, upstream).await?;
+    let internal = mirror.rebuild(&mut *source).await?;
+    let pump = slot.insert(Pump::new(source, end::downstream(worker)?, upstream.ack_mode, transform));
+    let tag = upstream.tag(&worker.key.upstream);
+    pump.source
+        .subscribe(&Subscription {
+            queue: &mirror.queue,
+            tag: &tag,
+            prefetch: upstream.prefetch,
+            arguments: &FieldTable::new(),
+        })
+        .await?;
+    worker.started([("uri".into(), uri.to_string())]);
+    let mut poll = tokio::time::interval(BINDING_POLL);
+    loop {
+        tokio::select! {
+            turned = pump.turn() => turned?,
+            _ = poll.tick() => mirror.update(&mut *pump.source, &internal).await?,
+        }
+        worker.report.progress(pump.progress());
+    }
+}
+
+/// Deletes a removed link's queue at the upstream, which takes its auto-delete exchange along.
+pub async fn clean_up(worker: &Worker, upstream: &Upstream) -> Result {
+    let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
+    let queue = queue_name(worker, &uri);
+    // A link through another upstream with the same URI shares the queue.
+    if end.apply(vec![check_queue(&queue)]).await?.consumer_count == 0 {
+        end.apply(vec![QueueDelete { queue: short(&queue), ..Default::default() }.into()]).await?;
+    }
+    end.close().await;
+    Ok(())
+}
+
+fn queue_name(worker: &Worker, uri: &Uri) -> String {
+    let key = &worker.key;
+    let mut name = format!("federation: {} -> {}", key.source, worker.cluster_name());
+    if uri.vhost != key.vhost {
+        name = format!("{name}:{}:{}", key.vhost, key.name);
+    } else if key.source != key.name {
+        name = format!("{name}:{}", key.name);
+    }
+    if name.len() <= MAX_QUEUE_NAME {
+        return name;
+    }
+    format!("{}{:016x}", &name[..name.floor_char_boundary(MAX_QUEUE_NAME - 16)], hash(0, name.as_bytes()))
+}
+
+fn transform(worker: &Worker, upstream: &Upstream, uri: &Uri, hop: Hop) -> Transform {
+    let entry = hop.upstream.entry().with("uri", uri.to_string()).with("exchange", &*worker.key.source);
+    let (exchange, trust_user_id) = (worker.key.name.clone(), upstream.trust_user_id);
+    Box::new(move |delivery| {
+        let mut forwards = false;
+        let message = rewrite::properties(delivery.message, |properties| {
+            properties.user_id.take_if(|_| !trust_user_id);
+            let headers = properties.headers.get_or_insert_default();
+            forwards = hop.forwards(headers);
+            rewrite::prepend(headers, RECEIVED_FROM, entry.clone().with("redelivered", delivery.redelivered));
+        })?;
+        Ok(forwards.then(|| message.readdressed(&exchange, message.routing_key())))
+    })
+}
+
+fn read_bindings(worker: &Worker) -> Result<(Arc<ExchangeView>, Bindings)> {
+    let (view, key) = (worker.broker.metadata().projections().load(), &worker.key);
+    let exchange = view.exchange(&key.vhost, &key.name).ok_or_else(|| no_exchange(&key.vhost, &key.name))?;
+    let bindings = Binding::list_from(view.tree(), &key.vhost, &key.name)?;
+    Ok((Arc::clone(exchange), bindings.into_iter().map(|binding| (binding.key, binding.arguments)).collect()))
+}
+
+/// The link's topology at the upstream.
+struct Mirror<'a> {
+    worker: &'a Worker,
+    hop: Hop,
+    queue: String,
+    /// The downstream exchange when `bindings` were read. A change to them replaces it.
+    view: Arc<ExchangeView>,
+    bindings: Bindings,
+}
+
+impl Mirror<'_> {
+    async fn declare(&self, end: &mut dyn End, upstream: &Upstream) -> Result {
+        let (name, like) = (&self.worker.key.source, self.view.record());
+        if !exists(end, check_exchange(name)).await? {
+            let arguments = FieldTable::decode_bare(&like.arguments).unwrap_or_default();
+            let declare = ExchangeDeclare {
+                exchange: short(name),
+                kind: short(like.kind.name()),
+                durable: like.durable,
+                auto_delete: like.auto_delete,
+                arguments,
+                ..Default::default()
+            };
+            end.apply(vec![declare.into()]).await?;
+        }
+        match end.apply(vec![durable_queue(&self.queue, upstream.queue_arguments.clone()).into()]).await {
+            Err(error) if error.is_precondition_failed() && exists(end, check_queue(&self.queue)).await? => {
+                tracing::warn!(worker = %self.worker.key, %error, "upstream queue keeps its arguments until it is deleted");
+                Ok(())
+            }
+            other => other.map(drop),
+        }
+    }
+
+    /// Replaces the internal exchange, whose bindings cannot be listed, and returns the new one's name. The old one
+    /// is deleted last, so that no message is missed.
+    async fn rebuild(&self, end: &mut dyn End) -> Result<String> {
+        let [a, b] = ["A", "B"].map(|suffix| format!("{} {suffix}", self.queue));
+        if !exists(end, check_exchange(&a)).await? {
+            return self.switch(end, &b, &a).await.map(|()| a);
+        }
+        if exists(end, check_exchange(&b)).await? {
+            // An earlier switch was interrupted, and either may be the incomplete one.
+            self.switch(end, &b, &a).await?;
+        }
+        self.switch(end, &a, &b).await.map(|()| b)
+    }
+
+    async fn switch(&self, end: &mut dyn End, old: &str, new: &str) -> Result {
+        // A fanout exists at any upstream, with or without a federation plugin. The link checks the hops itself.
+        let declare = ExchangeDeclare {
+            exchange: short(new),
+            kind: short(ExchangeKind::Fanout.name()),
+            durable: true,
+            auto_delete: true,
+            internal: true,
+            arguments: FieldTable::new().with(INTERNAL_PURPOSE, "federation"),
+            ..Default::default()
+        };
+        let mut methods = if exists(end, check_exchange(new)).await? { Vec::new() } else { vec![declare.into()] };
+        methods.push(bind(new, "", &self.queue));
+        methods.extend(
+            self.bindings.iter().filter_map(|(key, arguments)| self.copy(new, key, arguments)).map(Method::from),
+        );
+        methods.push(ExchangeDelete { exchange: short(old), ..Default::default() }.into());
+        end.apply(methods).await.map(drop)
+    }
+
+    fn copy(&self, internal: &str, key: &[u8], arguments: &[u8]) -> Option<ExchangeBind> {
+        let arguments = self.hop.propagate(&self.worker.key.name, FieldTable::decode_bare(arguments).ok()?)?;
+        Some(ExchangeBind {
+            destination: short(internal),
+            source: short(&self.worker.key.source),
+            routing_key: short(&String::from_utf8_lossy(key)),
+            arguments,
+            ..Default::default()
+        })
+    }
+
+    async fn update(&mut self, end: &mut dyn End, internal: &str) -> Result {
+        let (metadata, key) = (self.worker.broker.metadata(), &self.worker.key);
+        if metadata
+            .projections()
+            .peek()
+            .exchange(&key.vhost, &key.name)
+            .is_none_or(|view| Arc::ptr_eq(view, &self.view))
+        {
+            return Ok(());
+        }
+        let (view, bindings) = read_bindings(self.worker)?;
+        let mut methods = Vec::new();
+        for (key, arguments) in bindings.difference(&self.bindings) {
+            methods.extend(self.copy(internal, key, arguments).map(Method::from));
+        }
+        for (key, arguments) in self.bindings.difference(&bindings) {
+            methods.extend(self.copy(internal, key, arguments).map(unbind));
+        }
+        (self.view, self.bindings) = (view, bindings);
+        end.apply(methods).await.map(drop)
+    }
+}
+
+fn unbind(ExchangeBind { destination, source, routing_key, arguments, .. }: ExchangeBind) -> Method {
+    ExchangeUnbind { destination, source, routing_key, arguments, ..Default::default() }.into()
+}

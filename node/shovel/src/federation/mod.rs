@@ -1,0 +1,13 @@
+//! Federation links: each brings messages from one upstream to one exchange or queue.
+
+pub mod exchange;
+mod hops;
+pub mod queue;
+mod upstream;
+
+pub use upstream::{Upstream, Upstreams, check_set};
+
+/// The header that lists the upstreams of a message, newest first.
+const RECEIVED_FROM: &str = "x-received-from";
+/// The argument that marks a link's own queue and exchange, which are never federated.
+pub const INTERNAL_PURPOSE: &str = "x-internal-purpose";

@@ -1,0 +1,133 @@
+//! Upstreams, sets of them, and which of them a policy selects.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use warren_broker::extension::{UPSTREAM, UPSTREAM_SET};
+use warren_client::Uri;
+use warren_metastore::projections::ResourcePattern;
+use warren_metastore::records::{Parameter, Stored};
+use warren_proto::amqp091::FieldTable;
+
+use super::INTERNAL_PURPOSE;
+use crate::fields::{Fields, Parsed};
+use crate::pump::AckMode;
+
+pub struct Upstream {
+    pub uris: Vec<Uri>,
+    pub prefetch: u16,
+    pub reconnect_delay: Duration,
+    pub ack_mode: AckMode,
+    pub trust_user_id: bool,
+    pub max_hops: i64,
+    /// The arguments of an exchange link's queue at the upstream.
+    pub queue_arguments: FieldTable,
+    /// Whether that queue is deleted with the link.
+    pub clean_up: bool,
+    pub consumer_tag: Option<String>,
+}
+
+impl Upstream {
+    /// A URI without a virtual host gets `vhost`.
+    pub fn parse(value: &Value, vhost: &str) -> Parsed<Upstream> {
+        let mut fields = Fields::new(value)?;
+        let mut uris = fields.uris("uri");
+        uris.iter_mut().filter(|uri| !uri.given.vhost).for_each(|uri| vhost.clone_into(&mut uri.vhost));
+        // These two are part of a link's key.
+        fields.name("exchange");
+        fields.name("queue");
+        // A link always pipelines its bindings, on its one channel.
+        fields.flag("bind-nowait");
+        fields.word("channel-use-mode", &["multiple", "single"]);
+        let upstream = Upstream {
+            uris,
+            prefetch: fields.prefetch("prefetch-count"),
+            reconnect_delay: fields.reconnect_delay(),
+            ack_mode: fields.ack_mode(),
+            trust_user_id: fields.flag("trust-user-id").unwrap_or(false),
+            max_hops: fields.number("max-hops", 1, i16::MAX.into()).unwrap_or(1),
+            queue_arguments: queue_arguments(&mut fields),
+            clean_up: fields.word("resource-cleanup-mode", &["default", "never"]) != Some("never"),
+            consumer_tag: fields.name("consumer-tag").filter(|tag| !tag.is_empty()),
+        };
+        fields.finish(upstream)
+    }
+
+    pub fn tag(&self, name: &str) -> String {
+        self.consumer_tag.clone().unwrap_or_else(|| format!("federation-link-{name}"))
+    }
+}
+
+fn queue_arguments(fields: &mut Fields) -> FieldTable {
+    let mut arguments = FieldTable::new().with(INTERNAL_PURPOSE, "federation");
+    for (key, min) in [("expires", 1), ("message-ttl", 0)] {
+        if let Some(ms) = fields.number(key, min, i64::MAX) {
+            arguments.push(&format!("x-{key}"), ms);
+        }
+    }
+    if let Some(policy) = fields.name("ha-policy") {
+        arguments.push("x-ha-policy", policy);
+    }
+    arguments.with("x-queue-type", fields.word("queue-type", &["classic", "quorum"]).unwrap_or("classic"))
+}
+
+/// A definition with the overrides of a set's element.
+fn overridden(definition: &Value, element: &Value) -> Value {
+    let fields = [definition, element].into_iter().filter_map(Value::as_object).flatten();
+    fields.filter(|(key, _)| *key != "upstream").map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+/// Checks an upstream set, and returns the URIs in it.
+pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Uri>> {
+    let elements = value.as_array().ok_or_else(|| vec!["an upstream set must be a list".to_owned()])?;
+    let (mut uris, mut problems) = (Vec::new(), Vec::new());
+    for (number, element) in (1..).zip(elements) {
+        if !element["upstream"].is_string() {
+            problems.push(format!("element {number}: Key \"upstream\" not found"));
+        }
+        match Upstream::parse(&overridden(&json!({"uri": "amqp://"}), element), vhost) {
+            Ok(upstream) => uris.extend(upstream.uris),
+            Err(found) => problems.extend(found.iter().map(|problem| format!("element {number}: {problem}"))),
+        }
+    }
+    if problems.is_empty() { Ok(uris) } else { Err(problems) }
+}
+
+/// The upstreams and sets of a virtual host.
+pub struct Upstreams<'a> {
+    upstreams: BTreeMap<&'a str, &'a Value>,
+    sets: BTreeMap<&'a str, &'a Value>,
+}
+
+impl<'a> Upstreams<'a> {
+    /// `None` if there is no upstream.
+    pub fn new(parameters: &'a [Stored<Parameter>]) -> Option<Self> {
+        let of = |component: &str| {
+            parameters.iter().filter(|p| *p.component == *component).map(|p| (&*p.name, &p.value)).collect()
+        };
+        Some(Upstreams { upstreams: of(UPSTREAM), sets: of(UPSTREAM_SET) }).filter(|all| !all.upstreams.is_empty())
+    }
+
+    /// The names and definitions of the upstreams that a policy selects.
+    pub fn select(&self, policy: &Map<String, Value>) -> Vec<(&'a str, Value)> {
+        let text = |key| policy.get(key).and_then(Value::as_str);
+        let all = self.upstreams.iter().map(|(name, value)| (*name, (*value).clone()));
+        match (text(UPSTREAM), text(UPSTREAM_SET), text("federation-upstream-pattern")) {
+            (Some(wanted), ..) => all.filter(|(name, _)| *name == wanted).collect(),
+            (_, Some("all"), _) => all.collect(),
+            (_, Some(set), _) => {
+                let resolve = |element: &Value| {
+                    let (name, definition) = self.upstreams.get_key_value(element["upstream"].as_str()?)?;
+                    Some((*name, overridden(definition, element)))
+                };
+                self.sets.get(set).and_then(|set| set.as_array()).into_iter().flatten().filter_map(resolve).collect()
+            }
+            (.., Some(pattern)) => {
+                let pattern = ResourcePattern::new(pattern);
+                all.filter(|(name, _)| pattern.matches(name)).collect()
+            }
+            (None, None, None) => Vec::new(),
+        }
+    }
+}

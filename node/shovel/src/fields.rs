@@ -1,0 +1,137 @@
+//! Reads a definition's keys and collects every problem. Values are never quoted: they may hold passwords.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+use warren_client::Uri;
+use warren_proto::amqp091::{FieldTable, ShortStr};
+
+use crate::pump::AckMode;
+
+const DEFAULT_PREFETCH: u16 = 1000;
+const DEFAULT_RECONNECT_DELAY: Duration = Duration::from_secs(5);
+
+/// A definition, or all that is wrong with it.
+pub type Parsed<T> = Result<T, Vec<String>>;
+
+pub struct Fields {
+    unread: Map<String, Value>,
+    problems: Vec<String>,
+}
+
+impl Fields {
+    pub fn new(value: &Value) -> Parsed<Self> {
+        let unread = value.as_object().cloned().ok_or_else(|| vec!["the definition must be an object".to_owned()])?;
+        Ok(Fields { unread, problems: Vec::new() })
+    }
+
+    pub fn problem(&mut self, text: impl Into<String>) {
+        self.problems.push(text.into());
+    }
+
+    pub fn peek(&self, key: &str) -> Option<&Value> {
+        self.unread.get(key)
+    }
+
+    /// Reads `old` as `key`, unless that is set too.
+    pub fn alias(&mut self, old: &str, key: &str) {
+        if let Some(value) = self.unread.remove(old) {
+            self.unread.entry(key).or_insert(value);
+        }
+    }
+
+    pub fn require(&mut self, key: &str) {
+        if self.peek(key).is_none() {
+            self.problem(format!("Key \"{key}\" not found"));
+        }
+    }
+
+    pub fn take<T>(&mut self, key: &str, expected: &str, read: impl FnOnce(&Value) -> Option<T>) -> Option<T> {
+        let value = read(&self.unread.remove(key)?);
+        if value.is_none() {
+            self.problem(format!("{key} should be {expected}"));
+        }
+        value
+    }
+
+    pub fn name(&mut self, key: &str) -> Option<String> {
+        self.take(key, "a string of at most 255 bytes", |value| {
+            value.as_str().filter(|text| text.len() <= ShortStr::MAX).map(str::to_owned)
+        })
+    }
+
+    pub fn flag(&mut self, key: &str) -> Option<bool> {
+        self.take(key, "true or false", Value::as_bool)
+    }
+
+    pub fn number(&mut self, key: &str, min: i64, max: i64) -> Option<i64> {
+        self.take(key, &format!("an integer from {min} to {max}"), |value| {
+            value.as_i64().filter(|n| (min..=max).contains(n))
+        })
+    }
+
+    pub fn seconds(&mut self, key: &str, min: i64) -> Option<Duration> {
+        self.number(key, min, u32::MAX.into()).map(|seconds| Duration::from_secs(seconds as u64))
+    }
+
+    pub fn word(&mut self, key: &str, words: &[&'static str]) -> Option<&'static str> {
+        self.take(key, &format!("one of {}", words.join(", ")), |value| {
+            words.iter().copied().find(|word| value == word)
+        })
+    }
+
+    pub fn table(&mut self, key: &str) -> FieldTable {
+        let read = |value: &Value| match value {
+            // RabbitMQ exports an empty object so.
+            Value::Array(items) if items.is_empty() => Some(FieldTable::new()),
+            _ => warren_broker::field_json::table(value).ok(),
+        };
+        self.take(key, "an object", read).unwrap_or_default()
+    }
+
+    pub fn uris(&mut self, key: &str) -> Vec<Uri> {
+        self.require(key);
+        let read = |value: &Value| -> Option<Vec<_>> {
+            let list =
+                value.as_array().filter(|list| !list.is_empty()).map_or(std::slice::from_ref(value), Vec::as_slice);
+            list.iter().map(|item| item.as_str().map(parse_uri)).collect()
+        };
+        let parsed = self.take(key, "a URI or a list of URIs", read).unwrap_or_default();
+        parsed.into_iter().filter_map(|uri| uri.map_err(|why| self.problem(format!("{key}: {why}"))).ok()).collect()
+    }
+
+    /// 0, which means no limit to a broker, is read as the largest count.
+    pub fn prefetch(&mut self, key: &str) -> u16 {
+        self.number(key, 0, u16::MAX.into())
+            .map_or(DEFAULT_PREFETCH, |count| if count == 0 { u16::MAX } else { count as u16 })
+    }
+
+    pub fn reconnect_delay(&mut self) -> Duration {
+        self.seconds("reconnect-delay", 0).unwrap_or(DEFAULT_RECONNECT_DELAY)
+    }
+
+    /// `no-ack` works as `on-publish`: without acknowledgements, no prefetch limit would hold the source back.
+    pub fn ack_mode(&mut self) -> AckMode {
+        match self.word("ack-mode", &["on-confirm", "on-publish", "no-ack"]) {
+            None | Some("on-confirm") => AckMode::OnConfirm,
+            Some(_) => AckMode::OnPublish,
+        }
+    }
+
+    pub fn finish<T>(mut self, definition: T) -> Parsed<T> {
+        self.problems.extend(self.unread.keys().map(|key| format!("Unrecognised key {key:?}")));
+        if self.problems.is_empty() { Ok(definition) } else { Err(self.problems) }
+    }
+}
+
+fn parse_uri(text: &str) -> Result<Uri, String> {
+    let uri = Uri::parse_lazy(text)?;
+    // The user would be taken for the host, and the password shown as the port and virtual host.
+    if uri.given.address && !uri.given.user && text.contains('@') {
+        return Err("'@', '/', '?' and '#' within a part of a URI must be percent-encoded".into());
+    }
+    match uri.tls_options.first() {
+        Some((key, _)) if !uri.secure => Err(format!("the query parameter {key:?} is unknown or needs amqps")),
+        _ => Ok(uri),
+    }
+}

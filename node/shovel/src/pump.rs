@@ -1,0 +1,191 @@
+//! Moves messages from a source to a destination.
+//!
+//! A rejected message stays unacknowledged and is published again from here. Requeueing it would count towards the
+//! source's delivery limit, and a full destination would make the source drop messages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until, timeout};
+use warren_proto::message::Message;
+
+use crate::end::{Delivery, End, Event};
+use crate::error::Result;
+use crate::status::{Flow, Progress};
+
+/// Bytes of messages in memory above which the source is not read.
+const MAX_HELD_BYTES: usize = 32 << 20;
+/// Pause in publishing after a rejection.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a stopping pump waits for confirms, and then for its ends to close.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// When a message is acknowledged at the source.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum AckMode {
+    OnConfirm,
+    OnPublish,
+}
+
+/// Makes the message to publish. `None` drops the delivery.
+pub type Transform = Box<dyn FnMut(Delivery) -> Result<Option<Message>> + Send>;
+
+struct Held {
+    tag: u64,
+    message: Message,
+}
+
+pub struct Pump {
+    pub source: Box<dyn End>,
+    destination: Box<dyn End>,
+    mode: AckMode,
+    transform: Transform,
+    /// Deliveries still to be taken, if there is a limit.
+    pub quota: Option<u64>,
+    unacknowledged: BTreeSet<u64>,
+    pending: VecDeque<Held>,
+    /// By the destination's sequence number.
+    unconfirmed: BTreeMap<u64, Held>,
+    held_bytes: usize,
+    acks: Vec<u64>,
+    retry_at: Option<Instant>,
+    forwarded: u64,
+}
+
+impl Pump {
+    pub fn new(source: Box<dyn End>, destination: Box<dyn End>, mode: AckMode, transform: Transform) -> Self {
+        Pump {
+            source,
+            destination,
+            mode,
+            transform,
+            quota: None,
+            unacknowledged: BTreeSet::new(),
+            pending: VecDeque::new(),
+            unconfirmed: BTreeMap::new(),
+            held_bytes: 0,
+            acks: Vec::new(),
+            retry_at: None,
+            forwarded: 0,
+        }
+    }
+
+    /// Whether the whole quota is confirmed.
+    pub fn is_finished(&self) -> bool {
+        self.quota == Some(0) && self.pending.is_empty() && self.unconfirmed.is_empty()
+    }
+
+    pub fn progress(&self) -> Progress {
+        let (pending, unconfirmed) = (self.pending.len() as u64, self.unconfirmed.len() as u64);
+        let flow = if self.destination.is_blocked() {
+            Flow::Blocked
+        } else if pending > 0 && unconfirmed == 0 {
+            Flow::Throttled
+        } else {
+            Flow::Running
+        };
+        Progress {
+            flow,
+            forwarded: self.forwarded,
+            pending,
+            unconfirmed,
+            remaining: self.quota.map(|quota| quota + pending + unconfirmed),
+        }
+    }
+
+    /// Waits for either end, and handles one batch. Cancel safe. After an error only [`close`](Self::close) is left.
+    pub async fn turn(&mut self) -> Result {
+        self.source.pause(self.held_bytes > MAX_HELD_BYTES);
+        self.source.flush()?;
+        self.destination.flush()?;
+        tokio::task::coop::consume_budget().await;
+        let (mut deliveries, mut outcomes) = (Vec::new(), Vec::new());
+        let waited = tokio::select! {
+            waited = self.source.wait(&mut deliveries) => waited,
+            waited = self.destination.wait(&mut outcomes) => waited,
+            () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
+                self.retry_at = None;
+                self.pending.make_contiguous().sort_by_key(|held| held.tag);
+                Ok(())
+            }
+        };
+        let handled = outcomes.into_iter().chain(deliveries).try_for_each(|event| self.handle(event));
+        let outcome = waited.and(handled).and_then(|()| self.publish());
+        self.acks.sort_unstable();
+        self.source.acknowledge(&self.acks, self.unacknowledged.first().copied().unwrap_or(u64::MAX));
+        self.acks.clear();
+        outcome
+    }
+
+    fn handle(&mut self, event: Event) -> Result {
+        match event {
+            Event::Delivery(delivery) => self.take(delivery)?,
+            Event::Confirmed(range) => {
+                for held in self.resolve(range) {
+                    self.held_bytes -= held.message.encoded_len();
+                    self.forwarded += 1;
+                    self.acknowledge(held.tag);
+                }
+            }
+            Event::Rejected(range) => {
+                let rejected = self.resolve(range);
+                self.pending.extend(rejected);
+                self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
+            }
+        }
+        Ok(())
+    }
+
+    fn resolve(&mut self, range: RangeInclusive<u64>) -> Vec<Held> {
+        self.unconfirmed.extract_if(range, |_, _| true).map(|(_, held)| held).collect()
+    }
+
+    fn take(&mut self, delivery: Delivery) -> Result {
+        let tag = delivery.tag;
+        self.unacknowledged.insert(tag);
+        if self.quota == Some(0) {
+            return Ok(());
+        }
+        match (self.transform)(delivery)? {
+            Some(message) => {
+                self.quota = self.quota.map(|quota| quota - 1);
+                self.held_bytes += message.encoded_len();
+                self.pending.push_back(Held { tag, message });
+            }
+            None => self.acknowledge(tag),
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self) -> Result {
+        while self.retry_at.is_none()
+            && let Some(next) = self.pending.front()
+            && let Some(sequence) = self.destination.publish(&next.message)?
+            && let Some(held) = self.pending.pop_front()
+        {
+            if self.mode == AckMode::OnPublish {
+                self.acknowledge(held.tag);
+            }
+            self.unconfirmed.insert(sequence, held);
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, tag: u64) {
+        if self.unacknowledged.remove(&tag) {
+            self.acks.push(tag);
+        }
+    }
+
+    /// Takes no more deliveries and awaits outstanding confirms, so that an orderly stop duplicates nothing.
+    pub async fn drain(&mut self) {
+        self.quota = Some(0);
+        let _ =
+            timeout(STOP_TIMEOUT, async { while !self.unconfirmed.is_empty() && self.turn().await.is_ok() {} }).await;
+    }
+
+    pub async fn close(self) {
+        let _ = timeout(STOP_TIMEOUT, futures_util::future::join(self.source.close(), self.destination.close())).await;
+    }
+}

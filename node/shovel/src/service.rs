@@ -1,0 +1,238 @@
+//! Keeps a node's workers in line with the jobs that are placed on it.
+
+use std::any::Any;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, JoinSet};
+use warren_broker::Broker;
+use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
+use warren_broker::plugins::Plugin;
+use warren_client::{Tls, Uri};
+use warren_management::{Code, Error};
+use warren_proto::ids::{NodeId, Reference};
+
+use crate::Settings;
+use crate::end::Protocol;
+use crate::federation::{Upstream, check_set};
+use crate::job::{self, Job, JobId, Jobs};
+use crate::placement::{Claim, Coordinator, LEASE};
+use crate::rpc::{self, Call};
+use crate::shovel::Shovel;
+use crate::status::{Report, Status};
+use crate::worker::{Stop, Worker};
+
+/// Interval between rounds of claiming, starting and stopping.
+const ROUND: Duration = Duration::from_millis(300);
+
+struct Handle {
+    job: Arc<Job>,
+    report: Arc<Report>,
+    /// `None` once the worker is stopping.
+    stop: Option<oneshot::Sender<Stop>>,
+    task: JoinHandle<()>,
+}
+
+impl Handle {
+    fn stop(&mut self, why: Stop) {
+        if let Some(stop) = self.stop.take() {
+            let _ = stop.send(why);
+        }
+    }
+}
+
+/// The shovels and federation links of one node.
+pub struct Service {
+    broker: Arc<Broker>,
+    settings: Arc<Settings>,
+    /// The jobs, and the metadata revision that they were derived from.
+    jobs: Mutex<(Option<Reference>, Arc<Jobs>)>,
+    workers: Mutex<BTreeMap<JobId, Handle>>,
+    coordinator: Mutex<Coordinator>,
+    supervisor: Mutex<JoinSet<()>>,
+}
+
+impl Service {
+    /// Registers with the broker and starts the workers.
+    pub fn start(broker: &Arc<Broker>, settings: Settings) -> Arc<Service> {
+        let service = Arc::new(Service {
+            broker: Arc::clone(broker),
+            settings: Arc::new(settings),
+            jobs: Mutex::default(),
+            workers: Mutex::default(),
+            coordinator: Mutex::default(),
+            supervisor: Mutex::default(),
+        });
+        broker.set_extension(Arc::<Service>::downgrade(&service));
+        service.supervisor.lock().spawn(Arc::clone(&service).supervise());
+        service
+    }
+
+    /// The broker's service. Fails while the node boots.
+    pub fn of(broker: &Broker) -> Result<Arc<Service>, Error> {
+        let service =
+            broker.extension().and_then(|extension| (extension as Arc<dyn Any + Send + Sync>).downcast().ok());
+        service.ok_or_else(|| Error::new(Code::Unavailable, "shovels and federation have not started yet"))
+    }
+
+    /// Stops all workers, which first await their outstanding confirms.
+    pub async fn stop(&self) {
+        let mut supervisor = std::mem::take(&mut *self.supervisor.lock());
+        supervisor.shutdown().await;
+        let mut workers = std::mem::take(&mut *self.workers.lock());
+        workers.values_mut().for_each(|worker| worker.stop(Stop::Restart));
+        for worker in workers.into_values() {
+            let _ = worker.task.await;
+        }
+    }
+
+    pub(crate) fn page(&self, from: JobId, limit: usize) -> Vec<Status> {
+        self.workers.lock().range(from..).take(limit).map(|(_, worker)| worker.report.get()).collect()
+    }
+
+    /// Returns whether the job runs here.
+    pub(crate) fn restart(&self, job: JobId) -> bool {
+        self.workers.lock().get_mut(&job).map(|worker| worker.stop(Stop::Restart)).is_some()
+    }
+
+    pub(crate) fn jobs(&self) -> Arc<Jobs> {
+        let (revision, jobs) = &mut *self.jobs.lock();
+        let view = self.broker.metadata().projections().load();
+        if revision.replace(view.applied()) != Some(view.applied()) {
+            match job::all(&view, &self.settings) {
+                Ok(all) => *jobs = Arc::new(all),
+                Err(error) => tracing::error!(%error, "failed to read shovel and federation parameters"),
+            }
+        }
+        Arc::clone(jobs)
+    }
+
+    /// Why this node would not run a job.
+    pub(crate) fn obstacle(&self, job: &Job) -> Option<&'static str> {
+        let plugin = if job.key.kind.is_shovel() { Plugin::Shovel } else { Plugin::Federation };
+        if !self.broker.feature_flags().has_warren_0_2() {
+            Some("the feature flag warren_0.2.0 is disabled")
+        } else if !self.broker.plugins().is_enabled(plugin) {
+            Some("its plugin is disabled")
+        } else if job.key.kind.is_shovel() {
+            (!self.settings.shovels).then_some("shovel.enabled is false")
+        } else {
+            (!self.settings.federation).then_some("federation.enabled is false")
+        }
+    }
+
+    fn coordinating_node(&self) -> Option<NodeId> {
+        let metadata = self.broker.metadata();
+        if metadata.is_legacy() {
+            rpc::running_nodes(&self.broker).into_iter().min()
+        } else {
+            metadata.leader().filter(|_| metadata.has_majority())
+        }
+    }
+
+    /// `None` unless this node coordinates.
+    pub(crate) fn grant(&self, node: NodeId, claim: Claim) -> Option<HashSet<JobId>> {
+        let up = rpc::running_nodes(&self.broker);
+        (self.coordinating_node()? == self.broker.me())
+            .then(|| self.coordinator.lock().grant(node, claim, &up, Instant::now()))
+    }
+
+    async fn claim(&self, wants: HashSet<JobId>) -> Option<HashSet<JobId>> {
+        let holds =
+            self.workers.lock().iter().filter(|(_, worker)| worker.job.queue.is_none()).map(|(id, _)| *id).collect();
+        let (claim, coordinator) = (Claim { wants, holds }, self.coordinating_node());
+        if coordinator == Some(self.broker.me()) {
+            return self.grant(self.broker.me(), claim);
+        }
+        *self.coordinator.lock() = Coordinator::default();
+        rpc::call(&self.broker, coordinator?, Call::Claim { node: self.broker.name().into(), claim }).await
+    }
+
+    async fn supervise(self: Arc<Self>) {
+        let (mut granted, mut renewed) = (HashSet::new(), Instant::now());
+        loop {
+            let (jobs, asked) = (self.jobs(), Instant::now());
+            let active = !jobs.is_empty() && self.broker.feature_flags().has_warren_0_2();
+            let in_service = active && !self.broker.is_in_maintenance();
+            let able = |job: &Job| in_service && self.obstacle(job).is_none();
+            let wants = jobs.iter().filter(|(_, job)| job.queue.is_none() && able(job)).map(|(id, _)| *id).collect();
+            if active && let Some(reply) = self.claim(wants).await {
+                (granted, renewed) = (reply, asked);
+            } else if renewed.elapsed() > LEASE {
+                granted.clear();
+            }
+            self.reconcile(&jobs, |id, job| match &job.queue {
+                _ if !able(job) => false,
+                Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),
+                None => granted.contains(id),
+            });
+            tokio::time::sleep(ROUND).await;
+        }
+    }
+
+    fn reconcile(&self, jobs: &Jobs, runs_here: impl Fn(&JobId, &Job) -> bool) {
+        let mut workers = self.workers.lock();
+        workers.retain(|id, worker| {
+            match jobs.get(id) {
+                Some(job) if runs_here(id, job) && job.is_same(&worker.job) => worker.job = Arc::clone(job),
+                Some(_) => worker.stop(Stop::Restart),
+                None => worker.stop(Stop::Removed),
+            }
+            worker.stop.is_some() || !worker.task.is_finished()
+        });
+        for (id, job) in jobs.iter().filter(|(id, job)| runs_here(id, job)) {
+            workers.entry(*id).or_insert_with(|| self.spawn(job));
+        }
+    }
+
+    fn spawn(&self, job: &Arc<Job>) -> Handle {
+        let report = Arc::new(Report::new(Status::new(job.key.clone(), Some(self.broker.name()), None)));
+        let worker = Worker {
+            broker: Arc::clone(&self.broker),
+            settings: Arc::clone(&self.settings),
+            key: job.key.clone(),
+            report: Arc::clone(&report),
+        };
+        let (stop, stopped) = oneshot::channel();
+        Handle {
+            job: Arc::clone(job),
+            report,
+            stop: Some(stop),
+            task: tokio::spawn(worker.run(Arc::clone(job), stopped)),
+        }
+    }
+}
+
+fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<String> {
+    let problem = if protocol.is_local(uri) {
+        (!(author.may_manage)(&uri.vhost)).then(|| format!("access to vhost '{}' refused", uri.vhost))?
+    } else if uri.tls_options.iter().any(|(key, _)| key.ends_with("file")) && !author.is_administrator {
+        "only administrators may name files of the node".to_owned()
+    } else {
+        uri.secure.then(|| Tls::load(uri))?.err()?
+    };
+    Some(format!("{uri}: {problem}"))
+}
+
+impl Extension for Service {
+    fn worker_states(&self) -> Vec<(&'static str, &'static str)> {
+        self.page(0, usize::MAX).iter().map(|status| (status.kind().name(), status.label())).collect()
+    }
+
+    fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
+        let check =
+            |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
+        let (Ok(problems) | Err(problems)) = match component {
+            SHOVEL => Shovel::parse(value).map(|shovel| {
+                [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris)).concat()
+            }),
+            UPSTREAM => Upstream::parse(value, vhost).map(|upstream| check(Protocol::Amqp091, &upstream.uris)),
+            _ => check_set(value, vhost).map(|uris| check(Protocol::Amqp091, &uris)),
+        };
+        problems
+    }
+}

@@ -1,0 +1,115 @@
+//! The configuration keys under `shovel` and `federation`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Map, Value, json};
+use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueDeclare};
+
+use crate::end::topology::{bind, durable_queue, short};
+use crate::fields::Parsed;
+use crate::shovel::Shovel;
+
+/// A node's settings for shovels and federation.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Whether this node runs shovels.
+    pub shovels: bool,
+    /// Whether this node runs federation links.
+    pub federation: bool,
+    /// The default of `src-predeclared` and `dest-predeclared`.
+    pub predeclared: bool,
+    /// The largest body that is published into this cluster, in bytes.
+    pub max_message_size: usize,
+    pub(crate) statics: BTreeMap<String, Static>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            shovels: true,
+            federation: true,
+            predeclared: false,
+            max_message_size: usize::MAX,
+            statics: BTreeMap::new(),
+        }
+    }
+}
+
+impl Settings {
+    /// Sets `shovel.static.NAME.KEY`, given the name and the parts of the key.
+    pub fn set_static(&mut self, parts: &[&str], text: &str) -> Result<(), String> {
+        let (name, key) = parts.split_first().ok_or("the shovel has no name")?;
+        self.statics.entry((*name).to_owned()).or_default().set(key, text)
+    }
+
+    /// What is wrong with the static shovels, once all keys are set.
+    pub fn problems(&self) -> Vec<String> {
+        let invalid = self.statics.iter().filter_map(|(name, shovel)| Some((name, shovel.parse().err()?)));
+        invalid.map(|(name, problems)| format!("shovel.static.{name}: {}", problems.join("; "))).collect()
+    }
+}
+
+/// A static shovel, by the keys of a dynamic one.
+#[derive(Clone, Default)]
+pub(crate) struct Static {
+    definition: Map<String, Value>,
+    /// By side and index.
+    declarations: BTreeMap<(&'static str, u32), Method>,
+}
+
+impl fmt::Debug for Static {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Static").finish_non_exhaustive()
+    }
+}
+
+impl Static {
+    fn set(&mut self, key: &[&str], text: &str) -> Result<(), String> {
+        let (prefix, key) = match key {
+            ["source", key @ ..] => ("src-", key),
+            ["destination", key @ ..] => ("dest-", key),
+            key => ("", key),
+        };
+        let (name, value) = match key {
+            ["declare", index] => {
+                let index = index.parse().map_err(|_| "declarations are numbered")?;
+                self.declarations.insert((prefix, index), declaration(text)?);
+                return Ok(());
+            }
+            ["uris", _] => {
+                let earlier = self.definition.get(&format!("{prefix}uri")).and_then(Value::as_array);
+                ("uri".to_owned(), earlier.into_iter().flatten().cloned().chain([json!(text)]).collect())
+            }
+            ["routing_key"] => ("exchange-key".to_owned(), json!(text)),
+            [name @ ("queue" | "exchange" | "address")] => ((*name).to_owned(), json!(text)),
+            _ => (
+                key.join(".").replace('_', "-"),
+                serde_json::from_str(text).unwrap_or_else(|_| json!(text.replace('_', "-"))),
+            ),
+        };
+        self.definition.insert(format!("{prefix}{name}"), value);
+        Ok(())
+    }
+
+    pub fn parse(&self) -> Parsed<Shovel> {
+        let mut shovel = Shovel::parse(&Value::Object(self.definition.clone()))?;
+        for ((prefix, _), method) in &self.declarations {
+            let side = if *prefix == "src-" { &mut shovel.source } else { &mut shovel.destination };
+            side.declarations.push(method.clone());
+        }
+        Ok(shovel)
+    }
+}
+
+fn declaration(text: &str) -> Result<Method, &'static str> {
+    Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
+        ["queue", name] => QueueDeclare { queue: short(name), ..Default::default() }.into(),
+        ["queue", name, "durable"] => durable_queue(name, FieldTable::new()).into(),
+        ["exchange", name, kind] => {
+            ExchangeDeclare { exchange: short(name), kind: short(kind), durable: true, ..Default::default() }.into()
+        }
+        ["bind", exchange, key, queue] => bind(exchange, key, queue),
+        _ => return Err("expected `queue NAME [durable]`, `exchange NAME TYPE` or `bind EXCHANGE KEY QUEUE`"),
+    })
+}

@@ -1,0 +1,213 @@
+//! The definition of a shovel.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use warren_client::Uri;
+use warren_proto::amqp10::address::Address;
+use warren_proto::amqp091::{FieldTable, Method};
+
+use crate::end::Protocol;
+use crate::fields::{Fields, Parsed};
+use crate::pump::AckMode;
+use crate::rewrite::{SectionChanges, set_basic_property, set_property};
+
+const ALIASES: [(&str, &str); 5] = [
+    ("delete-after", "src-delete-after"),
+    ("prefetch-count", "src-prefetch-count"),
+    ("add-forward-headers", "dest-add-forward-headers"),
+    ("add-timestamp-header", "dest-add-timestamp-header"),
+    ("publish-properties", "dest-publish-properties"),
+];
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum DeleteAfter {
+    Never,
+    QueueLength,
+    Count(u64),
+}
+
+/// What is consumed from or published to.
+#[derive(Clone)]
+pub enum Terminus {
+    Queue(String),
+    /// At a destination, a part that is absent is the message's own.
+    Exchange {
+        name: Option<String>,
+        key: Option<String>,
+    },
+    Address(String),
+}
+
+impl Terminus {
+    /// The queue or exchange that an address of RabbitMQ's format stands for.
+    pub fn resolved(&self) -> Terminus {
+        let Terminus::Address(address) = self else { return self.clone() };
+        match Address::parse(address) {
+            Some(Address::Queue(name)) => Terminus::Queue(name.into()),
+            Some(Address::Exchange(name, key)) => Terminus::Exchange { name: Some(name.into()), key: Some(key.into()) },
+            None => self.clone(),
+        }
+    }
+
+    /// Its keys in a definition, without their prefix, and their values.
+    pub fn fields(&self) -> Vec<(&'static str, &String)> {
+        match self {
+            Terminus::Queue(name) => vec![("queue", name)],
+            Terminus::Address(address) => vec![("address", address)],
+            Terminus::Exchange { name, key } => {
+                name.iter().map(|name| ("exchange", name)).chain(key.iter().map(|key| ("exchange-key", key))).collect()
+            }
+        }
+    }
+}
+
+pub struct Side {
+    pub protocol: Protocol,
+    pub uris: Vec<Uri>,
+    pub terminus: Terminus,
+    pub queue_arguments: FieldTable,
+    pub predeclared: Option<bool>,
+    /// Those of a static shovel.
+    pub declarations: Vec<Method>,
+}
+
+impl Side {
+    fn read(fields: &mut Fields, prefix: &str) -> Side {
+        let key = |name: &str| format!("{prefix}-{name}");
+        let protocol = match fields.word(&key("protocol"), &["amqp091", "amqp10", "local"]) {
+            Some("amqp10") => Protocol::Amqp10,
+            Some("local") => Protocol::Local,
+            _ => Protocol::Amqp091,
+        };
+        let uris = fields.uris(&key("uri"));
+        let (terminus, queue_arguments) = if protocol == Protocol::Amqp10 {
+            fields.require(&key("address"));
+            let address = fields.take(&key("address"), "a string", |value| value.as_str().map(str::to_owned));
+            (Terminus::Address(address.unwrap_or_default()), FieldTable::new())
+        } else {
+            (queue_or_exchange(fields, prefix), fields.table(&key("queue-args")))
+        };
+        if matches!(terminus.resolved(), Terminus::Address(_)) && uris.iter().any(|uri| protocol.is_local(uri)) {
+            fields.problem(format!("{prefix}-address must begin with /queues/ or /exchanges/ if the URI has no host"));
+        }
+        Side {
+            protocol,
+            uris,
+            terminus,
+            queue_arguments,
+            predeclared: fields.flag(&key("predeclared")),
+            declarations: Vec::new(),
+        }
+    }
+}
+
+fn queue_or_exchange(fields: &mut Fields, prefix: &str) -> Terminus {
+    let [queue, name, key] = ["queue", "exchange", "exchange-key"].map(|key| fields.name(&format!("{prefix}-{key}")));
+    let Some(queue) = queue else { return Terminus::Exchange { name, key } };
+    if name.is_some() {
+        fields.problem(format!("Cannot specify '{prefix}-exchange' and '{prefix}-queue'"));
+    } else if key.is_some_and(|key| !key.is_empty()) {
+        fields.problem(format!("Cannot specify '{prefix}-exchange-key' and '{prefix}-queue'"));
+    }
+    if queue.is_empty() {
+        fields.problem(format!("{prefix}-queue must not be empty"));
+    }
+    Terminus::Queue(queue)
+}
+
+pub struct Shovel {
+    pub source: Side,
+    pub destination: Side,
+    pub ack_mode: AckMode,
+    /// Zero means never.
+    pub reconnect_delay: Duration,
+    pub prefetch: u16,
+    pub delete_after: DeleteAfter,
+    pub lifetime: Option<Duration>,
+    pub consumer_name: Option<String>,
+    pub consumer_arguments: FieldTable,
+    pub forward_headers: bool,
+    pub timestamp_header: bool,
+    pub basic_properties: FieldTable,
+    pub sections: SectionChanges,
+}
+
+impl Shovel {
+    pub fn parse(value: &Value) -> Parsed<Shovel> {
+        let mut fields = Fields::new(value)?;
+        ALIASES.iter().for_each(|(old, key)| fields.alias(old, key));
+        let no_ack = fields.peek("ack-mode").is_some_and(|mode| mode == "no-ack");
+        // These two only protect the shovel from deletion.
+        fields.flag("internal");
+        fields.table("internal_owner");
+        let shovel = Shovel {
+            source: Side::read(&mut fields, "src"),
+            destination: Side::read(&mut fields, "dest"),
+            ack_mode: fields.ack_mode(),
+            reconnect_delay: fields.reconnect_delay(),
+            prefetch: fields.prefetch("src-prefetch-count"),
+            delete_after: fields
+                .take("src-delete-after", "never, queue-length or a count", delete_after)
+                .unwrap_or(DeleteAfter::Never),
+            lifetime: fields.seconds("src-delete-after-duration", 1),
+            consumer_name: fields.name("src-consumer-name").filter(|name| !name.is_empty()),
+            consumer_arguments: fields.table("src-consumer-args"),
+            forward_headers: fields.flag("dest-add-forward-headers").unwrap_or(false),
+            timestamp_header: fields.flag("dest-add-timestamp-header").unwrap_or(false),
+            basic_properties: fields.table("dest-publish-properties"),
+            sections: SectionChanges {
+                annotations: fields.table("dest-message-annotations"),
+                properties: fields.table("dest-properties"),
+                application_properties: fields.table("dest-application-properties"),
+            },
+        };
+        if no_ack && matches!(shovel.delete_after, DeleteAfter::Count(_)) {
+            fields.problem("Cannot specify 'no-ack' and numerical 'src-delete-after'");
+        }
+        shovel.check_source(&mut fields);
+        shovel.check_properties(&mut fields);
+        fields.finish(shovel)
+    }
+
+    fn check_source(&self, fields: &mut Fields) {
+        if matches!(self.source.terminus, Terminus::Exchange { name: None, .. }) {
+            fields.problem("Must specify 'src-exchange' or 'src-queue'");
+        }
+        if self.source.protocol != Protocol::Amqp10 {
+            return;
+        }
+        if self.delete_after == DeleteAfter::QueueLength {
+            fields.problem("src-delete-after cannot be queue-length for an amqp10 source");
+        }
+        for (name, _) in
+            self.consumer_arguments.iter().filter(|(name, _)| !["x-priority", "x-stream-offset"].contains(name))
+        {
+            fields.problem(format!("src-consumer-args: an amqp10 source does not take {name:?}"));
+        }
+    }
+
+    fn check_properties(&self, fields: &mut Fields) {
+        for (name, value) in self.basic_properties.iter() {
+            if set_basic_property(&mut Default::default(), name, value).is_none() {
+                fields.problem(format!("dest-publish-properties: {name:?} is unknown or has an invalid value"));
+            }
+        }
+        for (name, value) in self.sections.properties.iter() {
+            if set_property(&mut Default::default(), name, value).is_none() {
+                fields.problem(format!("dest-properties: {name:?} is unknown or not a string"));
+            }
+        }
+        for (name, _) in self.sections.annotations.iter().filter(|(name, _)| !name.starts_with("x-")) {
+            fields.problem(format!("dest-message-annotations: {name:?} must begin with x-"));
+        }
+    }
+}
+
+fn delete_after(value: &Value) -> Option<DeleteAfter> {
+    match value.as_str() {
+        Some("never") => Some(DeleteAfter::Never),
+        Some("queue-length") => Some(DeleteAfter::QueueLength),
+        _ => value.as_u64().map(DeleteAfter::Count),
+    }
+}

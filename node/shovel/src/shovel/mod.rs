@@ -1,0 +1,118 @@
+//! A shovel: sets up its two ends, and pumps until it is stopped or finished.
+
+mod definition;
+mod transform;
+
+use tokio::time::timeout;
+use warren_client::Uri;
+use warren_proto::amqp091::{FieldTable, QueueDeclare};
+
+use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, ensure_queue};
+use crate::end::{self, End, Sink, Subscription};
+use crate::error::Result;
+use crate::pump::Pump;
+use crate::worker::Worker;
+pub use definition::Shovel;
+use definition::{DeleteAfter, Side, Terminus};
+use transform::Transform;
+
+/// Runs one pair of connections. Returns `Ok` once the shovel has finished.
+pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> Result {
+    let remaining = worker.report.remaining();
+    if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {
+        return Ok(());
+    }
+    // The destination first: nothing is taken from the source unless it has somewhere to go.
+    let (mut destination, to, terminus) = open(worker, &shovel.destination).await?;
+    let sink = match &terminus {
+        Terminus::Queue(_) => Sink::Queue,
+        Terminus::Exchange { .. } => Sink::Exchange,
+        Terminus::Address(address) => Sink::Address(address),
+    };
+    destination.start_publishing(sink).await?;
+    let (mut source, from, terminus) = open(worker, &shovel.source).await?;
+    let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
+    let mut transform = Transform::new(worker, shovel, &from, &to);
+    let pump = slot.insert(Pump::new(
+        source,
+        destination,
+        shovel.ack_mode,
+        Box::new(move |delivery| transform.apply(delivery.message).map(Some)),
+    ));
+    pump.quota = match shovel.delete_after {
+        _ if remaining.is_some() => remaining,
+        DeleteAfter::Never => None,
+        DeleteAfter::Count(count) => Some(count),
+        DeleteAfter::QueueLength => Some(pump.source.apply(vec![check_queue(&queue)]).await?.message_count.into()),
+    };
+    if pump.is_finished() {
+        return Ok(());
+    }
+    let tag = shovel.consumer_name.clone().unwrap_or_else(|| format!("shovel-{}", worker.key.name));
+    let prefetch = pump.quota.map_or(shovel.prefetch, |quota| quota.min(shovel.prefetch.into()) as u16);
+    pump.source
+        .subscribe(&Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments })
+        .await?;
+    let mut details = describe(shovel, &from, &to);
+    details.push(("src-protocol".into(), shovel.source.protocol.name().into()));
+    details.push(("dest-protocol".into(), shovel.destination.protocol.name().into()));
+    worker.started(details.into_iter().map(|(name, value)| (name.replace('-', "_"), value)));
+    match shovel.lifetime {
+        Some(lifetime) => timeout(lifetime, forward(worker, pump)).await.unwrap_or(Ok(())),
+        None => forward(worker, pump).await,
+    }
+}
+
+async fn forward(worker: &Worker, pump: &mut Pump) -> Result {
+    while !pump.is_finished() {
+        worker.report.progress(pump.progress());
+        pump.turn().await?;
+    }
+    Ok(())
+}
+
+/// Connects, and declares or checks the terminus. Returns it in the form that the end understands.
+async fn open(worker: &Worker, side: &Side) -> Result<(Box<dyn End>, Uri, Terminus)> {
+    let (mut end, uri) = end::connect(worker, side.protocol, &side.uris).await?;
+    let terminus = if side.protocol.is_local(&uri) { side.terminus.resolved() } else { side.terminus.clone() };
+    let predeclared = side.predeclared.unwrap_or(worker.settings.predeclared);
+    let declare = |name: &str| durable_queue(name, side.queue_arguments.clone());
+    end.apply(side.declarations.clone()).await?;
+    let method = match &terminus {
+        Terminus::Queue(name) if predeclared => Some(check_queue(name)),
+        Terminus::Queue(name) if side.queue_arguments.is_empty() => {
+            ensure_queue(&mut *end, declare(name)).await.map(|()| None)?
+        }
+        Terminus::Queue(name) => Some(declare(name).into()),
+        Terminus::Exchange { name, .. } => name.as_deref().filter(|name| !name.is_empty()).map(check_exchange),
+        Terminus::Address(_) => match terminus.resolved() {
+            Terminus::Queue(name) if !predeclared => Some(declare(&name).into()),
+            _ => None,
+        },
+    };
+    end.apply(method.into_iter().collect()).await?;
+    Ok((end, uri, terminus))
+}
+
+/// What to subscribe to. An exchange gets an exclusive queue.
+async fn source_queue(source: &mut dyn End, terminus: Terminus, arguments: &FieldTable) -> Result<String> {
+    match terminus {
+        Terminus::Queue(name) | Terminus::Address(name) => Ok(name),
+        Terminus::Exchange { name, key } => {
+            let declare = QueueDeclare { exclusive: true, arguments: arguments.clone(), ..Default::default() };
+            let queue = source.apply(vec![declare.into()]).await?.queue.to_string();
+            source.apply(vec![bind(&name.unwrap_or_default(), &key.unwrap_or_default(), &queue)]).await?;
+            Ok(queue)
+        }
+    }
+}
+
+/// Both ends by the keys of a definition, without credentials.
+fn describe(shovel: &Shovel, from: &Uri, to: &Uri) -> Vec<(String, String)> {
+    let mut all = Vec::new();
+    for (prefix, side, uri) in [("src", &shovel.source, from), ("dest", &shovel.destination, to)] {
+        all.push((format!("{prefix}-uri"), uri.to_string()));
+        all.extend(side.terminus.fields().into_iter().map(|(key, value)| (format!("{prefix}-{key}"), value.clone())));
+    }
+    all
+}

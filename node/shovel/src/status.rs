@@ -1,0 +1,178 @@
+//! What workers report about themselves.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use warren_broker::metadata::now_ms;
+
+use crate::job::{Key, Kind};
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum State {
+    Starting,
+    Running,
+    Failed,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Flow {
+    #[default]
+    Running,
+    /// The destination gives no credit, or rejects messages.
+    #[serde(rename = "flow")]
+    Throttled,
+    /// The destination has a resource alarm.
+    Blocked,
+}
+
+/// Message counts since the worker last connected.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Progress {
+    pub flow: Flow,
+    pub forwarded: u64,
+    pub pending: u64,
+    pub unconfirmed: u64,
+    pub remaining: Option<u64>,
+}
+
+/// The status of a shovel or link. It holds no credentials.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Status {
+    pub(crate) key: Key,
+    pub(crate) state: State,
+    pub(crate) changed_ms: u64,
+    node: Option<String>,
+    reason: Option<String>,
+    details: BTreeMap<String, String>,
+    progress: Progress,
+    forwarded_earlier: u64,
+}
+
+impl Status {
+    pub(crate) fn new(key: Key, node: Option<&str>, reason: Option<&str>) -> Self {
+        Status {
+            key,
+            state: State::Starting,
+            changed_ms: now_ms(),
+            node: node.map(Into::into),
+            reason: reason.map(Into::into),
+            details: BTreeMap::new(),
+            progress: Progress::default(),
+            forwarded_earlier: 0,
+        }
+    }
+
+    /// What it is the status of.
+    pub fn kind(&self) -> Kind {
+        self.key.kind
+    }
+
+    /// The virtual host; a static shovel has none.
+    pub fn vhost(&self) -> Option<&str> {
+        (self.key.kind != Kind::Static).then_some(&self.key.vhost)
+    }
+
+    /// The name of the shovel, or of the federated exchange or queue.
+    pub fn name(&self) -> &str {
+        &self.key.name
+    }
+
+    /// The eight hex digits by which operators name a link.
+    pub fn link_id(&self) -> String {
+        format!("{:08x}", self.key.id() as u32)
+    }
+
+    /// Whether it is neither running nor starting.
+    pub fn is_down(&self) -> bool {
+        self.state == State::Failed
+    }
+
+    /// `starting`, `running`, or else `terminated` for a shovel and `error` for a link.
+    pub fn label(&self) -> &'static str {
+        match self.state {
+            State::Starting => "starting",
+            State::Running => "running",
+            State::Failed if self.key.kind.is_shovel() => "terminated",
+            State::Failed => "error",
+        }
+    }
+
+    /// The item of `/api/shovels` or `/api/federation-links`.
+    pub fn to_json(&self) -> Value {
+        let (key, kind) = (&self.key, self.key.kind.name());
+        let (mut item, reason) = if key.kind.is_shovel() {
+            (self.shovel_fields(), "reason")
+        } else {
+            let source = format!("upstream_{kind}");
+            let id = self.link_id();
+            (
+                json!({"id": id, "status": self.label(), "upstream": key.upstream, kind: key.name, source: key.source}),
+                "error",
+            )
+        };
+        let changed = jiff::Timestamp::from_millisecond(self.changed_ms as i64).unwrap_or_default();
+        item["timestamp"] = json!(changed.strftime("%Y-%m-%d %H:%M:%S").to_string());
+        item["type"] = json!(kind);
+        item["node"] = json!(self.node);
+        item["forwarded"] = json!(self.forwarded_earlier + self.progress.forwarded);
+        self.vhost().iter().for_each(|vhost| item["vhost"] = json!(vhost));
+        self.reason.iter().for_each(|text| item[reason] = json!(text));
+        self.details.iter().for_each(|(name, value)| item[name] = json!(value));
+        item
+    }
+
+    fn shovel_fields(&self) -> Value {
+        let Progress { flow, pending, unconfirmed, remaining, .. } = self.progress;
+        if self.state != State::Running {
+            return json!({"name": self.key.name, "state": self.label()});
+        }
+        json!({
+            "name": self.key.name,
+            "state": flow,
+            "blocked_status": flow,
+            "pending": pending,
+            "remaining": remaining.map_or(json!("unlimited"), Value::from),
+            "remaining_unacked": unconfirmed,
+        })
+    }
+}
+
+/// A worker's current status.
+pub struct Report(Mutex<Status>);
+
+impl Report {
+    pub fn new(status: Status) -> Self {
+        Report(Mutex::new(status))
+    }
+
+    pub fn get(&self) -> Status {
+        self.0.lock().clone()
+    }
+
+    /// What is left of `src-delete-after`, once the shovel has run.
+    pub fn remaining(&self) -> Option<u64> {
+        self.0.lock().progress.remaining
+    }
+
+    pub fn progress(&self, progress: Progress) {
+        self.0.lock().progress = progress;
+    }
+
+    pub fn describe(&self, details: impl IntoIterator<Item = (String, String)>) {
+        self.0.lock().details.extend(details);
+    }
+
+    /// Returns whether this is a change.
+    pub fn set(&self, state: State, reason: Option<String>) -> bool {
+        let status = &mut *self.0.lock();
+        status.forwarded_earlier += std::mem::take(&mut status.progress.forwarded);
+        let changed = status.state != state || status.reason != reason;
+        if changed {
+            (status.state, status.reason, status.changed_ms) = (state, reason, now_ms());
+        }
+        changed
+    }
+}

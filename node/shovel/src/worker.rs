@@ -1,0 +1,143 @@
+//! The task that runs one job, and reconnects until it is stopped.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use warren_broker::Broker;
+use warren_broker::extension::SHOVEL;
+use warren_metastore::records::{Cluster, Parameter};
+
+use crate::Settings;
+use crate::error::{Error, Result};
+use crate::federation::{self, Upstream};
+use crate::fields::Parsed;
+use crate::job::{Job, Key, Kind};
+use crate::pump::Pump;
+use crate::shovel::{self, Shovel};
+use crate::status::{Report, State};
+
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause before a finished shovel tries again to delete its parameter.
+const DELETE_RETRY: Duration = Duration::from_secs(1);
+
+/// Why a worker is stopped.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stop {
+    /// The job goes on, here or on another node.
+    Restart,
+    Removed,
+}
+
+enum Task {
+    Shovel(Box<Shovel>),
+    Exchange(Upstream),
+    Queue(Upstream),
+}
+
+pub struct Worker {
+    pub broker: Arc<Broker>,
+    pub settings: Arc<Settings>,
+    pub key: Key,
+    pub report: Arc<Report>,
+}
+
+impl Worker {
+    pub fn cluster_name(&self) -> String {
+        Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
+    }
+
+    /// Reports that both ends are set up.
+    pub fn started(&self, details: impl IntoIterator<Item = (String, String)>) {
+        self.report.describe(details);
+        self.report.set(State::Running, None);
+        tracing::info!(worker = %self.key, "forwarding started");
+    }
+
+    /// An error is logged once, however often it repeats.
+    fn failed(&self, state: State, error: &Error) {
+        if self.report.set(state, Some(error.to_string())) {
+            tracing::warn!(worker = %self.key, error = error.to_string(), "forwarding failed");
+        }
+    }
+
+    pub async fn run(self, job: Arc<Job>, mut stop: oneshot::Receiver<Stop>) {
+        let task = match self.parse(&job) {
+            Ok(task) => task,
+            Err(problems) => return self.failed(State::Failed, &Error::Definition(problems.join("; "))),
+        };
+        if let Task::Exchange(upstream) | Task::Queue(upstream) = &task {
+            self.report.describe(upstream.uris.first().map(|uri| ("uri".into(), uri.to_string())));
+        }
+        // Kept outside the future that a stop cancels, so that it can be drained.
+        let mut slot = None;
+        let stop = tokio::select! {
+            stop = &mut stop => stop,
+            () = self.keep_running(&job, &task, &mut slot) => stop.await,
+        };
+        if let Some(mut pump) = slot {
+            pump.drain().await;
+            pump.close().await;
+        }
+        if let (Ok(Stop::Removed), Task::Exchange(upstream @ Upstream { clean_up: true, .. })) = (stop, &task) {
+            let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(&self, upstream)).await;
+            if let Err(error) = cleaned.unwrap_or_else(|elapsed| Err(Error::Io(elapsed.into()))) {
+                tracing::warn!(worker = %self.key, error = error.to_string(), "failed to delete the upstream queue");
+            }
+        }
+        tracing::info!(worker = %self.key, "forwarding stopped");
+    }
+
+    fn parse(&self, job: &Job) -> Parsed<Task> {
+        Ok(match self.key.kind {
+            Kind::Static => Task::Shovel(Box::new(self.settings.statics[&self.key.name].parse()?)),
+            Kind::Dynamic => Task::Shovel(Box::new(Shovel::parse(&job.definition)?)),
+            Kind::Exchange => Task::Exchange(Upstream::parse(&job.definition, &self.key.vhost)?),
+            Kind::Queue => Task::Queue(Upstream::parse(&job.definition, &self.key.vhost)?),
+        })
+    }
+
+    async fn keep_running(&self, job: &Job, task: &Task, slot: &mut Option<Pump>) {
+        let delay = match task {
+            Task::Shovel(shovel) => shovel.reconnect_delay,
+            Task::Exchange(upstream) | Task::Queue(upstream) => upstream.reconnect_delay,
+        };
+        while let Err(error) = self.attempt(task, slot).await {
+            let connecting = self.key.kind.is_shovel() && matches!(error, Error::Connect { .. }) && !delay.is_zero();
+            self.failed(if connecting { State::Starting } else { State::Failed }, &error);
+            if delay.is_zero() {
+                return;
+            }
+            sleep(delay).await;
+        }
+        tracing::info!(worker = %self.key, "shovel finished");
+        self.report.set(State::Failed, Some("finished".into()));
+        let delete = || Parameter::clear_unchanged(&self.key.vhost, SHOVEL, &self.key.name, job.revision);
+        while self.key.kind == Kind::Dynamic
+            && let Err(error) = self.broker.metadata().write(delete()).await
+        {
+            self.failed(State::Failed, &error.into());
+            sleep(DELETE_RETRY).await;
+        }
+    }
+
+    async fn attempt(&self, task: &Task, slot: &mut Option<Pump>) -> Result {
+        let run = match task {
+            Task::Shovel(definition) => shovel::run(self, definition, slot).boxed(),
+            Task::Exchange(upstream) => federation::exchange::run(self, upstream, slot).boxed(),
+            Task::Queue(upstream) => federation::queue::run(self, upstream, slot).boxed(),
+        };
+        let outcome = AssertUnwindSafe(run).catch_unwind().await.unwrap_or(Err(Error::Panicked));
+        if let Some(mut pump) = slot.take() {
+            if outcome.is_ok() {
+                pump.drain().await;
+            }
+            self.report.progress(pump.progress());
+            pump.close().await;
+        }
+        outcome
+    }
+}
