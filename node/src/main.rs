@@ -5,7 +5,7 @@
 //! | `warren server`, `rabbitmq-server` | [`server`] |
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; answered by [`admin`] |
 //! | `warren local-cluster` | [`local_cluster`] |
-//! | `warren migrate` | [`warren_migrate`], through [`cli::migrate`] |
+//! | `warren migrate`, `transfer` | [`warren_migrate`], through [`cli::migrate`] |
 //! | `warren perf` | [`warren_perf`] |
 
 #[macro_use]
@@ -60,9 +60,11 @@ enum Command {
     /// Generates load on any broker
     #[command(subcommand)]
     Perf(Perf),
-    /// Moves definitions from RabbitMQ
+    /// Moves definitions and messages from RabbitMQ
     #[command(subcommand)]
     Migrate(Box<warren_migrate::Command>),
+    /// Drains federated queues into another cluster
+    Transfer(Box<warren_migrate::TransferCommand>),
     /// Operates a running node
     #[command(disable_help_flag = true)]
     Ctl(Words),
@@ -143,6 +145,7 @@ fn run() -> Exit {
             Command::Perf(Perf::Amqp10Idle(options)) => print_report(warren_perf::amqp10::idle::run(options)),
             Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
             Command::Migrate(command) => cli::migrate::run(&command),
+            Command::Transfer(command) => cli::migrate::transfer(&command),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
             Command::Plugins(Words { words }) => cli::run(Tool::Plugins, words),

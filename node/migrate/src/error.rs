@@ -3,7 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
+use warren_client::amqp091;
+
 use crate::TargetError;
+use crate::api::Name;
+use crate::transfer::show;
 
 /// How a command ended, and its exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +22,8 @@ pub enum Status {
     Refused = 65,
     /// A cluster or an output file failed.
     Failed = 69,
+    /// Work is left, and the command is to be repeated.
+    Unfinished = 75,
 }
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -66,6 +72,28 @@ pub enum Error {
     OtherCluster(&'static str),
     #[error("objects that the target rejected: {0}; the others were imported")]
     Rejected(usize),
+    #[error("{request}: {reason}")]
+    Request { request: String, reason: String },
+    #[error("{uri}: {source}")]
+    Amqp { uri: String, source: amqp091::Error },
+    #[error("{path:?} is not valid at line {line}, column {column}; see `warren migrate cutover --help`")]
+    Plan { path: PathBuf, line: usize, column: usize },
+    #[error("upstream {} differs from its copy in /api/{copy}; choose with --prefer original or copy", show(.upstream))]
+    UpstreamConflict { upstream: Name, copy: String },
+    #[error(
+        "upstream {} also federates exchanges, which would miss messages while it is disabled; set its \
+         resource-cleanup-mode to never, or use --interrupt-exchanges",
+        show(.0)
+    )]
+    FederatesExchanges(Name),
+    #[error("the target is the source cluster, so messages would loop; name a --target-queue")]
+    SameCluster,
+    #[error("gave up with {0} messages left")]
+    GaveUp(u64),
+    #[error("/api/{0} still lists what was deleted")]
+    StillRunning(&'static str),
+    #[error("interrupted")]
+    Interrupted,
     #[error("no random numbers: {0}")]
     Random(#[from] getrandom::Error),
     #[error(transparent)]
@@ -80,6 +108,13 @@ impl Error {
     pub fn status(&self) -> Status {
         match self {
             Error::Usage { .. } => Status::Usage,
+            Error::Interrupted => Status::Unfinished,
+            Error::Amqp { source: amqp091::Error::ChannelClosed(..), .. }
+            | Error::Plan { .. }
+            | Error::UpstreamConflict { .. }
+            | Error::FederatesExchanges(_)
+            | Error::SameCluster => Status::Refused,
+            Error::Request { .. } | Error::Amqp { .. } | Error::GaveUp(_) | Error::StillRunning(_) => Status::Failed,
             Error::Read { .. }
             | Error::NotMnesia(_)
             | Error::NoMetadata(_)

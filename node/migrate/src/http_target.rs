@@ -15,6 +15,12 @@ pub struct HttpTarget {
     verified: bool,
 }
 
+impl From<Api> for HttpTarget {
+    fn from(api: Api) -> Self {
+        HttpTarget { api, verified: false }
+    }
+}
+
 impl HttpTarget {
     /// `None` unless `--to` is a URL.
     pub fn new(options: &TargetOptions) -> Result<Option<Self>> {

@@ -19,12 +19,26 @@ use crate::exit::Exit;
 
 /// Runs a subcommand of `warren migrate`.
 pub fn run(command: &Command) -> Exit {
-    match try_run(command) {
+    exit(try_run(command))
+}
+
+/// Runs `warren transfer`.
+pub fn transfer(command: &warren_migrate::TransferCommand) -> Exit {
+    exit(Builder::new_multi_thread().worker_threads(1).enable_all().build().and_then(|runtime| {
+        let (stop, stopped) = mpsc::channel();
+        stop_on_signal(&runtime, stop)?;
+        Ok(command.run(&stopped, &mut Console { out: &mut io::stdout(), err: &mut io::stderr() }))
+    }))
+}
+
+fn exit(outcome: io::Result<Status>) -> Exit {
+    match outcome {
         Ok(Status::Ok) => Exit::Ok,
         Ok(Status::Warnings) => Exit::Warnings,
         Ok(Status::Usage) => Exit::Usage,
         Ok(Status::Refused) => Exit::Data,
         Ok(Status::Failed) => Exit::Unavailable,
+        Ok(Status::Unfinished) => Exit::Timeout,
         Err(error) => {
             complain!("Error: failed to start: {error}");
             Exit::Software

@@ -8,7 +8,7 @@ mod mnesia;
 use std::sync::mpsc::Receiver;
 
 pub use console::Console;
-pub use destination::TargetOptions;
+pub use destination::{TargetOptions, seconds, take_cluster_id};
 
 use crate::Target;
 use crate::error::{Result, Status};
@@ -23,6 +23,8 @@ pub enum Command {
     Definitions(definitions::Options),
     /// Compares the definitions of a running RabbitMQ with Warren's
     Diff(definitions::DiffOptions),
+    /// Moves definitions and messages from a running RabbitMQ, step by step
+    Cutover(crate::cutover::CutoverOptions),
 }
 
 impl Command {
@@ -32,12 +34,13 @@ impl Command {
             Command::Mnesia(options) => &options.destination.target,
             Command::Definitions(options) => &options.destination.target,
             Command::Diff(options) => &options.target,
+            Command::Cutover(options) => &options.target,
         }
     }
 
-    /// Whether the command runs until it is stopped.
+    /// Whether the command polls, and is told of signals through `stop`.
     pub fn follows(&self) -> bool {
-        matches!(self, Command::Definitions(options) if options.follow)
+        matches!(self, Command::Definitions(options) if options.follow) || matches!(self, Command::Cutover(_))
     }
 
     /// Runs the command and returns its exit status. `target` is used only with `--to NODE`. A message on `stop` ends
@@ -68,6 +71,7 @@ impl Command {
                 options.destination.reported(console, |console, report| options.run(target, console, report))
             }
             Command::Diff(options) => options.run(target, console),
+            Command::Cutover(options) => options.run(target, stop, console),
         }
     }
 }

@@ -1,0 +1,136 @@
+//! Reading and changing a cluster through the HTTP API that RabbitMQ and Warren share.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_proto::amqp10::address::encode_segment;
+
+use crate::error::{Error, Result};
+use crate::http;
+
+pub const SHOVEL: &str = "shovel";
+pub const UPSTREAM: &str = "federation-upstream";
+pub const TIMEOUT: Duration = Duration::from_secs(10);
+const TRIES: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// A virtual host and a name in it.
+pub type Name = (String, String);
+
+/// A string field; empty if there is none.
+pub fn text<'a>(item: &'a Value, field: &str) -> &'a str {
+    item[field].as_str().unwrap_or_default()
+}
+
+pub fn name_of(item: &Value) -> Name {
+    (text(item, "vhost").to_owned(), text(item, "name").to_owned())
+}
+
+pub fn path(segments: &[&str]) -> String {
+    segments.iter().map(|segment| encode_segment(segment.as_bytes()).to_string()).collect::<Vec<_>>().join("/")
+}
+
+pub fn parameter(component: &str, (vhost, name): &Name) -> String {
+    path(&["parameters", component, vhost, name])
+}
+
+/// An administrator's JSON requests.
+pub struct Api(http::Api);
+
+impl Api {
+    /// Checks that the user is an administrator.
+    pub fn connect(client: http::Api) -> Result<Self> {
+        let api = Api(client);
+        // A list, or in old versions a string with commas.
+        if !api.get("whoami")?["tags"].to_string().split(['"', ',']).any(|tag| tag == "administrator") {
+            return Err(Error::Unauthorized { url: api.0.url, status: 403 });
+        }
+        Ok(api)
+    }
+
+    /// `None` for 404. All requests are idempotent, and are repeated after a failure.
+    fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
+        let body = &body.map(Value::to_string).unwrap_or_default();
+        let mut reply = self.0.send(method, path, body);
+        for _ in 1..TRIES {
+            if matches!(reply, Err(_) | Ok((500.., _))) {
+                std::thread::sleep(RETRY_DELAY);
+                reply = self.0.send(method, path, body);
+            }
+        }
+        let failed = |reason| self.failed(method, path, reason);
+        match reply.map_err(|error| failed(error.to_string()))? {
+            (200, body) if method == "GET" => {
+                serde_json::from_slice(&body).map(Some).map_err(|_| failed("the reply is not JSON".into()))
+            }
+            (200..300, _) => Ok(Some(Value::Null)),
+            (404, _) if method != "PUT" => Ok(None),
+            (status @ (401 | 403), _) => Err(Error::Unauthorized { url: self.0.url.clone(), status }),
+            (status, body) => {
+                let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+                Err(failed(format!("HTTP {status} {}", warren_client::redact(text(&body, "reason")))))
+            }
+        }
+    }
+
+    fn failed(&self, method: &str, path: &str, reason: String) -> Error {
+        Error::Request { request: format!("{method} {}/api/{path}", self.0.url), reason }
+    }
+
+    pub fn find(&self, path: &str) -> Result<Option<Value>> {
+        self.request("GET", path, None)
+    }
+
+    pub fn get(&self, path: &str) -> Result<Value> {
+        self.find(path)?
+            .ok_or_else(|| self.failed("GET", path, "not found; are the management plugins enabled?".into()))
+    }
+
+    pub fn list(&self, path: &str) -> Result<Vec<Value>> {
+        self.items(path, self.get(path)?)
+    }
+
+    fn items(&self, path: &str, reply: Value) -> Result<Vec<Value>> {
+        if let Value::Array(items) = reply {
+            Ok(items)
+        } else {
+            Err(self.failed("GET", path, "the reply is not a list".into()))
+        }
+    }
+
+    /// All queues of the cluster.
+    pub fn queues(&self) -> Result<Vec<Value>> {
+        let mut all = Vec::new();
+        for page in 1.. {
+            let mut reply = self.get(&format!("queues?page={page}&page_size=500"))?;
+            all.extend(self.items("queues", reply.get_mut("items").map(Value::take).unwrap_or_default())?);
+            if reply["page_count"].as_u64() <= Some(page) {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    pub fn put(&self, path: &str, body: &Value) -> Result<()> {
+        self.request("PUT", path, Some(body)).map(drop)
+    }
+
+    /// Sets a parameter.
+    pub fn set(&self, path: &str, value: &Value) -> Result<()> {
+        self.put(path, &json!({"value": value}))
+    }
+
+    /// Sets a parameter and reads it back.
+    pub fn set_verified(&self, path: &str, value: &Value) -> Result<()> {
+        self.set(path, value)?;
+        if self.get(path)?["value"] == *value {
+            Ok(())
+        } else {
+            Err(self.failed("PUT", path, "another value was stored".into()))
+        }
+    }
+
+    pub fn delete(&self, path: &str) -> Result<()> {
+        self.request("DELETE", path, None).map(drop)
+    }
+}

@@ -1,0 +1,119 @@
+//! What stands in the way of each step's completion, a line each.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::federation::NAME;
+use super::plan::Count;
+use super::{Cutover, Step};
+use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, text};
+use crate::definitions::diff;
+use crate::error::Result;
+use crate::report::Report;
+use crate::sync;
+use crate::transfer::{Skip, depth, show};
+
+fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
+    let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
+    Ok(queues.map(|queue| (name_of(&queue), queue)).collect())
+}
+
+impl Cutover<'_, '_> {
+    pub(super) fn check(&mut self, step: Step) -> Result<Vec<String>> {
+        let link = |link: &Value| {
+            let queue = show(&(text(link, "vhost").into(), text(link, "queue").into()));
+            format!("the link of queue {queue} has the status {} {}", link["status"], text(link, "error"))
+        };
+        Ok(match step {
+            Step::Definitions => {
+                let (wanted, found) = (self.definitions(&mut Report::default())?, sync::export(self.node)?);
+                diff::unmatched(&wanted, &found).filter(|line| line.starts_with('+')).collect()
+            }
+            Step::Federation => self.links()?.iter().filter(|link| link["status"] != "running").map(link).collect(),
+            Step::Consumers => {
+                let clients =
+                    self.source.api.list("consumers")?.into_iter().filter(|consumer| consumer["consumer_tag"] != NAME);
+                clients
+                    .map(|consumer| {
+                        format!(
+                            "queue {} has the consumer {}",
+                            show(&name_of(&consumer["queue"])),
+                            consumer["consumer_tag"]
+                        )
+                    })
+                    .collect()
+            }
+            Step::Publishers => self.publishers()?,
+            Step::Drain => self.left_in_source()?,
+            Step::Verify => [self.left_in_source()?, self.shortfalls()?].concat(),
+            Step::Cleanup => self.links()?.iter().map(link).collect(),
+        })
+    }
+
+    /// Any connection may publish, and so may shovels and links.
+    fn publishers(&self) -> Result<Vec<String>> {
+        let is_client = |connection: &Value| !text(&connection["client_properties"], "connection_name").contains(NAME);
+        let clients = self.source.api.list("connections")?.into_iter().filter(is_client);
+        let parameters = self
+            .source
+            .api
+            .list("parameters")?
+            .into_iter()
+            .filter(|item| matches!(text(item, "component"), SHOVEL | UPSTREAM));
+        Ok(clients
+            .map(|client| format!("user {} has the connection {}", client["user"], client["name"]))
+            .chain(
+                parameters
+                    .map(|item| format!("the source has the {} {}", text(&item, "component"), show(&name_of(&item)))),
+            )
+            .collect())
+    }
+
+    fn left_in_source(&self) -> Result<Vec<String>> {
+        let left = by_name(&self.source.api)?.into_iter().filter(|(_, queue)| depth(queue) != Some(0));
+        Ok(left
+            .map(|(name, queue)| format!("queue {} has {} messages in the source", show(&name), queue["messages"]))
+            .collect())
+    }
+
+    /// The depth of a source queue's counterpart, and how many messages were published to it.
+    fn at_target(&self, queues: &BTreeMap<Name, Value>, (vhost, name): &Name) -> (u64, u64) {
+        let queue =
+            queues.get(&(self.state.vhosts.get(vhost).unwrap_or(vhost).clone(), name.clone())).unwrap_or(&Value::Null);
+        (depth(queue).unwrap_or(0), queue["message_stats"]["publish"].as_u64().unwrap_or(0))
+    }
+
+    /// The target is read first, so whatever is then ready in the source arrives afterwards.
+    pub(super) fn count(&mut self) -> Result<Vec<Count>> {
+        let (targets, mut counts) = (by_name(&self.target.api)?, Vec::new());
+        for queue in by_name(&self.source.api)?.into_keys() {
+            if let Some(ready @ 1..) = self.source.amqp.depth(&queue)? {
+                let (target_depth, target_published) = self.at_target(&targets, &queue);
+                counts.push(Count { queue, ready, target_depth, target_published });
+            }
+        }
+        self.source.amqp.disconnect();
+        Ok(counts)
+    }
+
+    /// For each drained queue, whether at least its messages arrived, and a line with the counts.
+    pub(super) fn compare(&self) -> Result<Vec<(bool, String)>> {
+        let targets = by_name(&self.target.api)?;
+        let compare = |count: &Count| {
+            let (depth, published) = self.at_target(&targets, &count.queue);
+            // Consumers lower the depth, and a node's restart the counter.
+            let arrived =
+                depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published));
+            (
+                arrived >= count.ready,
+                format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready),
+            )
+        };
+        Ok(self.state.counts.iter().flatten().map(compare).collect())
+    }
+
+    fn shortfalls(&self) -> Result<Vec<String>> {
+        Ok(self.compare()?.into_iter().filter_map(|(complete, line)| (!complete).then_some(line)).collect())
+    }
+}

@@ -1,0 +1,87 @@
+//! The progress of a transfer, for people or programs.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::history::History;
+use super::snapshot::Snapshot;
+use crate::api::Name;
+
+pub fn show((vhost, name): &Name) -> String {
+    format!("{name:?} in vhost {vhost:?}")
+}
+
+/// One round, with the queues whose shovels it created and deleted.
+pub struct Round<'a> {
+    pub snapshot: &'a Snapshot,
+    pub history: &'a History,
+    pub created: &'a [Name],
+    pub deleted: &'a [Name],
+}
+
+impl Round<'_> {
+    fn active(&self) -> usize {
+        self.snapshot.shovels.len() + self.created.len() - self.deleted.len()
+    }
+
+    fn rate(&self) -> f64 {
+        self.history.queues.values().map(|trend| trend.rate).sum::<f64>().max(0.0).abs()
+    }
+
+    fn disabled(&self) -> impl Iterator<Item = &Name> {
+        self.snapshot.upstreams.iter().filter(|(_, upstream)| upstream.live.is_none()).map(|(name, _)| name)
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<_> = self.disabled().map(|name| format!("  upstream {} is disabled", show(name))).collect();
+        for (name, queue) in self.snapshot.queues.iter().filter(|(_, queue)| queue.messages != Some(0)) {
+            let trend = &self.history.queues[name];
+            let state = match (trend.failure(), self.snapshot.shovels.get(name)) {
+                (Some(failure), _) => format!("failing: {failure}"),
+                _ if trend.is_stalled() => {
+                    "not shrinking: the target is blocked, or clients still publish or hold messages".into()
+                }
+                (_, Some(shovel)) => shovel.problem().unwrap_or_else(|| format!("draining at {:.0} msg/s", trend.rate)),
+                (_, None) => "waiting".into(),
+            };
+            let messages = queue.messages.map_or("?".into(), |count| count.to_string());
+            lines.push(format!(
+                "  queue {}: {messages} messages, {} unacknowledged, {state}",
+                show(name),
+                queue.unacknowledged
+            ));
+        }
+        let (total, left, rate) = (self.history.total(), self.snapshot.remaining(), self.rate());
+        let percent = (100 * (total - left)).checked_div(total).unwrap_or(100);
+        let eta = if rate > 0.0 { format!(", ETA {:.0} s", left as f64 / rate) } else { String::new() };
+        let (round, moved, active) = (self.history.rounds, total - left, self.active());
+        lines.push(format!(
+            "Round {round}: moved {moved} of {total} ({percent}%), {active} shovels, {rate:.0} msg/s{eta}"
+        ));
+        lines
+    }
+
+    pub fn json(&self) -> Value {
+        let queues = |names: &[Name]| -> Value {
+            names.iter().map(|(vhost, queue)| json!({"vhost": vhost, "queue": queue})).collect()
+        };
+        let failed = self.history.queues.iter().filter_map(|((vhost, queue), trend)| {
+            Some(json!({"vhost": vhost, "queue": queue, "reason": trend.failure()?}))
+        });
+        json!({
+            "attempt": self.history.rounds,
+            "vhosts": self.snapshot.queues.keys().map(|(vhost, _)| vhost).collect::<BTreeSet<_>>().len(),
+            "federated": self.snapshot.queues.len(),
+            "orphaned": self.snapshot.orphaned().count(),
+            "total_initial": self.history.total(),
+            "remaining": self.snapshot.remaining(),
+            "active": self.active(),
+            "created": queues(self.created),
+            "deleted": queues(self.deleted),
+            "disabled": self.disabled().map(|(vhost, name)| json!({"vhost": vhost, "name": name})).collect::<Value>(),
+            "failed": failed.collect::<Value>(),
+            "rate": self.rate(),
+        })
+    }
+}
