@@ -27,6 +27,7 @@ pub struct Setup {
     faulty_disks: bool,
     own_disks: Option<u64>,
     tested: bool,
+    shovels: bool,
 }
 
 impl Setup {
@@ -68,6 +69,12 @@ impl Setup {
         self
     }
 
+    /// Lets shovels and federation links run. They are off otherwise, because fixtures name brokers that no test owns.
+    pub fn shovels(mut self) -> Setup {
+        self.shovels = true;
+        self
+    }
+
     /// Lays out `count` nodes and starts none.
     pub fn lay_out(self, count: usize) -> Cluster {
         let folder =
@@ -81,6 +88,7 @@ impl Setup {
             let (number, port) = (index + 1, ports.peer(index));
             let _ = writeln!(peers, "cluster_formation.classic_config.nodes.{number} = {name}:{port}");
         }
+        let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
         let library = self.faulty_disks.then(|| disk::compile(folder.path()));
         let secret = format!("secret-of-{}", folder.path().display());
         let nodes: Vec<Node> = names

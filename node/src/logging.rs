@@ -27,6 +27,7 @@ const CATEGORIES: &[(&str, &[&str])] = &[
     ("connection", &["warren_amqp091::connection", "warren_net::listener", "warren_net::dispatch"]),
     ("channel", &["warren_amqp091::channel"]),
     ("queue", &["warren_broker::queue", "warren_queues"]),
+    ("federation", &["warren_shovel"]),
     ("ra", &["warren_raft"]),
     ("user", &["warren_broker::access"]),
     ("default", &["warren"]),

@@ -407,6 +407,7 @@ impl Server {
         first_boot::complete(&self.configuration).map_err(|error| {
             Refused::new(exit_of(&error), format!("failed to mark the node as initialized: {error}"))
         })?;
+        let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let amqp091 = amqp091_settings(settings, broker);
         let mut listeners = ClientListeners::new(settings, amqp091, Arc::clone(broker));
         crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
@@ -427,6 +428,7 @@ impl Server {
         };
         drop(maintenance);
         tracing::info!("stopping");
+        shovels.stop().await;
         listeners.close().await;
         Ok(transition)
     }

@@ -102,6 +102,7 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     streams(&mut page, broker);
     amqp10(&mut page, broker);
     alarms(&mut page, broker);
+    shovels(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();
     page.family("rabbitmq_process_resident_memory_bytes", "Memory of the process.", one(resident));
     let allocated = process.allocator_stats();
@@ -182,6 +183,24 @@ fn streams(page: &mut Page, broker: &Broker) {
         "Stream bytes copied from other replicas.",
         one(streams.copied_bytes()),
     );
+}
+
+fn shovels(page: &mut Page, broker: &Broker) {
+    let workers = broker.extension().map(|service| service.worker_states()).unwrap_or_default();
+    for (kinds, name, help, failed) in [
+        (&["dynamic"][..], "rabbitmq_shovel_dynamic", "Dynamic shovels on this node.", "terminated"),
+        (&["static"][..], "rabbitmq_shovel_static", "Static shovels on this node.", "terminated"),
+        (&["exchange", "queue"][..], "rabbitmq_federation_links", "Federation links on this node.", "error"),
+    ] {
+        let count = |status: &str| {
+            workers.iter().filter(|(kind, state)| kinds.contains(kind) && *state == status).count() as u64
+        };
+        page.family(
+            name,
+            help,
+            ["starting", "running", failed].map(|status| (format!("{{status=\"{status}\"}}"), count(status))),
+        );
+    }
 }
 
 fn amqp10(page: &mut Page, broker: &Broker) {

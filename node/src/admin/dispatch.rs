@@ -17,7 +17,7 @@ use super::response::{Outcome, Response, done, listing, reply, rows, rows_with_j
 use super::state::NodeState;
 use super::{
     OPERATOR, access, checks, cluster, connections, environment, host, item_timeout, log, metadata, node,
-    operation_timeout, policies, queues, streams, unavailable,
+    operation_timeout, policies, queues, shovels, streams, unavailable,
 };
 
 /// Runs a command. Those matched here also work while the node boots or its app is stopped.
@@ -174,6 +174,14 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         }
         "clear_global_parameter" => reply(broker.clear_global_parameter(OPERATOR, arg("name")?).await),
         "list_global_parameters" => rows_with_json_text(management::policies::global_parameters(broker)?, "value"),
+
+        // Shovels and federation.
+        "shovel_status" => shovels::shovel_status(broker, request).await,
+        "restart_shovel" => shovels::restart_shovel(broker, request).await,
+        "delete_shovel" => shovels::delete_shovel(broker, request).await,
+        "federation_status" => shovels::federation_status(broker, request).await,
+        "restart_federation_link" => shovels::restart_link(broker, request).await,
+        warren_shovel::COMMAND => reply(warren_shovel::serve(broker, request)),
 
         // Topology.
         "list_exchanges" => rows(topology::exchanges(broker, vhost)?),

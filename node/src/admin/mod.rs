@@ -15,6 +15,7 @@ mod plugins;
 mod policies;
 mod queues;
 mod response;
+mod shovels;
 pub mod state;
 mod streams;
 mod tls;

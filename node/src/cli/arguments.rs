@@ -86,6 +86,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("if-empty", Some('e'), false),
     ("if-unused", Some('u'), false),
     ("force", None, false),
+    ("only-down", None, false),
     ("description", None, true),
     ("tags", None, true),
     ("default-queue-type", None, true),

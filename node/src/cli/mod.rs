@@ -442,7 +442,7 @@ impl Call {
         if !hidden && self.command.name == "import_definitions" && matches!(self.text("file"), "" | "-") {
             say!("Importing definitions in JSON from standard input ...");
         } else if !hidden && !self.command.banner.is_empty() {
-            say!("{}", self.fill(self.command.banner, &Value::Null));
+            say!("{}", warren_client::redact(&self.fill(self.command.banner, &Value::Null)));
         }
     }
 

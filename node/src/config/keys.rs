@@ -311,6 +311,12 @@ pub const KEYS: &[(&str, Apply)] = &[
             d.new_vhosts.policy(id, key, v)
         },
     ),
+    ("shovel.enabled", |d, _, v| set(&mut d.settings.shovel.shovels, value::boolean(v))),
+    ("federation.enabled", |d, _, v| set(&mut d.settings.shovel.federation, value::boolean(v))),
+    ("shovel.topology.predeclared", |d, _, v| set(&mut d.settings.shovel.predeclared, value::boolean(v))),
+    ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| d.settings.shovel.set_static(key, v)),
+    ("shovel.static.*.source|destination.*", |d, key, v| d.settings.shovel.set_static(key, v)),
+    ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| d.settings.shovel.set_static(key, v)),
     ("default_users.*.password|vhost_pattern|configure|write|read|tags", |d, key, v| {
         let (name, key) = two(key);
         d.new_vhosts.user(name, key, v)

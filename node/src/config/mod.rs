@@ -268,6 +268,10 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
         problems.push(Problem::new(Origin::File("configuration".into()), text));
     });
     draft.validator.finish(&mut settings, problems);
+    settings.shovel.max_message_size = settings.limits.max_message_size as usize;
+    problems.extend(
+        settings.shovel.problems().into_iter().map(|text| Problem::new(Origin::File("configuration".into()), text)),
+    );
     if let Some(users) = draft.loopback {
         settings.auth.loopback_users = users;
     }

@@ -30,6 +30,8 @@ pub struct Settings {
     pub amqp10: warren_amqp10::Tuning,
     /// The stream protocol.
     pub stream: super::stream::StreamSettings,
+    /// Shovels and federation.
+    pub shovel: warren_shovel::Settings,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -458,6 +460,7 @@ impl Default for Settings {
             },
             amqp10: warren_amqp10::Tuning::default(),
             stream: Default::default(),
+            shovel: warren_shovel::Settings::default(),
             amqp091: Amqp091 {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),

@@ -18,6 +18,7 @@ mod permissions;
 mod policies;
 mod queues;
 mod replicas;
+mod shovels;
 mod users;
 mod vhosts;
 
@@ -38,6 +39,7 @@ pub fn routes() -> Vec<Route> {
         limits::routes(),
         policies::routes(),
         parameters::routes(),
+        shovels::routes(),
         exchanges::routes(),
         queues::routes(),
         replicas::routes(),

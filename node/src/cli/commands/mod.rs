@@ -8,6 +8,7 @@ mod offline;
 mod plugins;
 mod policies;
 mod replicas;
+mod shovels;
 mod streams;
 mod topology;
 mod unsupported;
@@ -201,6 +202,7 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("Users and permissions", users::COMMANDS),
     ("Virtual hosts", vhosts::COMMANDS),
     ("Policies and parameters", policies::COMMANDS),
+    ("Shovels and federation", shovels::COMMANDS),
     ("Queues, exchanges and bindings", topology::COMMANDS),
     ("Clients", clients::COMMANDS),
     ("Quorum queue replicas", replicas::COMMANDS),

@@ -1,0 +1,63 @@
+//! Shovels and federation.
+
+use super::{Command, DIAGNOSTICS, Kind, command};
+
+const SHOVELS: &[&str] = &[
+    "name",
+    "vhost",
+    "type",
+    "state",
+    "source_protocol",
+    "source",
+    "destination_protocol",
+    "destination",
+    "source_queue",
+    "source_exchange",
+    "source_exchange_key",
+    "source_address",
+    "destination_queue",
+    "destination_exchange",
+    "destination_exchange_key",
+    "destination_address",
+    "remaining",
+    "remaining_unacked",
+    "pending",
+    "forwarded",
+    "last_changed",
+    "termination_reason",
+    "node",
+];
+const LINKS: &[&str] = &[
+    "id",
+    "vhost",
+    "type",
+    "exchange",
+    "upstream_exchange",
+    "queue",
+    "upstream_queue",
+    "consumer_tag",
+    "upstream",
+    "uri",
+    "status",
+    "forwarded",
+    "last_changed",
+    "error",
+    "node",
+];
+
+pub const COMMANDS: &[Command] = &[
+    command("shovel_status", &[], "Listing shovels ...", Kind::Listing { columns: SHOVELS, default: &[] })
+        .of(DIAGNOSTICS)
+        .about("Lists the shovels of all virtual hosts"),
+    command("restart_shovel", &["name"], "Restarting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
+        .about("Makes a shovel reconnect"),
+    command("delete_shovel", &["name"], "Deleting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
+        .options(&["force"])
+        .about("Deletes a dynamic shovel"),
+    command("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
+        .options(&["only-down"])
+        .of(DIAGNOSTICS)
+        .about("Lists the federation links of all virtual hosts"),
+    command("restart_federation_link", &["id"], "Restarting federation link {id} ...", Kind::Done(""))
+        .about("Makes a federation link reconnect"),
+];
