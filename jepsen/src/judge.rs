@@ -192,6 +192,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
         ]),
         // A classic queue is unavailable while its node is down, and may deliver acknowledged or resent messages again after a crash.
         "classic" | "classic-fsync" => vec![("total-queue", queue_records::total_queue(records, faults))],
+        "shovel" => vec![("shovel", crate::check::shovel::check(records))],
         "dead-letter" => vec![("dead-letter", dead_letter::check(records, Strategy::AtLeastOnce))],
         "dead-letter-once" => vec![("dead-letter", dead_letter::check(records, Strategy::AtMostOnce))],
         "register" | "register-local" => registers(records),

@@ -130,6 +130,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("queue-order", "pause-leader", ""),
     ("queue-multi", "kill,pause", ""),
     ("amqp10", "kill,partition-leader", ""),
+    ("shovel", "kill,partition-leader", ""),
     ("dead-letter", "partition-leader", ""),
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),

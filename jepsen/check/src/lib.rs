@@ -17,6 +17,7 @@
 //! |---|---|
 //! | [`queue_records`] | the above of recorded queues, and that they are empty in the end |
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
+//! | [`shovel`] | what is confirmed by one queue is delivered by the one behind a shovel |
 //! | [`dead_letter`] | what leaves a queue arrives in another one, and tells the truth about it |
 //! | [`register_records`] | registers are linearizable; local reads do not go back |
 //! | [`append`] | transactions on lists are strictly serializable |
@@ -51,6 +52,7 @@ pub mod remains;
 pub mod run_rules;
 mod runs;
 pub mod set_full;
+pub mod shovel;
 pub mod single_active;
 pub mod single_active_rules;
 pub mod spans;

@@ -24,6 +24,7 @@ mod queues;
 mod register;
 mod sac;
 mod session;
+mod shovel;
 mod unique_create;
 
 use std::sync::Arc;
@@ -121,6 +122,7 @@ const ALL: &[(&str, &str, Make)] = &[
     ("dead-letter-once", "the same where the queue publishes them once: what is lost is counted", |options| {
         Arc::new(dead_letter::DeadLetter::at_most_once(options))
     }),
+    ("shovel", "a shovel between two quorum queues", |options| Arc::new(shovel::Shovel::new(options))),
     ("sac", "a queue with a single active consumer, which is killed, cancelled and outranked", |options| {
         Arc::new(sac::Sac::new(options))
     }),
