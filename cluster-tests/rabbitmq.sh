@@ -7,9 +7,10 @@ version=${BENCH_RABBITMQ_VERSION:-4.2.5}
 prefix=${BENCH_RABBITMQ:-$HOME/.cache/warren-peers/rabbitmq-$version}
 data=${BENCH_RABBITMQ_DATA:?names the directory for the data}/$2
 count=${2#rabbit}
-amqp_base=15700
+# Node 1 takes AMQP on BENCH_RABBITMQ_PORT. BENCH_RABBITMQ_PLUGINS lists management plugins; HTTP is 4 ports above AMQP.
+amqp_base=$((${BENCH_RABBITMQ_PORT:-15701} - 1))
 # epmd listens here, and node N on this port plus N.
-erlang_base=15710
+erlang_base=$((amqp_base + 10))
 
 fail() { echo "rabbitmq.sh: $*" >&2; exit 1; }
 
@@ -28,6 +29,10 @@ start_node() {
 listeners.tcp.1 = 127.0.0.1:$port
 distribution.listener.interface = 127.0.0.1
 END
+  if [ -n "${BENCH_RABBITMQ_PLUGINS:-}" ]; then
+    echo "[$BENCH_RABBITMQ_PLUGINS]." >"$home/plugins"
+    printf 'management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = %s\n' $((port + 4)) >>"$home/rabbitmq.conf"
+  fi
   RABBITMQ_NODENAME=bench$1@localhost RABBITMQ_DIST_PORT=$((erlang_base + $1)) RABBITMQ_PID_FILE=$home/pid \
     RABBITMQ_CONFIG_FILE=$home/rabbitmq.conf RABBITMQ_MNESIA_BASE=$home RABBITMQ_LOG_BASE=$home \
     RABBITMQ_ENABLED_PLUGINS_FILE=$home/plugins rabbitmq-server </dev/null >"$home/console" 2>&1 &

@@ -19,6 +19,7 @@ mod documents;
 mod feature_flags;
 mod foreign_data;
 mod forget;
+mod forwarding;
 mod http_api;
 mod idle;
 mod limits;

@@ -5,7 +5,7 @@ mod client_tls;
 mod https;
 mod listeners;
 mod peer_tls;
-mod pki;
+pub mod pki;
 mod stream_tls;
 mod tap;
 mod tls_settings;

@@ -1,0 +1,1 @@
+"""Cases for shovels, federation, transfer and cut-over."""

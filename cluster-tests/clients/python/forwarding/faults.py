@@ -1,0 +1,46 @@
+"""Shovels under alarms, maintenance and the loss of their node."""
+
+import os
+import signal
+
+from .site import Site, alone, until
+
+
+@alone
+def test_a_blocked_destination_holds_bounded_memory(home: Site, peer: Site) -> None:
+    home.shovel(src_queue="a", dest_uri=peer.uri, dest_queue="b")
+    home.shovel_status(state="running")
+    peer.ctl("set_vm_memory_high_watermark", "0")
+    try:
+        for _ in range(80):
+            home.channel.basic_publish("", "a", bytes(1 << 20))
+        status = until(lambda: home.shovel_status(state="blocked"), lambda s: s["pending"] + s["remaining_unacked"] > 30)
+        assert status["pending"] < 50
+    finally:
+        peer.ctl("set_vm_memory_high_watermark", "0.6")
+    home.shovel_status(state="running", forwarded=80)
+    peer.await_depth("b", 80)
+
+
+@alone
+def test_a_shovel_leaves_a_drained_or_killed_node(home: Site, peer: Site) -> None:
+    def moved_from(name: str) -> dict:
+        status = until(lambda: home.shovel_status(src_queue="a"), lambda status: status["node"] != name)
+        return next(node for node in home.nodes if node["name"] == status["node"])
+
+    home.fill("a", 2000, x_queue_type="quorum")
+    peer.queue("b")
+    peer.policy("b", max_length=500, overflow="reject-publish")
+    home.shovel(src_queue="a", dest_uri=peer.uri, dest_queue="b", src_prefetch_count=100)
+    first = moved_from("")
+    home.use(first)
+    home.ctl("drain")
+    second = moved_from(first["name"])
+    home.ctl("revive")
+    home.shovel_status(node=second["name"], pending=100)
+    os.kill(second["pid"], signal.SIGKILL)
+    moved_from(second["name"])
+    peer.api("DELETE", f"policies/{peer.v}/p")
+    until(lambda: home.api("GET", f"queues/{home.v}/a").get("messages") == 0)
+    got = [int(body) for _, _, body in peer.take("b", peer.depth("b"))]
+    assert set(got) == set(range(2000)) and len(got) <= 2100

@@ -1,0 +1,127 @@
+"""Federated exchanges and queues. The peer may be a RabbitMQ."""
+
+from scenario import HOST, collect
+
+from .site import TIMEOUT, Site, refusing_port, until
+
+
+def subscribe(site: Site, key: str) -> None:
+    site.channel.exchange_declare("x", "topic", durable=True)
+    site.queue("q")
+    site.channel.queue_bind("q", "x", key)
+
+
+def await_mirrored(site: Site, *keys: str) -> None:
+    def mirrored() -> list[str]:
+        bindings = site.api("GET", f"bindings/{site.v}")
+        return sorted(item["routing_key"] for item in bindings if item["destination_type"] == "exchange")
+
+    until(mirrored, lambda found: found == list(keys))
+
+
+def await_consumers(site: Site, count: int) -> None:
+    until(lambda: site.channel.queue_declare("q", passive=True).method.consumer_count == count)
+
+
+def federate_exchange(down: Site, up: Site) -> None:
+    subscribe(down, "a.*")
+    down.policy("^x$", federation_upstream_pattern="^u")
+    down.upstream(up.address)
+    down.links(1)
+    up.publish("c.d", exchange="x")
+    up.publish("a.b", exchange="x")
+    [(method, properties, _)] = down.take("q")
+    [hop] = properties.headers["x-received-from"]
+    assert (method.routing_key, hop["exchange"]) == ("a.b", "x") and "guest" not in hop["uri"]
+    down.channel.queue_bind("q", "x", "e")
+    down.channel.queue_unbind("q", "x", "a.*")
+    await_mirrored(up, "e")
+
+
+def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
+    federate_exchange(home, peer)
+    [queue] = peer.api("GET", f"queues/{peer.v}")
+    assert queue["name"] == f"federation: x -> {home.api('GET', 'cluster-name')['name']}"
+    with refusing_port() as port:
+        home.upstream(f"amqp://u:hunter2@{HOST}:{port}")
+        [link] = home.links(1, "error")
+        assert link["id"] in home.ctl("federation_status", "--only-down") and "hunter2" not in str(link)
+        assert len(home.api("GET", f"federation-links/{home.v}/state/down")) == 1
+        peer.publish("e", range(20), "x")
+        home.channel.queue_bind("q", "x", "f")
+        home.upstream(peer.address)
+        home.expect("q", range(20))
+    await_mirrored(peer, "e", "f")
+    home.ctl("restart_federation_link", link["id"])
+    until(lambda: home.links(1)[0]["forwarded"] == 0)
+    home.api("DELETE", f"policies/{home.v}/p")
+    until(lambda: not peer.api("GET", f"queues/{peer.v}"))
+    await_mirrored(peer)
+
+
+def test_the_peer_federates_an_exchange(home: Site, peer: Site) -> None:
+    federate_exchange(peer, home)
+
+
+def test_a_ring_delivers_once_within_the_hop_limit(home: Site, _peer: Site) -> None:
+    with home.sibling("-y") as y, home.sibling("-z") as z:
+        ring = [(y, home), (z, y), (home, z)]
+        for hops, bindings, last in [(5, ["#", "#"], range(2)), (1, ["#"], range(1, 2))]:
+            for down, up in ring:
+                subscribe(down, "#")
+                down.upstream(up.local, max_hops=hops)
+                down.policy("^x$")
+            for site, _ in ring:
+                site.links(1)
+                await_mirrored(site, *bindings)
+            home.publish("k", exchange="x")
+            home.expect("q", range(1))
+            y.expect("q", range(1))
+            # The second message follows the first one's path, so nothing of the first can come after it.
+            y.publish("k", range(1, 2), "x")
+            y.expect("q", range(1, 2))
+            z.expect("q", last)
+            if hops > 1:
+                home.expect("q", range(1, 2))
+
+
+def test_a_queue_takes_messages_only_on_demand(home: Site, peer: Site) -> None:
+    peer.fill("q", 300)
+    home.queue("q", x_queue_type="quorum")
+    for down, up in [(home, peer), (peer, home)]:
+        down.upstream(up.uri, prefetch_count=20)
+        down.policy("^q$")
+        down.links(1)
+    assert (home.depth("q"), peer.depth("q")) == (0, 300)
+    here = []
+    tag = home.channel.basic_consume("q", lambda _c, _m, properties, _b: here.append(properties), auto_ack=True)
+    collect(home.channel.connection, here, 300, TIMEOUT)
+    assert [[hop["visit-count"] for hop in got.headers["x-received-from"]] for got in here] == [[1]] * 300
+    assert here[0].headers["x-original-routing-key"] == "q"
+
+    there = []
+    peer.channel.basic_consume("q", lambda *delivery: there.append(delivery), auto_ack=True)
+    await_consumers(peer, 2)
+    peer.publish("q", range(20))
+    collect(peer.channel.connection, there, 20, TIMEOUT)
+    assert len(there) == 20
+    home.channel.basic_cancel(tag)
+    await_consumers(peer, 1)
+    home.publish("q", range(20))
+    collect(peer.channel.connection, there, 40, TIMEOUT)
+    assert len(there) == 40
+
+
+def test_a_set_overrides_its_upstreams(home: Site, peer: Site) -> None:
+    peer.fill("other", 5)
+    home.queue("q")
+    home.upstream(peer.uri)
+    home.upstream(peer.uri, "unused")
+    home.set("federation-upstream-set", "set", [{"upstream": "up", "queue": "other"}])
+    home.policy("^q$", federation_upstream_set="set")
+    assert home.links(1)[0]["upstream_queue"] == "other"
+    home.expect("q", range(5))
+    both = {"pattern": "q", "definition": {"federation-upstream": "up", "federation-upstream-set": "set"}}
+    assert home.request("PUT", f"policies/{home.v}/both", both)[0] == 400
+    status, reply = home.request("PUT", f"parameters/federation-upstream-set/{home.v}/s", {"value": [{"hops": 1}]})
+    assert status == 400 and "upstream" in reply["reason"] and "hops" in reply["reason"]

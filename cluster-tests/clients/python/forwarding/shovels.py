@@ -1,0 +1,163 @@
+"""Shovels within a cluster and between two. The peer may be a RabbitMQ 4."""
+
+import json
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import proton
+from proton.utils import BlockingConnection
+from scenario import HOST
+
+from .site import Site, refusing_port, until
+
+
+def test_messages_arrive_once_and_in_order(home: Site, peer: Site) -> None:
+    home.fill("a", 5000, x_queue_type="quorum")
+    home.queue("d", x_queue_type="quorum")
+    home.shovel("local", src_protocol="local", src_queue="a", dest_protocol="local", dest_queue="b")
+    home.shovel("push", src_queue="b", dest_uri=peer.uri, dest_queue="c")
+    home.shovel("pull", src_uri=peer.uri, src_queue="c", dest_queue="d")
+    home.expect("d", range(5000))
+    status = home.shovel_status("pull", state="running", forwarded=5000, src_queue="c", remaining="unlimited")
+    assert status["src_uri"] == peer.uri.replace("guest:guest@", "")
+    assert f"pull\t{home.vhost}\tdynamic\trunning\tamqp091\t{status['src_uri']}" in home.ctl("shovel_status")
+    assert len(home.api("GET", f"vhosts/{home.v}/connections")) == 1
+
+
+def test_the_peer_runs_the_shovels(home: Site, peer: Site) -> None:
+    home.fill("a", 100)
+    home.queue("c")
+    peer.shovel("pull", src_uri=home.uri, src_queue="a", dest_queue="b")
+    peer.shovel("push", src_queue="b", dest_uri=home.uri, dest_queue="c")
+    home.expect("c", range(100))
+
+
+def test_properties_survive_and_hops_are_recorded(home: Site, peer: Site) -> None:
+    home.queue("a", "c")
+    peer.queue("bystander")
+    extra = {"dest_add_forward_headers": True, "dest_add_timestamp_header": True}
+    home.shovel("push", src_queue="a", dest_uri=peer.uri, dest_queue="b", **extra)
+    home.shovel("pull", src_uri=peer.uri, src_queue="b", dest_queue="c", publish_properties={"app_id": "x"}, **extra)
+    headers = {"s": "é", "b": b"\xff", "n": 2**40, "d": Decimal("1.5"), "l": [1, None], "t": {"k": True}}
+    sent = headers | {"CC": ["bystander"], "at": datetime(2020, 1, 2, tzinfo=UTC)}
+    home.publish("a", headers=sent, priority=3, expiration="600000", user_id="guest")
+    [(_, got, _)] = home.take("c")
+    assert (got.priority, got.expiration, got.delivery_mode, got.app_id, got.user_id) == (3, "600000", 2, "x", None)
+    assert {key: got.headers[key] for key in headers} == headers
+    assert got.headers["at"].year == 2020 and got.headers["x-shovelled-timestamp"] > 0
+    hops = [(hop["shovel-name"], hop["src-queue"]) for hop in got.headers["x-shovelled"]]
+    assert hops == [("pull", "b"), ("push", "a")]
+    assert "guest" not in str(got.headers) and peer.depth("bystander") == 0
+    home.channel.basic_publish("", "a", b"x" * 3_000_000)
+    assert home.take("c")[0][2] == b"x" * 3_000_000
+
+
+def test_amqp10_at_both_ends(home: Site, peer: Site) -> None:
+    peer.queue("b")
+    peer.channel.queue_bind("b", "amq.direct", "k")
+    source = {"src_protocol": "amqp10", "src_uri": peer.uri, "src_address": "/queues/a", "src_prefetch_count": 50}
+    destination = {"dest_protocol": "amqp10", "dest_uri": peer.uri, "dest_address": "/exchanges/amq.direct/k"}
+    home.shovel(**source, **destination, dest_add_forward_headers=True, dest_application_properties={"added": "1"})
+    home.shovel_status(state="running")
+    peer.publish("a", range(500))
+    peer.expect("b", range(500))
+    client = BlockingConnection(peer.address, virtual_host=f"vhost:{peer.vhost}", timeout=60)
+    annotations = {proton.symbol("x-opt-own"): 7}
+    sent = proton.Message([1, "two"], durable=True, subject="s", properties={"own": 2}, annotations=annotations)
+    client.create_sender("/queues/a").send(sent)
+    got = client.create_receiver("/queues/b").receive()
+    client.close()
+    assert (got.body, got.durable, got.subject, got.properties) == ([1, "two"], True, "s", {"own": 2, "added": "1"})
+    assert (got.annotations["x-opt-own"], got.annotations["x-opt-shovel-name"]) == (7, "s")
+
+
+def test_an_exchange_as_the_source(home: Site, peer: Site) -> None:
+    peer.queue("q")
+    peer.channel.queue_bind("q", "amq.topic", "#")
+    home.shovel(src_exchange="amq.topic", src_exchange_key="a.*", dest_uri=peer.uri)
+    home.shovel_status(state="running")
+    home.publish("c.d", exchange="amq.topic")
+    home.publish("a.b", exchange="amq.topic")
+    assert peer.take("q")[0][0].routing_key == "a.b"
+    home.ctl("delete_shovel", "s")
+    until(lambda: not home.api("GET", f"queues/{home.v}"))
+
+
+def test_delete_after_a_count(home: Site, peer: Site) -> None:
+    home.queue("b")
+    for site, uri in [(home, home.local), (peer, peer.uri)]:
+        site.fill("a", 10, x_queue_type="quorum")
+        for count in [0, 5]:
+            home.shovel(src_uri=uri, src_queue="a", dest_queue="b", src_delete_after=count)
+            until(lambda: not home.parameters("shovel"))
+        home.expect("b", range(5))
+        site.expect("a", range(5, 10))
+    home.shovel(src_queue="a", dest_queue="b", src_delete_after_duration=1)
+    until(lambda: not home.parameters("shovel"))
+
+
+def test_a_full_destination_loses_nothing(home: Site, peer: Site) -> None:
+    home.fill("a", 200, x_queue_type="quorum", x_delivery_limit=1)
+    peer.queue("b")
+    peer.policy("b", max_length=10, overflow="reject-publish")
+    home.shovel(src_queue="a", dest_uri=peer.uri, dest_queue="b", delete_after="queue-length", prefetch_count=100)
+    home.shovel_status(state="flow", remaining=190, pending=100)
+    home.publish("a", range(200, 300))
+    peer.api("DELETE", f"policies/{peer.v}/p")
+    until(lambda: not home.parameters("shovel"))
+    assert sorted(int(body) for _, _, body in peer.take("b", 200)) == list(range(200))
+    home.expect("a", range(200, 300))
+
+
+def test_a_missing_destination_loses_nothing(home: Site, peer: Site) -> None:
+    home.queue("a")
+    for site, uri in [(home, home.local), (peer, peer.uri)]:
+        home.shovel(src_queue="a", dest_uri=uri, dest_queue="b", dest_predeclared=True)
+        assert "'b'" in home.shovel_status(state="terminated")["reason"]
+        site.queue("b")
+        home.shovel_status(state="running")
+        site.channel.queue_delete("b")
+        home.publish("a", range(3))
+        home.shovel_status(state="terminated")
+        site.queue("b")
+        site.expect("b", range(3))
+
+
+def test_an_update_takes_effect(home: Site, _peer: Site) -> None:
+    for queue, mode in [("b", "on-publish"), ("c", "no-ack")]:
+        home.shovel(src_queue="a", dest_queue=queue, ack_mode=mode)
+        home.shovel_status(state="running", dest_queue=queue)
+        home.publish("a", range(50))
+        home.expect(queue, range(50))
+    home.shovel_status(forwarded=50)
+    home.ctl("restart_shovel", "s")
+    home.shovel_status(state="running", forwarded=0)
+    assert home.request("DELETE", f"shovels/vhost/{home.v}/other/restart")[0] == 404
+
+
+def test_every_problem_is_named(home: Site, _peer: Site) -> None:
+    value = {"ack-mode": "no-ack", "src-delete-after": 1, "src-queue": "a", "src-exchange": "x", "colour": 1}
+    status, reply = home.request("PUT", f"parameters/shovel/{home.v}/s", {"value": value | {"dest-uri": "http://"}})
+    assert status == 400
+    assert all(word in reply["reason"] for word in ["no-ack", "src-exchange", "src-uri", "dest-uri", "colour"]), reply
+
+
+def test_a_policymaker_stays_in_their_vhosts(home: Site, _peer: Site) -> None:
+    home.api("PUT", "users/maker", {"password": "pw", "tags": "policymaker"})
+    home.api("PUT", f"permissions/{home.v}/maker", {"configure": ".*", "write": ".*", "read": ".*"})
+    for uri, expected in [("amqp://", 400), (home.local, 201)]:
+        value = {"src-uri": uri, "src-queue": "a", "dest-uri": home.local, "dest-queue": "b"}
+        assert home.request("PUT", f"parameters/shovel/{home.v}/s", {"value": value}, "maker:pw")[0] == expected
+
+
+def test_failures_show_no_password(home: Site, peer: Site) -> None:
+    value = {"src-uri": peer.uri.replace(":guest", ":hunter2"), "src-queue": "a", "dest-uri": home.local}
+    said = home.ctl("set_parameter", "shovel", "s", json.dumps(value | {"reconnect-delay": 0}))
+    status = home.shovel_status(state="terminated")
+    assert "403" in status["reason"] and "hunter2" not in f"{said} {status}"
+    with refusing_port() as port:
+        home.shovel(src_queue="a", dest_uri=f"amqp://u:hunter2@{HOST}:{port}", internal=True)
+        until(lambda: "Connection refused" in home.shovel_status(state="starting").get("reason", ""))
+        assert home.request("DELETE", f"shovels/vhost/{home.v}/s")[0] == 405
+        home.ctl("delete_shovel", "s", "--force")
+        until(lambda: not home.api("GET", f"shovels/{home.v}"))

@@ -1,0 +1,129 @@
+"""`warren transfer` from the peer, which may be a RabbitMQ."""
+
+import json
+import subprocess
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+from scenario import HOST
+
+from .site import Site, until
+
+
+def pace(source: Site) -> list[str]:
+    """RabbitMQ's statistics lag by seconds."""
+    return ["--interval", "0.3", "--settle", "0.3"] if "warren" in source.node else ["--interval", "2"]
+
+
+def command(home: Site, peer: Site, *more: str, target: str = "", source: str = "") -> list[str]:
+    clusters = ["--source", source or peer.url, "--target", target or home.address]
+    return ["transfer", *more, *clusters, "--vhost", peer.vhost, *pace(peer)]
+
+
+def orphan(site: Site, upstream: Site, *queues: str) -> dict:
+    """Makes federated queues with 100 messages, and returns the upstream parameters."""
+    site.upstream(upstream.uri)
+    site.policy("^f")
+    for queue in queues:
+        site.fill(queue, 100)
+    site.links(len(queues))
+    until(lambda: sum(item.get("messages", 0) for item in site.api("GET", f"queues/{site.v}")) == 100 * len(queues))
+    return site.parameters("federation-upstream")
+
+
+def saved(site: Site, upstreams: dict) -> bool:
+    return upstreams["up"] in [item["value"] for item in site.api("GET", "global-parameters")]
+
+
+def assert_restored(site: Site, upstreams: dict) -> None:
+    assert site.parameters("federation-upstream") == upstreams
+    assert not site.parameters("shovel") and not saved(site, upstreams)
+
+
+def test_federated_queues_are_drained(home: Site, peer: Site) -> None:
+    names = ["f 1", "f%2", "f/3"]
+    with home.sibling("-up") as up, peer.sibling(" %/") as other, home.sibling("-new") as renamed:
+        up.fill("f 1", 7)
+        upstreams = orphan(peer, up, *names)
+        orphan(other, up, "f")
+        peer.fill("plain", 3)
+        words = command(home, peer, "--max-active", "2", "--vhost", other.vhost)
+        words += ["--target-vhost-map", f"{other.vhost}={renamed.vhost}"]
+        assert "would disable upstream" in home.warren(*words, "--dry-run")
+        assert_restored(peer, upstreams)
+        assert not home.api("GET", f"queues/{home.v}")
+        *rounds, summary = home.warren(*words, "--progress", "json").splitlines()
+        assert max(json.loads(line)["active"] for line in rounds) == 2 and "grew by 400" in summary
+        for name in names:
+            home.expect(name, range(100))
+        assert (renamed.depth("f"), up.depth("f 1"), peer.depth("plain")) == (100, 7, 3)
+        assert_restored(peer, upstreams)
+
+
+def test_it_may_be_killed_after_every_change(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f1", "f2")
+    seen = set()
+
+    class Proxy(BaseHTTPRequestHandler):
+        def relay(self) -> None:
+            body = json.loads(self.rfile.read(int(self.headers.get("content-length", 0))) or "null")
+            status, reply = peer.request(self.command, self.path.removeprefix("/api/"), body)
+            if self.command != "GET" and (self.command, self.path) not in seen:
+                seen.add((self.command, self.path))
+                process.kill()
+                return
+            self.send_response_only(status)
+            self.send_header("connection", "close")
+            self.end_headers()
+            self.wfile.write(b"" if reply is None else json.dumps(reply).encode())
+
+        do_GET = do_PUT = do_DELETE = relay
+
+    with HTTPServer((HOST, 0), Proxy) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        words = command(home, peer, "--progress", "none", source=f"guest:guest@{HOST}:{proxy.server_port}")
+        while (process := subprocess.Popen(home.node["warren"] + words)).wait() < 0:
+            assert peer.parameters("federation-upstream") or saved(peer, upstreams)
+        proxy.shutdown()
+    assert (process.returncode, len(seen)) == (0, 8)
+    home.expect("f1", range(100))
+    home.expect("f2", range(100))
+    assert_restored(peer, upstreams)
+
+
+def test_an_edited_upstream_is_a_conflict(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    home.warren(*command(home, peer, "--once"), status=75)
+    peer.links(0)
+    assert "is disabled" in home.warren(*command(home, peer, "status"))
+    peer.upstream(home.uri, prefetch_count=7)
+    edited = peer.parameters("federation-upstream")
+    assert "--prefer" in home.warren(*command(home, peer), status=65)
+    assert saved(peer, upstreams)
+    home.warren(*command(home, peer, "--prefer", "original"))
+    assert_restored(peer, edited)
+
+
+def test_a_failing_target_can_be_abandoned(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    home.warren(*command(home, peer, target=home.address.replace(":guest", ":wrong")), status=69)
+    assert_restored(peer, upstreams)
+    home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": "^$", "read": ".*"})
+    said = home.warren(*command(home, peer, "--attempts", "1", "--deadline", "30"), status=69)
+    assert "warren transfer restore" in said and not peer.parameters("federation-upstream")
+    home.warren(*command(home, peer, "restore"))
+    assert_restored(peer, upstreams)
+    peer.await_depth("f", 100)
+
+
+def test_what_would_loop_or_lose_is_refused(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    assert "--target-queue" in home.warren(*command(home, peer, target=peer.address), status=65)
+    peer.channel.exchange_declare("fx", durable=True)
+    peer.links(2)
+    assert "--interrupt-exchanges" in home.warren(*command(home, peer), status=65)
+    peer.channel.queue_declare("mine", exclusive=True)
+    more = ["--interrupt-exchanges", "--all-queues", "--target-queue", "sink"]
+    assert 'Skipped queue "mine"' in home.warren(*command(home, peer, *more, target=peer.address), status=69)
+    peer.expect("sink", range(100))
+    assert_restored(peer, upstreams)

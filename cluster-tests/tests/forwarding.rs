@@ -1,0 +1,166 @@
+//! Shovels, federation, transfer and cut-over. Most cases are in `clients/python/forwarding`.
+
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for, warren_binary};
+
+use crate::network::pki::Pki;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn start(name: &str, nodes: usize) -> Cluster {
+    let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}"));
+    setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000").start(nodes)
+}
+
+fn describe(cluster: &Cluster) -> Value {
+    let describe = |(index, node): (usize, &Node)| {
+        let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+        let warren = json!(["env", secret, format!("WARREN_DATA_DIR={}", node.data_dir().display()), warren_binary()]);
+        let (amqp, http) = (node.amqp_port(), cluster.http_port(index));
+        json!({"name": node.name(), "pid": node.pid(), "amqp": amqp, "http": http, "warren": warren})
+    };
+    cluster.iter().enumerate().map(describe).collect()
+}
+
+fn suite(home: &Cluster, peer: Value, modules: &str) {
+    Program::python("forwarding_suite.py")
+        .arg("--ports", home.ports())
+        .arg("--home", describe(home))
+        .arg("--peer", peer)
+        .arg("--modules", modules)
+        .arg("--limit", 900)
+        .pass();
+    for node in home.iter() {
+        assert!(
+            !["panicked", "hunter2", "guest:guest"].iter().any(|text| node.log().contains(text)),
+            "see {}",
+            node.log_path().display()
+        );
+    }
+}
+
+fn await_status(node: &Node, column: &str, expected: &str) {
+    wait_for(expected, TIMEOUT, || node.ctl_ok(&["shovel_status", column]).contains(expected).then_some(()));
+}
+
+#[test]
+fn shovels_and_links_forward_messages() {
+    suite(&start("home", 3), describe(&start("peer", 1)), "shovels,federation,faults");
+}
+
+#[test]
+fn transfer_and_cutover_lose_nothing() {
+    suite(&start("same", 1), describe(&start("same", 1)), "transfer,cutover");
+}
+
+#[test]
+fn a_static_shovel_verifies_its_tls_peer() {
+    let (pki, ports) = (Pki::new(), Claim::new());
+    let (port, ca) = (ports.amqp(0), pki.path("other-ca.pem"));
+    let shovel = format!(
+        "listeners.ssl.1 = 127.0.0.1:{port}
+         shovel.static.s.source.uris.1 = amqp://
+         shovel.static.s.source.declare.1 = queue a durable
+         shovel.static.s.source.predeclared = true
+         shovel.static.s.source.queue = a
+         shovel.static.s.destination.uris.1 = amqps://guest:guest@127.0.0.1:{port}?cacertfile={ca}
+         shovel.static.s.destination.queue = b
+         shovel.static.s.reconnect_delay = 1"
+    );
+    let mut cluster = Setup::new().shovels().line(&pki.options("ssl_options", "server")).line(&shovel).start(1);
+    let node = &mut cluster[0];
+    await_status(node, "termination_reason", "certificate");
+    std::fs::copy(pki.path("ca.pem"), ca).unwrap();
+    await_status(node, "state", "running");
+    let connect = format!("pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {}))", node.amqp_port());
+    Program::paste(&format!("import pika\nwith {connect} as c: c.channel().basic_publish('', 'a', 'hello')"));
+    await_status(node, "forwarded", "1");
+    assert!(node.ctl_ok(&["metrics"]).contains("rabbitmq_shovel_static{status=\"running\"} 1\n"));
+    assert!(!node.ctl(&["delete_shovel", "s"]).status.success());
+    assert!(!node.ctl_ok(&["environment"]).contains("guest:guest"));
+    assert!(node.stop(Stop::Terminate).success());
+    node.configure(|text| text.replace("source.queue", "source.qeueu"));
+    assert!(node.refused_start(TIMEOUT).1.contains("qeueu"));
+}
+
+#[test]
+fn stored_shovels_wait_for_the_feature_flag() {
+    let mut cluster = Setup::new().shovels().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
+    cluster.start_all();
+    let (node, file) = (&cluster[0], cluster.folder().join("definitions.json"));
+    let value = json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"});
+    assert!(!node.ctl(&["set_parameter", "shovel", "s", &value.to_string()]).status.success());
+    let parameter =
+        |name: &str, value: Value| json!({"vhost": "/", "component": "shovel", "name": name, "value": value});
+    std::fs::write(&file, json!({"parameters": [parameter("s", value), parameter("bad", json!({}))]}).to_string())
+        .unwrap();
+    node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
+    await_status(node, "termination_reason", "warren_0.2.0");
+    node.ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
+    await_status(node, "state", "running");
+    await_status(node, "termination_reason", "invalid definition");
+}
+
+#[test]
+fn the_commands_of_the_manual_run() {
+    let cluster = Setup::new().shovels().start(1);
+    let pages = [include_str!("../../docs/shovels.md"), include_str!("../../docs/federation.md")].concat();
+    for line in pages.lines().filter_map(|line| line.strip_prefix("    warren ctl -n w1@localhost ")) {
+        cluster[0].ctl_ok(&line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
+    }
+    let sample = "rabbitmq_federation_links{status=\"running\"} 1\n";
+    wait_for(sample, TIMEOUT, || cluster[0].ctl_ok(&["metrics"]).contains(sample).then_some(()));
+}
+
+/// A RabbitMQ that `rabbitmq.sh` installs and runs.
+struct RabbitMq {
+    version: &'static str,
+    cluster: &'static str,
+    data: tempfile::TempDir,
+    ports: Claim,
+}
+
+impl RabbitMq {
+    fn start(version: &'static str, cluster: &'static str) -> Self {
+        let rabbit = RabbitMq { version, cluster, data: tempfile::tempdir().unwrap(), ports: Claim::new() };
+        assert!(rabbit.script("start"));
+        rabbit
+    }
+
+    fn script(&self, verb: &str) -> bool {
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rabbitmq.sh"));
+        command
+            .args([verb, self.cluster])
+            .env("BENCH_RABBITMQ_VERSION", self.version)
+            .env("BENCH_RABBITMQ_DATA", self.data.path())
+            .env("BENCH_RABBITMQ_PORT", self.ports.amqp(0).to_string())
+            .env("BENCH_RABBITMQ_PLUGINS", "rabbitmq_shovel_management,rabbitmq_federation_management");
+        command.status().is_ok_and(|status| status.success())
+    }
+
+    fn describe(&self) -> Value {
+        json!([{"amqp": self.ports.amqp(0), "http": self.ports.amqp(0) + 4}])
+    }
+}
+
+impl Drop for RabbitMq {
+    fn drop(&mut self) {
+        self.script("wipe");
+    }
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_3_13_is_cut_over() {
+    suite(&start("home", 3), RabbitMq::start("3.13.7", "rabbit3").describe(), "federation,transfer:drained,cutover");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_4_2_is_the_other_side() {
+    suite(&start("home", 1), RabbitMq::start("4.2.5", "rabbit1").describe(), "shovels,federation,transfer,cutover");
+}
