@@ -5,6 +5,7 @@ pub mod amqp10;
 pub mod batch;
 pub mod ids;
 pub mod message;
+pub mod mqtt;
 pub mod peer;
 pub mod stream;
 pub mod table;

@@ -1,0 +1,60 @@
+use bytes::BytesMut;
+use proptest::prelude::*;
+
+use super::topic::Translation;
+use super::*;
+
+const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
+
+#[test]
+fn connect_round_trips_in_every_version() {
+    let will = Will { qos: Qos::Two, retain: true, properties: Properties::default(), topic: "a/b", payload: b"bye" };
+    for version in VERSIONS {
+        let connect =
+            Connect { version, will: Some(will), user_name: Some("u"), password: Some(b"p"), ..Connect::default() };
+        let mut bytes = BytesMut::new();
+        write::connect(&mut bytes, &connect);
+        assert_eq!(Frame::split(&mut bytes, 100).unwrap().unwrap().connect(), Ok(connect));
+    }
+}
+
+#[test]
+fn an_oversized_packet_fails_before_its_body_arrives() {
+    let split = |max| Frame::split(&mut BytesMut::from(&[0x30, 100][..]), max).map_err(|violation| violation.reason);
+    assert_eq!((split(102), split(101)), (Ok(None), Err(Reason::PACKET_TOO_LARGE)));
+}
+
+#[test]
+fn patterns_match_as_the_standard_says() {
+    for (pattern, key) in [("a.#", "a"), ("+.+", ".a"), ("a.+", "a."), ("$x.#", "$x.b"), ("*", "*")] {
+        assert!(topic::matches(pattern, key.as_bytes()), "{pattern} {key}");
+    }
+    for (pattern, key) in [("a.+", "a"), ("+", "a.b"), ("#", "$x"), ("+.b", "$x.b"), ("*", "a")] {
+        assert!(!topic::matches(pattern, key.as_bytes()), "{pattern} {key}");
+    }
+}
+
+#[test]
+fn keys_translate_to_valid_topics() {
+    assert_eq!(Translation::Plain.topic("a.+.#.*"), "a/%2B/%23/*");
+    assert_eq!(Translation::Sparkplug.key("spBv1.0/g/n"), "spBv1___0.g.n");
+    assert_eq!(Translation::Sparkplug.topic("spBv1___0.g.n"), "spBv1.0/g/n");
+}
+
+proptest! {
+    #[test]
+    fn a_publish_is_complete_with_its_last_byte(topic in "[a-zé/]{1,80}", len in 0..20_000_usize, version in 0..3_usize) {
+        let (payload, version) = (vec![7; len], VERSIONS[version]);
+        let publish = Publish { qos: Qos::One, packet_id: 9, topic: &topic, payload: &payload, ..Publish::default() };
+        let (mut whole, mut input) = (BytesMut::new(), BytesMut::new());
+        write::publish_head(&mut whole, version, &publish);
+        whole.extend_from_slice(&payload);
+        prop_assert_eq!(whole.len(), write::publish_size(version, &publish));
+        for byte in whole {
+            prop_assert_eq!(Frame::split(&mut input, usize::MAX), Ok(None));
+            input.extend_from_slice(&[byte]);
+        }
+        let frame = Frame::split(&mut input, usize::MAX).unwrap().unwrap();
+        prop_assert_eq!(frame.packet(version), Ok(Packet::Publish(publish)));
+    }
+}

@@ -1,0 +1,92 @@
+//! Topic names and filters (section 4.7), and the routing keys that stand for them.
+//!
+//! A key separates levels with dots, so a dot in a topic separates levels too. A *pattern* is a filter in that notation.
+//! It differs from a binding key in keeping `+`, because `*` is an ordinary character in MQTT.
+
+/// The prefix of a shared subscription (section 4.8.2).
+pub const SHARE: &str = "$share/";
+
+/// Whether a client may publish to it.
+#[inline]
+pub fn is_name(topic: &str) -> bool {
+    !topic.is_empty() && memchr::memchr2(b'+', b'#', topic.as_bytes()).is_none()
+}
+
+/// Whether a client may subscribe to it.
+pub fn is_filter(filter: &str) -> bool {
+    let valid = |(from_end, level): (usize, &str)| {
+        level == "+" || (level == "#" && from_end == 0) || !level.contains(['+', '#'])
+    };
+    !filter.is_empty() && filter.rsplit('/').enumerate().all(valid)
+}
+
+/// The number of level separators.
+pub fn depth(topic: &str) -> usize {
+    topic.bytes().filter(|byte| matches!(byte, b'/' | b'.')).count()
+}
+
+/// Whether a pattern matches a key. A leading wildcard does not match a leading `$`.
+pub fn matches(pattern: &str, key: &[u8]) -> bool {
+    !(key.starts_with(b"$") && pattern.starts_with(['+', '#'])) && matches_levels(pattern, key, |level| level == b"+")
+}
+
+/// Whether a topic exchange routes the key by the pattern's binding. True whenever [`matches()`] is.
+pub fn routes(pattern: &str, key: &[u8]) -> bool {
+    matches_levels(pattern, key, |level| level == b"+" || level == b"*")
+}
+
+fn matches_levels(pattern: &str, key: &[u8], is_wildcard: impl Fn(&[u8]) -> bool) -> bool {
+    let mut levels = key.split(|byte| *byte == b'.');
+    for wanted in pattern.as_bytes().split(|byte| *byte == b'.') {
+        if wanted == b"#" {
+            return true;
+        }
+        if !levels.next().is_some_and(|level| level == wanted || is_wildcard(wanted)) {
+            return false;
+        }
+    }
+    levels.next().is_none()
+}
+
+/// Translates between topics and routing keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Translation {
+    /// Slashes and dots change places.
+    #[default]
+    Plain,
+    /// The dot of a Sparkplug namespace such as `spBv1.0` survives as `___`.
+    Sparkplug,
+}
+
+impl Translation {
+    /// The key of a topic, or the pattern of a filter.
+    pub fn key(self, topic: &str) -> String {
+        match self.namespace(topic, ".", '/') {
+            Some((major, rest)) => format!("{major}___{}", rest.replace('/', ".")),
+            None => topic.replace('/', "."),
+        }
+    }
+
+    /// The topic of a key. Characters that a topic must not contain are percent-encoded.
+    pub fn topic(self, key: &str) -> String {
+        let topic = match self.namespace(key, "___", '.') {
+            Some((major, rest)) => format!("{major}.{}", rest.replace('.', "/")),
+            None => key.replace('.', "/"),
+        };
+        match memchr::memchr3(b'+', b'#', 0, topic.as_bytes()) {
+            Some(_) => topic.replace('+', "%2B").replace('#', "%23").replace('\0', "%00"),
+            None => topic,
+        }
+    }
+
+    /// Splits `text` at the `dot` of its Sparkplug version.
+    fn namespace<'a>(self, text: &'a str, dot: &str, separator: char) -> Option<(&'a str, &'a str)> {
+        if self == Translation::Plain {
+            return None;
+        }
+        let (before, after) = text.split_once(dot)?;
+        let major = before.strip_prefix("spAv").or_else(|| before.strip_prefix("spBv"))?;
+        let is_number = |text: &str| text.parse::<u32>().is_ok();
+        (is_number(major) && is_number(after.split_once(separator)?.0)).then_some((before, after))
+    }
+}
