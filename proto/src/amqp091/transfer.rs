@@ -117,7 +117,8 @@ pub fn write_deliver<P: FnOnce(&mut BytesMut)>(
         out.put_u64(delivery_tag);
         out.put_u8(redelivered.into());
         put_short(out, exchange.as_bytes());
-        put_short(out, routing_key.as_bytes());
+        // An MQTT topic can be longer.
+        put_short(out, &routing_key.as_bytes()[..routing_key.floor_char_boundary(u8::MAX.into())]);
     });
     write_content(sink, content);
 }

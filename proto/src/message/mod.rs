@@ -12,6 +12,7 @@ mod convert;
 mod expiration;
 mod head;
 mod keys;
+mod mqtt;
 mod stream;
 
 use bytes::{Bytes, BytesMut};
@@ -23,6 +24,7 @@ pub use amqp10::CC_ANNOTATION;
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
 pub use head::{Format, head_is_durable};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
+pub use mqtt::{MqttAttributes, MqttEnvelope};
 pub use stream::{Record, RecordPrefix};
 
 /// The protocol's own section of a message, as it was published.
@@ -261,6 +263,7 @@ impl Message {
     /// The same body and properties under another exchange and key.
     pub fn readdressed(&self, exchange: &str, routing_key: &[u8]) -> Self {
         self.with_fields(Fields { exchange: exchange.as_bytes(), routing_key, ..self.fields() })
+            .without_mqtt_attributes()
     }
 
     /// The same message with another property block.

@@ -40,7 +40,7 @@ impl Message {
             return out.extend_from_slice(sections.bare);
         }
         let properties = self.properties();
-        write_properties(&properties, out);
+        write_properties(self, &properties, out);
         write_application_properties(&headers, out);
         if properties.text(Property::Type) != Some(ENCODED_BODY) || Sections::check_body(self.body()).is_err() {
             Sections::begin_data(out, self.body_size());
@@ -119,19 +119,23 @@ fn string(text: Option<&str>) -> Value<'_> {
     text.map_or(Value::Null, |text| Value::String(text.as_bytes()))
 }
 
-fn write_properties(from: &PropertiesRef<'_>, out: &mut BytesMut) {
+fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut BytesMut) {
     let symbol = |property| from.text(property).map_or(Value::Null, |text| Value::Symbol(text.as_bytes()));
     let id = |property| {
         let text = from.text(property);
         let uuid = text.filter(|text| text.starts_with("urn:uuid:")).and_then(|text| Uuid::try_parse(text).ok());
         uuid.map_or(string(text), |uuid| Value::Uuid(uuid.into_bytes()))
     };
-    let reply_to = from.reply_to().map(address::of_queue);
+    let reply_to = from.reply_to().map(address::of_queue).or_else(|| message.mqtt_reply_address());
+    let correlation_id = match (id(Property::CorrelationId), message.mqtt_correlation_data()) {
+        (id @ Value::Uuid(_), _) | (id, None) => id,
+        (_, Some(data)) => Value::Binary(data),
+    };
     let properties = Properties {
         message_id: id(Property::MessageId),
         user_id: from.user_id().map(|user| Binary(user.as_bytes())),
         reply_to: string(reply_to.as_deref()),
-        correlation_id: id(Property::CorrelationId),
+        correlation_id,
         content_type: symbol(Property::ContentType),
         content_encoding: symbol(Property::ContentEncoding),
         creation_time: from.timestamp().map_or(Value::Null, Value::from_seconds),

@@ -3,6 +3,7 @@
 mod amqp091;
 mod amqp10;
 mod from_amqp10;
+mod mqtt;
 
 /// The AMQP 0-9-1 `type` of a message whose body is encoded AMQP 1.0 sections.
 pub(super) const ENCODED_BODY: &str = "amqp-1.0";
