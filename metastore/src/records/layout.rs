@@ -21,6 +21,9 @@ pub(crate) const SCHEMA_WORDS: &[&str] = &[
     NODE_MAINTENANCE,
     FEATURE_FLAGS,
     SERIAL,
+    MQTT_SESSIONS,
+    MQTT_SHARES,
+    MQTT_RETAINED,
 ];
 
 const ROOT: &str = "warren";
@@ -38,6 +41,9 @@ const NODE_METADATA: &str = "node_metadata";
 const NODE_MAINTENANCE: &str = "node_maintenance";
 const FEATURE_FLAGS: &str = "feature_flags";
 const SERIAL: &str = "serial";
+const MQTT_SESSIONS: &str = "mqtt_sessions";
+const MQTT_SHARES: &str = "mqtt_shares";
+const MQTT_RETAINED: &str = "mqtt_retained";
 
 /// Components of runtime parameters that are records of their own.
 const POLICY: &str = "policy";
@@ -136,6 +142,18 @@ pub(crate) fn operator_policy(vhost: &str, name: &str) -> Path {
 /// Whether policies or operator policies lie at this component of a vhost's runtime parameters.
 pub(crate) fn holds_policies(component: &Component) -> bool {
     matches!(text(component), Some(POLICY | OPERATOR_POLICY))
+}
+
+pub(crate) fn mqtt_sessions(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(MQTT_SESSIONS))
+}
+
+pub(crate) fn mqtt_share(vhost: &str, queue: &str) -> Path {
+    self::vhost(vhost).join([word(MQTT_SHARES), Component::name(queue)])
+}
+
+pub(crate) fn mqtt_retained(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(MQTT_RETAINED))
 }
 
 pub(crate) fn users() -> Path {
