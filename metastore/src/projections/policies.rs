@@ -116,6 +116,7 @@ impl PolicyView {
 
     fn is_for(&self, kind: QueueKind) -> bool {
         match kind {
+            QueueKind::MqttQos0 => self.record.apply_to == ApplyTo::Qos0Queues,
             QueueKind::Classic => self.classic,
             QueueKind::Quorum => self.quorum,
             QueueKind::Stream => self.stream,

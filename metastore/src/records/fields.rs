@@ -224,8 +224,8 @@ words! {
             let (node, incarnation, connection) = (numbers.next()??, numbers.next()??, numbers.next()??);
             numbers.next().is_none().then_some(SessionOwner { node: NodeId(node), incarnation, connection })
         };
-    QueueKind: |kind: &QueueKind| match kind { QueueKind::Classic => "classic", QueueKind::Quorum => "quorum", QueueKind::Stream => "stream" },
-        |word: &str| match word { "classic" => Some(QueueKind::Classic), "quorum" => Some(QueueKind::Quorum), "stream" => Some(QueueKind::Stream), _ => None };
+    QueueKind: |kind: &QueueKind| kind.name(),
+        |word: &str| [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream, QueueKind::MqttQos0].into_iter().find(|kind| kind.name() == word);
 }
 
 /// Names the fields of a record: those that say where it lies first, which cannot be set, then the others.

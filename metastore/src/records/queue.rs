@@ -20,6 +20,8 @@ pub enum QueueKind {
     Quorum,
     /// A Raft group that keeps a log for consumers to replay.
     Stream,
+    /// The mailbox of an MQTT connection, for its QoS 0 subscriptions.
+    MqttQos0,
 }
 
 impl QueueKind {
@@ -27,6 +29,7 @@ impl QueueKind {
     pub fn name(self) -> &'static str {
         match self {
             QueueKind::Classic => "classic",
+            QueueKind::MqttQos0 => "MQTT QoS 0",
             QueueKind::Quorum => "quorum",
             QueueKind::Stream => "stream",
         }
@@ -175,6 +178,7 @@ impl Record for Queue {
                 QueueKind::Classic => 0,
                 QueueKind::Quorum => 1,
                 QueueKind::Stream => 2,
+                QueueKind::MqttQos0 => 3,
             },
             durable: self.durable,
             auto_delete: self.auto_delete,
@@ -212,6 +216,7 @@ impl Record for Queue {
                 0 => QueueKind::Classic,
                 1 => QueueKind::Quorum,
                 2 => QueueKind::Stream,
+                3 => QueueKind::MqttQos0,
                 _ => return Err(Invalid { what: Self::WHAT }),
             },
             durable: wire.durable,

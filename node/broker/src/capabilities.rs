@@ -24,7 +24,7 @@ impl Capabilities {
     /// The capabilities of `kind`.
     pub const fn of(kind: QueueKind) -> Self {
         match kind {
-            QueueKind::Classic => Self {
+            QueueKind::Classic | QueueKind::MqttQos0 => Self {
                 replicated: false,
                 temporary: true,
                 conditional_delete: true,

@@ -33,6 +33,7 @@ impl Affected {
             name: queue.name.to_string(),
             virtual_host: Some(queue.vhost.to_string()),
             kind: match queue.kind {
+                QueueKind::MqttQos0 => "rabbit_mqtt_qos0_queue",
                 QueueKind::Classic => "rabbit_classic_queue",
                 QueueKind::Quorum => "rabbit_quorum_queue",
                 QueueKind::Stream => "rabbit_stream_queue",

@@ -204,7 +204,7 @@ impl DeadLetters {
 
     fn counts_of(&self, kind: QueueKind) -> &Counts {
         match kind {
-            QueueKind::Classic => &self.classic_counts,
+            QueueKind::Classic | QueueKind::MqttQos0 => &self.classic_counts,
             QueueKind::Quorum | QueueKind::Stream => &self.quorum_counts,
         }
     }

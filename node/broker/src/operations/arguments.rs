@@ -87,7 +87,7 @@ pub(crate) struct Named<'a> {
 
 fn support(kind: QueueKind, name: &str) -> Option<Support> {
     ARGUMENTS.iter().find(|(argument, ..)| *argument == name).map(|(_, classic, quorum)| match kind {
-        QueueKind::Classic => *classic,
+        QueueKind::Classic | QueueKind::MqttQos0 => *classic,
         QueueKind::Quorum => *quorum,
         QueueKind::Stream if STREAM_ARGUMENTS.contains(&name) => Support::Flagged,
         QueueKind::Stream => Support::No,
@@ -320,7 +320,7 @@ pub(super) fn show(value: Option<&FieldValue>) -> String {
 /// Whether a queue of this type stores `x-queue-type` even if it was declared without it.
 pub(crate) fn needs_type_argument(kind: QueueKind) -> bool {
     match kind {
-        QueueKind::Classic => false,
+        QueueKind::Classic | QueueKind::MqttQos0 => false,
         QueueKind::Quorum | QueueKind::Stream => true,
     }
 }

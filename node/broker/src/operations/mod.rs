@@ -11,6 +11,7 @@ pub mod forget;
 mod legacy;
 pub mod maintenance;
 pub mod members;
+mod mqtt;
 pub(crate) mod orphans;
 mod parameter;
 mod parameter_limits;

@@ -62,7 +62,7 @@ impl QueueSpec {
         let named = Named { vhost, name: &self.name };
         match arguments::queue_kind(&self.arguments, named) {
             Ok(Some(QueueKind::Quorum | QueueKind::Stream)) => check_quorum_flags(self, named),
-            Ok(Some(QueueKind::Classic) | None) | Err(_) => Ok(()),
+            Ok(Some(QueueKind::Classic | QueueKind::MqttQos0) | None) | Err(_) => Ok(()),
         }
     }
 }
@@ -289,7 +289,7 @@ impl Broker {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let members = match kind {
-            QueueKind::Classic => Vec::new(),
+            QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum => self.place(home, arguments::initial_group_size(&spec.arguments)),
             QueueKind::Stream => {
                 let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));

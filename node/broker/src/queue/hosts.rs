@@ -38,7 +38,7 @@ impl QueueHosts {
     pub async fn start(&self, queue: &Queue) {
         match queue.kind {
             QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
-            QueueKind::Classic => {}
+            QueueKind::Classic | QueueKind::MqttQos0 => {}
             QueueKind::Quorum | QueueKind::Stream => self.start_member(queue).await,
         }
     }
@@ -95,7 +95,7 @@ impl QueueHosts {
     /// The leader of a queue, if this node knows it.
     pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
         match target.kind {
-            QueueKind::Classic => Some(target.home),
+            QueueKind::Classic | QueueKind::MqttQos0 => Some(target.home),
             QueueKind::Quorum | QueueKind::Stream => self.quorum.leader(target.group),
         }
     }
@@ -174,14 +174,23 @@ pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> Q
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.
 impl Observer for QueueHosts {
     fn queue_changed(&self, delta: &Delta<Queue>) {
+        // An MQTT client can change the expiry of its session's queues.
+        if let (Some(old), Some(new)) = (&delta.old, delta.changed())
+            && old.arguments != new.arguments
+        {
+            self.classic.reconfigure(new.group);
+            let _ = self.quorum.send(new.group, GroupRequest::Configure);
+        }
         if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
             match old.kind {
+                QueueKind::MqttQos0 => self.links.mailboxes().close(old.group),
                 QueueKind::Classic => self.classic.stop(old.group),
                 QueueKind::Quorum | QueueKind::Stream => {}
             }
         }
         if let Some(new) = delta.created().filter(|queue| queue.home == self.me) {
             match new.kind {
+                QueueKind::MqttQos0 => {}
                 QueueKind::Classic => self.classic.start(new.group),
                 QueueKind::Quorum | QueueKind::Stream => {}
             }
@@ -195,6 +204,9 @@ impl LocalQueues for QueueHosts {
         if let Err(to) = self.classic.accept(to)
             && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
         {
+            if self.metadata.queue_of_group(group).is_some_and(|queue| queue.kind == QueueKind::MqttQos0) {
+                return super::mqtt_qos0::accept(&self.links, self.me, to);
+            }
             // There is no member here, or its mailbox is full. The session retries in either case.
             refuse(&self.links, self.me, to, None, self.quorum.has_group(group));
         }
@@ -204,21 +216,23 @@ impl LocalQueues for QueueHosts {
 impl QueueLocator for QueueHosts {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
         match target.kind {
-            QueueKind::Classic => Some(target.home).filter(|home| self.links.is_up(*home)),
+            QueueKind::Classic | QueueKind::MqttQos0 => Some(target.home).filter(|home| self.links.is_up(*home)),
             QueueKind::Quorum | QueueKind::Stream => self.find_member(target, member),
         }
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
         match target.kind {
-            QueueKind::Classic => !self.links.is_up(target.home) && self.classic.is_lost(target.home),
+            QueueKind::Classic | QueueKind::MqttQos0 => {
+                !self.links.is_up(target.home) && self.classic.is_lost(target.home)
+            }
             QueueKind::Quorum | QueueKind::Stream => false,
         }
     }
 
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
         match target.kind {
-            QueueKind::Classic => false,
+            QueueKind::Classic | QueueKind::MqttQos0 => false,
             QueueKind::Stream => false,
             QueueKind::Quorum => self
                 .metadata

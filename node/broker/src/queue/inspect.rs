@@ -18,6 +18,7 @@ impl QueueHosts {
         groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));
         let mut stats = self.quorum.inspect(&groups, |machine| machine.stats()).await;
         stats.extend(self.classic.stats(only));
+        stats.extend(super::mqtt_qos0::local_stats(&self.links, only));
         stats
     }
 
@@ -25,6 +26,7 @@ impl QueueHosts {
     pub async fn peek(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {
         let (group, entries) = (queue.group, self.quorum.entry_reader());
         let mut messages = match queue.kind {
+            QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Classic => self.classic.peek(group, offset, count)?,
             QueueKind::Stream => return super::stream::peek(&self.streams, queue, offset, count).await,
             QueueKind::Quorum => {

@@ -7,6 +7,7 @@ pub mod group;
 pub(crate) mod hosts;
 mod inspect;
 pub mod machine;
+mod mqtt_qos0;
 pub(crate) mod policies;
 pub(crate) mod quarantine;
 mod stream;

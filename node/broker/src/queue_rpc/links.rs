@@ -14,11 +14,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{Lane, Transport};
 
+use super::client_ids::ClientIds;
+use super::mailbox::{MailBatch, Mailboxes};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::wire;
 use crate::metadata::Metadata;
@@ -34,6 +36,7 @@ const CROWDED: usize = 16 << 20;
 enum Outgoing {
     ToQueue(ToQueue),
     ToSession(ToSession),
+    ToNode(peer::broker_message::Kind),
 }
 
 /// Where requests for queues of this node go.
@@ -44,7 +47,9 @@ pub trait LocalQueues: Send + Sync + 'static {
 
 /// Sends requests to queues and events to sessions, wherever they are.
 pub struct Links {
-    me: NodeId,
+    pub(super) me: NodeId,
+    pub(super) client_ids: Mutex<ClientIds>,
+    mailboxes: Mailboxes,
     sessions: Arc<Sessions>,
     entries: OnceLock<Arc<dyn EntryReader>>,
     transport: Transport,
@@ -64,6 +69,8 @@ impl Links {
     pub fn new(sessions: Arc<Sessions>, transport: Transport, runtime: tokio::runtime::Handle) -> Self {
         Links {
             me: sessions.node(),
+            client_ids: Mutex::default(),
+            mailboxes: Mailboxes::default(),
             sessions,
             entries: OnceLock::new(),
             transport,
@@ -115,6 +122,27 @@ impl Links {
         }
     }
 
+    /// The MQTT QoS 0 queues of this node.
+    pub fn mailboxes(&self) -> &Mailboxes {
+        &self.mailboxes
+    }
+
+    /// Sends messages to MQTT QoS 0 queues of `node`, at most once.
+    pub(crate) fn to_mailboxes(&self, node: NodeId, groups: impl Iterator<Item = GroupId>, batch: &MailBatch) {
+        if node == self.me {
+            self.mailboxes.deliver(groups, batch);
+        } else if self.is_crowded(node) {
+            self.mailboxes.count_dropped(groups.count() * batch.iter().count());
+        } else {
+            let mail = peer::Mail { groups: groups.map(|group| group.0).collect(), batch: batch.0.clone() };
+            self.to_node(node, peer::broker_message::Kind::Mail(mail));
+        }
+    }
+
+    pub(super) fn to_node(&self, node: NodeId, message: peer::broker_message::Kind) {
+        self.forward(node, Outgoing::ToNode(message));
+    }
+
     /// A frame of broker traffic from a peer.
     pub fn received(&self, from: NodeId, frame: Bytes, metadata: &Metadata) {
         let frame = match peer::BrokerFrame::decode(frame) {
@@ -136,6 +164,20 @@ impl Links {
                 }
                 Some(Kind::MetadataApplied(index)) => {
                     metadata.accept_applied(from, index);
+                    Ok(())
+                }
+                Some(Kind::Mail(mail)) => {
+                    // Copied: a slice would pin the whole frame, which a mailbox does not count.
+                    let batch = MailBatch(Bytes::copy_from_slice(&mail.batch));
+                    self.mailboxes.deliver(mail.groups.into_iter().map(GroupId), &batch);
+                    Ok(())
+                }
+                Some(Kind::MqttClaim(claim)) => {
+                    self.claim_received(from, claim);
+                    Ok(())
+                }
+                Some(Kind::MqttGranted(epoch)) => {
+                    self.granted(from, epoch);
                     Ok(())
                 }
                 // Something that a newer peer knows.
@@ -177,7 +219,8 @@ impl Outgoing {
     fn body_bytes(&self) -> usize {
         match self {
             Outgoing::ToSession(to) => to.event.body_bytes(),
-            Outgoing::ToQueue(_) => 0,
+            Outgoing::ToNode(peer::broker_message::Kind::Mail(mail)) => mail.encoded_len(),
+            Outgoing::ToQueue(_) | Outgoing::ToNode(_) => 0,
         }
     }
 }
@@ -264,6 +307,7 @@ fn encode(outgoing: Outgoing) -> peer::BrokerMessage {
     let kind = match outgoing {
         Outgoing::ToQueue(to) => Kind::ToQueue(wire::encode_to_queue(to)),
         Outgoing::ToSession(to) => Kind::ToSession(wire::encode_to_session(to)),
+        Outgoing::ToNode(kind) => kind,
     };
     peer::BrokerMessage { kind: Some(kind) }
 }

@@ -1,7 +1,9 @@
 //! Requests to queues and events for sessions, on this node and across nodes.
 
+pub mod client_ids;
 mod lifecycle;
 pub mod links;
+pub mod mailbox;
 pub mod protocol;
 pub mod registry;
 pub mod router;

@@ -113,7 +113,7 @@ pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedR
 
 impl Broker {
     /// Starts this node's part of a queue, unless it is running.
-    pub(crate) async fn start_here(&self, queue: &Queue) {
+    pub async fn start_here(&self, queue: &Queue) {
         self.hosts.start(queue).await;
     }
 

@@ -221,6 +221,6 @@ impl Session {
 pub(super) fn counted(kind: QueueKind, count: u32) -> u32 {
     match kind {
         QueueKind::Quorum => count,
-        QueueKind::Classic | QueueKind::Stream => 0,
+        QueueKind::Classic | QueueKind::MqttQos0 | QueueKind::Stream => 0,
     }
 }

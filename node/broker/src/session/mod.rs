@@ -16,6 +16,7 @@ mod deliver;
 mod events;
 mod feed;
 mod get;
+mod mail;
 mod outstanding;
 mod prefetch;
 mod publish;
@@ -67,6 +68,7 @@ pub struct Session {
     /// Queues whose publishes wait for room in the node's budget.
     deferred: VecDeque<GroupId>,
     confirms: Confirms,
+    mail: mail::Mail,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
@@ -92,6 +94,7 @@ impl Session {
             dirty: Vec::new(),
             deferred: VecDeque::new(),
             confirms: Confirms::default(),
+            mail: mail::Mail::default(),
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),
@@ -165,6 +168,7 @@ impl Session {
     pub fn flush(&mut self) {
         self.request_credit();
         self.flush_counts();
+        self.mail.flush(self.broker.links());
         if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
             return;
         }

@@ -79,8 +79,10 @@ impl Session {
     }
 
     fn enqueue(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage, token: Option<Token>) {
-        let confirm = token.and_then(|token| self.confirms.track(token, targets.len() as u32));
-        let Some((last, others)) = targets.split_last() else { return };
+        let queues = targets.len() - self.mail.add(targets, &message);
+        let confirm = token.and_then(|token| self.confirms.track(token, queues as u32));
+        let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
+        let Some(last) = others.next_back() else { return };
         for target in others {
             self.enqueue_at(target, message.clone(), confirm);
         }

@@ -85,7 +85,7 @@ impl Session {
         let credited = credit.is_some();
         let prefetch = self.window.cap(spec.prefetch);
         let reports_sent = match target.kind {
-            QueueKind::Classic => prefetch == 0 && !spec.no_ack && !credited,
+            QueueKind::Classic | QueueKind::MqttQos0 => prefetch == 0 && !spec.no_ack && !credited,
             QueueKind::Quorum | QueueKind::Stream => false,
         };
         self.flush();
@@ -255,7 +255,7 @@ impl Session {
             QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {
                 return self.credited_timed_out(number, ids, out);
             }
-            QueueKind::Quorum | QueueKind::Classic | QueueKind::Stream => {}
+            QueueKind::Quorum | QueueKind::Classic | QueueKind::MqttQos0 | QueueKind::Stream => {}
         }
         let tag = self.consumers[number as usize].tag.clone();
         self.cancel(&tag);

@@ -102,6 +102,7 @@ impl Broker {
                 }
                 self.hosts.peer_up(node);
                 self.sessions.node_up(node);
+                self.links.repeat_claims(node);
                 self.may_grow.notify_one();
             }
             PeerEvent::Down(node) => {
@@ -115,6 +116,7 @@ impl Broker {
             PeerEvent::Gap(node, Lane::Queue) => {
                 self.hosts.peer_gap(node);
                 self.sessions.node_up(node);
+                self.links.repeat_claims(node);
             }
             PeerEvent::Gap(..) => {}
         }

@@ -100,7 +100,7 @@ impl QueueCounts {
             ..QueueCounts::default()
         };
         match kind {
-            QueueKind::Classic => QueueCounts {
+            QueueKind::Classic | QueueKind::MqttQos0 => QueueCounts {
                 messages_ready_ram: stats.in_memory.min(stats.ready),
                 messages_unacknowledged_ram: stats.in_memory.saturating_sub(stats.ready).min(stats.unacknowledged),
                 messages_ram: stats.in_memory,

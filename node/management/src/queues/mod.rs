@@ -146,7 +146,7 @@ pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarge
 /// Whether the queue is a Raft group.
 pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
     match target.kind {
-        QueueKind::Classic => false,
+        QueueKind::Classic | QueueKind::MqttQos0 => false,
         QueueKind::Quorum | QueueKind::Stream => true,
     }
 }
@@ -154,7 +154,7 @@ pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
 /// The nodes that host the queue.
 pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
     match target.kind {
-        QueueKind::Classic => vec![target.home],
+        QueueKind::Classic | QueueKind::MqttQos0 => vec![target.home],
         QueueKind::Quorum | QueueKind::Stream => target.members().iter().map(|member| member.node).collect(),
     }
 }
@@ -165,7 +165,7 @@ fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
         return QueueState::Running;
     }
     match target.kind {
-        QueueKind::Classic => QueueState::Down,
+        QueueKind::Classic | QueueKind::MqttQos0 => QueueState::Down,
         QueueKind::Quorum | QueueKind::Stream => QueueState::Minority,
     }
 }

@@ -97,10 +97,13 @@ impl ClassicHost {
         queue.update(|_, _| {});
     }
 
-    /// Applies the queue's current policies.
+    /// Applies the queue's current arguments and policies.
     pub(crate) fn reconfigure(&self, group: GroupId) {
         if let Some(queue) = self.get(group) {
-            queue.update(|state, now_ms| state.machine.configure(now_ms, self.config_of(&queue.record)));
+            queue.update(|state, now_ms| {
+                let current = self.cx.metadata.queue_of_group(group);
+                state.machine.configure(now_ms, self.config_of(current.as_ref().unwrap_or(&queue.record)));
+            });
         }
     }
 

@@ -1,0 +1,23 @@
+//! What MQTT needs beyond declares and binds: it writes a queue and its bindings in one metadata command.
+
+use std::sync::Arc;
+
+use warren_metastore::records::{Queue, QueueKind, SessionOwner};
+
+use super::{Context, QueueSpec};
+use crate::node::Broker;
+use crate::queue_rpc::client_ids::{Claim, Takeover};
+
+impl Broker {
+    /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
+    pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
+        let nodes = self.metadata.nodes().iter().map(|node| node.id).filter(|node| self.links.is_up(*node)).collect();
+        self.links.claim(nodes, (vhost, client_id), order).await
+    }
+
+    /// Places a new queue and returns its record. The caller checks permissions and limits, and writes it.
+    pub fn plan_queue(&self, cx: &Context, kind: QueueKind, spec: &QueueSpec) -> Queue {
+        let owner = SessionOwner { node: self.me, incarnation: self.sessions.incarnation(), connection: cx.connection };
+        self.new_queue(&cx.vhost, &cx.user.name, kind, spec, spec.exclusive.then_some(owner))
+    }
+}

@@ -1,0 +1,47 @@
+//! Replies to operators' requests for MQTT QoS 0 queues. Messages go straight to their mailboxes.
+
+use warren_proto::ids::{GroupId, NodeId};
+
+use super::links::Links;
+use super::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+
+/// The stats of this node's queues: all, or those among `only`.
+pub(super) fn local_stats(links: &Links, only: Option<&[GroupId]>) -> impl Iterator<Item = (GroupId, QueueStats)> {
+    let groups = only.map_or_else(|| links.mailboxes().groups(), <[_]>::to_vec);
+    groups.into_iter().filter_map(move |group| Some((group, stats(links.mailboxes().depth(group)?))))
+}
+
+fn stats((ready, bytes): (u64, u64)) -> QueueStats {
+    QueueStats {
+        ready,
+        ready_bytes: bytes,
+        transient: ready,
+        transient_bytes: bytes,
+        in_memory: ready,
+        memory_bytes: bytes,
+        ..QueueStats::default()
+    }
+}
+
+pub(super) fn accept(links: &Links, me: NodeId, to: ToQueue) {
+    for item in to.items {
+        let event = match item {
+            QueueItem::Stat { correlation, .. } => QueueEvent::Stats {
+                correlation,
+                stats: Box::new(stats(links.mailboxes().depth(to.group).unwrap_or_default())),
+            },
+            QueueItem::Command { correlation, request } => QueueEvent::Replied { correlation, reply: reply(&request) },
+            _ => continue,
+        };
+        links.to_session(ToSession { session: to.from, group: to.group, leader: me, event });
+    }
+}
+
+fn reply(request: &QueueRequest) -> QueueReply {
+    match request {
+        QueueRequest::Attach { .. } => QueueReply::ExclusiveUse,
+        QueueRequest::Dequeue { .. } => QueueReply::Empty,
+        QueueRequest::Purge | QueueRequest::PurgeOnce { .. } => QueueReply::Purged { count: 0 },
+        _ => QueueReply::Done,
+    }
+}

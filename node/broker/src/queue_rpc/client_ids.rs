@@ -1,0 +1,165 @@
+//! Keeps each MQTT client identifier with one connection in the cluster.
+//!
+//! A new connection sends a *claim* with an epoch from a hybrid clock to all nodes. Each closes its older connections of
+//! that identifier and replies once they have ended, so their wills precede whatever the new one publishes. A node
+//! with a newer connection sends that one's claim back. Nothing is stored: nodes repeat their claims to a peer that
+//! comes back, and of two connections the one with the higher epoch survives.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use warren_proto::ids::NodeId;
+use warren_proto::peer::MqttClaim;
+use warren_proto::peer::broker_message::Kind;
+
+use super::links::Links;
+use crate::metadata::now_ms;
+
+/// How long a new connection waits for older ones to end.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which it checks whether the nodes that it waits for are still up.
+const PEER_CHECK: Duration = Duration::from_millis(100);
+/// Bits of an epoch that count within one millisecond.
+const COUNTER_BITS: u32 = 16;
+
+/// Virtual host and client identifier.
+type Key = (Arc<str>, Arc<str>);
+
+/// Tells a connection that a newer one has its client identifier.
+#[derive(Debug, Clone, Copy)]
+pub struct Takeover {
+    /// The newer connection asks not to publish the will.
+    pub cancel_will: bool,
+}
+
+struct Holder {
+    epoch: u64,
+    /// `None` once it was taken over.
+    takeover: Option<oneshot::Sender<Takeover>>,
+    /// The claims that wait for its end.
+    successors: Vec<(NodeId, u64)>,
+}
+
+/// The client identifiers of this node.
+#[derive(Default)]
+pub(super) struct ClientIds {
+    clock: u64,
+    /// Oldest first.
+    holders: HashMap<Key, SmallVec<[Holder; 1]>>,
+    /// For each claim of this node, the nodes that have not replied, and a sender to drop when all have.
+    waiting: HashMap<u64, (Vec<NodeId>, oneshot::Sender<()>)>,
+    /// Peers that let a claim time out, such as one that is booting. Nobody waits for them until they reply again.
+    silent: HashSet<NodeId>,
+}
+
+/// A connection's hold on its client identifier. Dropping it lets a successor proceed.
+pub struct Claim {
+    links: Arc<Links>,
+    key: Key,
+    epoch: u64,
+    /// Resolves when the connection has to end.
+    pub takeover: oneshot::Receiver<Takeover>,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut ids = self.links.client_ids.lock();
+        ids.waiting.remove(&self.epoch);
+        let Some(holders) = ids.holders.get_mut(&self.key) else { return };
+        let Some(at) = holders.iter().position(|holder| holder.epoch == self.epoch) else { return };
+        let holder = holders.remove(at);
+        if holders.is_empty() {
+            ids.holders.remove(&self.key);
+        }
+        drop(ids);
+        holder.successors.into_iter().for_each(|(node, epoch)| self.links.grant(node, epoch));
+    }
+}
+
+impl Links {
+    /// Takes a client identifier, and waits until its other connections on `nodes` have ended.
+    pub(crate) async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
+        let ((sender, takeover), (done, mut granted)) = (oneshot::channel(), oneshot::channel());
+        let epoch = {
+            let ids = &mut *self.client_ids.lock();
+            ids.clock = (ids.clock + 1).max(now_ms() << COUNTER_BITS);
+            let holder = Holder { epoch: ids.clock, takeover: Some(sender), successors: Vec::new() };
+            ids.holders.entry(key.clone()).or_default().push(holder);
+            ids.waiting
+                .insert(ids.clock, (nodes.iter().copied().filter(|node| !ids.silent.contains(node)).collect(), done));
+            ids.clock
+        };
+        let claim = Claim { links: Arc::clone(self), key, epoch, takeover };
+        for node in nodes.iter().filter(|node| **node != self.me) {
+            self.send_claim(*node, &claim.key, epoch, order.cancel_will);
+        }
+        self.claimed(self.me, &claim.key, epoch, order);
+        let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        while timeout(PEER_CHECK, &mut granted).await.is_err() {
+            nodes.iter().filter(|node| !self.is_up(**node)).for_each(|node| self.granted(*node, epoch));
+            let ids = &mut *self.client_ids.lock();
+            if Instant::now() >= deadline
+                && let Some((late, _)) = ids.waiting.remove(&epoch)
+            {
+                ids.silent.extend(late.into_iter().filter(|node| *node != self.me));
+            }
+        }
+        claim
+    }
+
+    /// Repeats all claims to a peer that may have missed them.
+    pub(crate) fn repeat_claims(&self, node: NodeId) {
+        for (key, holders) in &self.client_ids.lock().holders {
+            if let Some(holder) = holders.last().filter(|holder| holder.takeover.is_some()) {
+                self.send_claim(node, key, holder.epoch, false);
+            }
+        }
+    }
+
+    pub(super) fn claim_received(&self, from: NodeId, claim: MqttClaim) {
+        let key = (claim.vhost.into(), claim.client_id.into());
+        self.claimed(from, &key, claim.epoch, Takeover { cancel_will: claim.cancel_will });
+    }
+
+    fn claimed(&self, from: NodeId, key: &Key, epoch: u64, order: Takeover) {
+        let mut ids = self.client_ids.lock();
+        ids.clock = ids.clock.max(epoch);
+        let holders = ids.holders.get_mut(key).map(|holders| &mut holders[..]).unwrap_or_default();
+        let (older, newer) =
+            holders.split_at_mut(holders.partition_point(|holder| (holder.epoch, self.me) < (epoch, from)));
+        if let Some(newest) = newer.last().filter(|_| from != self.me) {
+            self.send_claim(from, key, newest.epoch, false);
+        }
+        for takeover in older.iter_mut().filter_map(|holder| holder.takeover.take()) {
+            let _ = takeover.send(order);
+        }
+        if let Some(predecessor) = older.last_mut() {
+            return predecessor.successors.push((from, epoch));
+        }
+        drop(ids);
+        self.grant(from, epoch);
+    }
+
+    fn grant(&self, to: NodeId, epoch: u64) {
+        if to == self.me { self.granted(to, epoch) } else { self.to_node(to, Kind::MqttGranted(epoch)) }
+    }
+
+    pub(super) fn granted(&self, from: NodeId, epoch: u64) {
+        let mut ids = self.client_ids.lock();
+        ids.silent.remove(&from);
+        let Some((nodes, _)) = ids.waiting.get_mut(&epoch) else { return };
+        nodes.retain(|node| *node != from);
+        if nodes.is_empty() {
+            ids.waiting.remove(&epoch);
+        }
+    }
+
+    fn send_claim(&self, to: NodeId, (vhost, client_id): &Key, epoch: u64, cancel_will: bool) {
+        let claim = MqttClaim { vhost: vhost.to_string(), client_id: client_id.to_string(), epoch, cancel_will };
+        self.to_node(to, Kind::MqttClaim(claim));
+    }
+}

@@ -1,0 +1,173 @@
+//! The MQTT QoS 0 queue type: a bounded mailbox of the subscriber's connection, without a task or storage.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Buf, Bytes};
+use parking_lot::{Mutex, RwLock};
+use rustc_hash::FxHashMap;
+use warren_proto::ids::GroupId;
+
+/// Bytes beyond which a mailbox drops its oldest messages even though its subscriber reads.
+const MAX_BYTES: usize = 32 << 20;
+/// The same while its subscriber does not read.
+const MAX_STALLED_BYTES: usize = 8 << 20;
+/// Bytes of the length before each message of a batch.
+const PREFIX: usize = 4;
+
+/// Stored messages in one buffer, each behind its length. All mailboxes of a fan-out share the buffer.
+#[derive(Debug, Clone, Default)]
+pub struct MailBatch(pub(crate) Bytes);
+
+impl MailBatch {
+    /// The stored messages.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let len = rest.try_get_u32().ok()?;
+            rest.split_off(..len as usize)
+        })
+    }
+
+    /// The buffer that they are slices of.
+    pub fn buffer(&self) -> &Bytes {
+        &self.0
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// With the number of messages in each.
+    batches: VecDeque<(MailBatch, usize)>,
+    messages: usize,
+    bytes: usize,
+    stalled: bool,
+    deleted: bool,
+    waker: Option<Waker>,
+}
+
+impl State {
+    fn drop_oldest(&mut self) {
+        let Some((batch, count)) = self.batches.front_mut() else { return };
+        let len = batch.iter().next().filter(|_| *count > 1).map_or(batch.0.len(), |first| PREFIX + first.len());
+        batch.0.advance(len);
+        (self.messages, self.bytes, *count) = (self.messages - 1, self.bytes - len, *count - 1);
+        if *count == 0 {
+            self.batches.pop_front();
+        }
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// The messages that wait for one connection.
+#[derive(Debug)]
+pub struct Mailbox {
+    /// Messages that are kept while the subscriber is stalled; 0 is no limit.
+    soft_limit: usize,
+    state: Mutex<State>,
+}
+
+impl Mailbox {
+    /// Takes the oldest batch.
+    pub fn pop(&self) -> Option<MailBatch> {
+        let mut state = self.state.lock();
+        let (batch, count) = state.batches.pop_front()?;
+        state.messages -= count;
+        state.bytes -= batch.0.len();
+        Some(batch)
+    }
+
+    /// Ready with false once the queue is deleted, and with true if there are messages and the subscriber is not
+    /// `stalled`.
+    pub fn poll(&self, cx: &Context<'_>, stalled: bool) -> Poll<bool> {
+        let mut state = self.state.lock();
+        state.stalled = stalled;
+        if state.deleted || (!stalled && state.messages > 0) {
+            return Poll::Ready(!state.deleted);
+        }
+        state.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Returns how many messages were dropped to make room. The newest always stays.
+    fn push(&self, batch: MailBatch, count: usize) -> usize {
+        let mut state = self.state.lock();
+        state.messages += count;
+        state.bytes += batch.0.len();
+        state.batches.push_back((batch, count));
+        let limited = state.stalled && self.soft_limit > 0;
+        let (max_messages, max_bytes) =
+            if limited { (self.soft_limit, MAX_STALLED_BYTES) } else { (usize::MAX, MAX_BYTES) };
+        let before = state.messages;
+        while state.messages > max_messages || (state.messages > 1 && state.bytes > max_bytes) {
+            state.drop_oldest();
+        }
+        if !state.stalled {
+            state.wake();
+        }
+        before - state.messages
+    }
+}
+
+/// The mailboxes of this node.
+#[derive(Debug, Default)]
+pub struct Mailboxes {
+    open: RwLock<FxHashMap<GroupId, Arc<Mailbox>>>,
+    dropped: AtomicU64,
+}
+
+impl Mailboxes {
+    /// Opens the mailbox of a queue. Call it before the queue is bound, and [`close`](Self::close) it in the end.
+    pub fn open(&self, group: GroupId, soft_limit: usize) -> Arc<Mailbox> {
+        let mailbox = Arc::new(Mailbox { soft_limit, state: Mutex::default() });
+        self.open.write().insert(group, Arc::clone(&mailbox));
+        mailbox
+    }
+
+    /// Closes a mailbox and tells its subscriber.
+    pub fn close(&self, group: GroupId) {
+        let Some(mailbox) = self.open.write().remove(&group) else { return };
+        let mut state = mailbox.state.lock();
+        state.deleted = true;
+        state.wake();
+    }
+
+    /// Messages dropped so far because a subscriber, or the link to its node, did not keep up.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.open.read().keys().copied().collect()
+    }
+
+    /// The number and the bytes of the messages in a mailbox.
+    pub(crate) fn depth(&self, group: GroupId) -> Option<(u64, u64)> {
+        self.open.read().get(&group).map(|mailbox| {
+            let state = mailbox.state.lock();
+            (state.messages as u64, state.bytes as u64)
+        })
+    }
+
+    pub(super) fn count_dropped(&self, messages: usize) {
+        if messages > 0 {
+            self.dropped.fetch_add(messages as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn deliver(&self, groups: impl Iterator<Item = GroupId>, batch: &MailBatch) {
+        let (open, count) = (self.open.read(), batch.iter().count());
+        if count > 0 {
+            self.count_dropped(
+                groups.filter_map(|group| open.get(&group)).map(|mailbox| mailbox.push(batch.clone(), count)).sum(),
+            );
+        }
+    }
+}
