@@ -1,1 +1,21 @@
-//! The MQTT frontend.
+//! The MQTT frontend: versions 3.1, 3.1.1 and 5.0 over TCP, TLS and WebSocket.
+//!
+//! [`Mqtt`] holds what a node's connections share and makes their handlers. A publish goes to a topic exchange; a
+//! subscription is a binding from it to a queue of the session. Session records and retained messages are in the
+//! replicated metadata, so a client can use any node.
+
+mod connection;
+mod encoder;
+mod fault;
+mod flows;
+mod login;
+mod retained;
+mod service;
+mod sessions;
+mod settings;
+mod subscriptions;
+mod sweeper;
+mod transport;
+
+pub use service::Mqtt;
+pub use settings::{Settings, WebSocketSettings};

@@ -1,0 +1,93 @@
+//! Acknowledges publishes in the order of their arrival (section 4.6), whatever order their queues confirm in.
+
+use std::collections::VecDeque;
+
+use warren_broker::session::confirms::{Cause, Token};
+use warren_proto::amqp091::FrameSink;
+use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Version, write};
+
+use super::Connection;
+
+struct Owed {
+    packet_id: u16,
+    qos: Qos,
+    outcome: Option<Reason>,
+}
+
+#[derive(Default)]
+pub struct Acks {
+    owed: VecDeque<Owed>,
+    /// The token of the first.
+    first: Token,
+    /// How many of them have QoS 1.
+    pub qos1: usize,
+}
+
+impl Acks {
+    /// Registers a publish, unless it has QoS 0.
+    #[inline]
+    pub fn owe(&mut self, publish: &Publish<'_>, outcome: Option<Reason>) -> Option<Token> {
+        (publish.qos != Qos::Zero).then(|| {
+            self.qos1 += usize::from(publish.qos == Qos::One);
+            self.owed.push_back(Owed { packet_id: publish.packet_id, qos: publish.qos, outcome });
+            self.first + self.owed.len() as u64 - 1
+        })
+    }
+
+    pub fn owes(&self, packet_id: u16) -> bool {
+        self.owed.iter().any(|owed| owed.packet_id == packet_id)
+    }
+
+    pub fn count(&self) -> usize {
+        self.owed.len()
+    }
+
+    /// The first outcome of a publish counts.
+    pub fn resolve(&mut self, token: Token, outcome: Reason) {
+        if let Some(owed) = token.checked_sub(self.first).and_then(|at| self.owed.get_mut(at as usize)) {
+            owed.outcome.get_or_insert(outcome);
+        }
+    }
+
+    pub fn shrink(&mut self) {
+        self.owed.shrink_to_fit();
+    }
+
+    fn pop(&mut self) -> Option<(Owed, Reason)> {
+        let outcome = self.owed.front()?.outcome?;
+        let owed = self.owed.pop_front()?;
+        self.first += 1;
+        self.qos1 -= usize::from(owed.qos == Qos::One);
+        Some((owed, outcome))
+    }
+}
+
+impl Connection {
+    pub(super) fn write_acks(&mut self) {
+        if let Some(resolved) = self.session.take_confirms() {
+            let full = resolved.failures.iter().filter(|failure| failure.cause == Cause::Full);
+            full.for_each(|failure| self.acks.resolve(failure.token, Reason::QUOTA_EXCEEDED));
+            resolved.nacks.iter().for_each(|token| self.acks.resolve(*token, Reason::IMPLEMENTATION_SPECIFIC_ERROR));
+            resolved.acks.iter().for_each(|token| self.acks.resolve(*token, Reason::SUCCESS));
+            let unroutable = resolved.unroutable.iter().filter_map(|message| message.token);
+            unroutable.for_each(|token| self.acks.resolve(token, Reason::NO_MATCHING_SUBSCRIBERS));
+        }
+        while let Some((Owed { packet_id, qos, .. }, outcome)) = self.acks.pop() {
+            match (qos, outcome.is_error()) {
+                (Qos::Two, true) => _ = self.flows.release(packet_id),
+                (Qos::Two, false) => self.flows.routed(packet_id),
+                (Qos::Zero | Qos::One, _) => {}
+            }
+            // MQTT 3 has no negative acknowledgement. Without any, the client keeps the message and resends it.
+            if self.version == Version::V5 || !outcome.is_error() || outcome == Reason::NOT_AUTHORIZED {
+                let (kind, outcome) = match (qos, outcome) {
+                    // The code is optional, and clients written against Mosquitto never see it in a PUBREC.
+                    (Qos::Two, Reason::NO_MATCHING_SUBSCRIBERS) => (Ack::Pubrec, Reason::SUCCESS),
+                    (Qos::Two, _) => (Ack::Pubrec, outcome),
+                    (Qos::Zero | Qos::One, _) => (Ack::Puback, outcome),
+                };
+                write::ack(self.transport.output.buffer(), self.version, kind, packet_id, outcome);
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Ends a connection: its will, its session and its socket.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use warren_broker::PublishOptions;
+use warren_broker::metadata::now_ms;
+use warren_metastore::machine::Write;
+use warren_proto::amqp091::FrameSink;
+use warren_proto::mqtt::{Properties, Reason, Version, write};
+
+use super::{Connection, Will, queued};
+use crate::fault::{End, Fault};
+use crate::sessions;
+use crate::transport::Transport;
+
+/// How long a connection waits for queues to apply its end. They still do afterwards.
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Connection {
+    pub(super) async fn close(mut self: Box<Self>, end: End) {
+        self.write_acks();
+        let committed = self.commit().await;
+        self.session.flush();
+        let reason = self.announce(committed.map_or_else(End::Error, |()| end));
+        if let Some(will) = self.will.take()
+            && let Err(fault) = self.publish_will(*will).await
+        {
+            tracing::warn!(client_id = &*self.client_id, reason = fault.text, "will not published");
+        }
+        self.release().await.close(reason).await;
+    }
+
+    fn announce(&mut self, end: End) -> Reason {
+        let (peer, client_id) = (self.transport.socket.peer_addr(), &*self.client_id);
+        match &end {
+            End::Disconnected => tracing::info!(%peer, client_id, "MQTT connection closed"),
+            End::Lost(error) => tracing::info!(%peer, client_id, %error, "MQTT connection lost"),
+            End::Error(fault) => {
+                tracing::warn!(%peer, client_id, code = fault.reason.0, reason = fault.text, "MQTT client disconnected")
+            }
+        }
+        let End::Error(fault) = end else { return Reason::SUCCESS };
+        if self.version == Version::V5 {
+            let properties = fault.properties(self.encoder.max_packet_size);
+            write::disconnect(self.transport.output.buffer(), fault.reason, Properties(&properties));
+        }
+        self.transport.try_write();
+        fault.reason
+    }
+
+    /// Publishes the will, or leaves it in the session's record until its delay is over.
+    async fn publish_will(&mut self, Will { message, delay }: Will) -> Result<(), Fault> {
+        self.route(&message)?;
+        if let (delay @ 1.., Some(stored)) = (delay.min(self.expiry), &mut self.record) {
+            stored.record.will = [&message.head()[..], message.body()].concat();
+            stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
+            return Ok(());
+        }
+        let message = self.mqtt.release_will(&self.caller.vhost, &message).await;
+        let route = self.route(&message)?;
+        Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
+    }
+
+    /// Saves or deletes the session, and only then lets go of the client identifier.
+    pub(super) async fn release(mut self: Box<Self>) -> Transport {
+        let writes = self.last_writes();
+        let Connection { mqtt, session, transport, record, client_id, claim, registration, .. } = *self;
+        let closed = session.close();
+        // Sweeps find what a session without a record leaves behind.
+        if record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority()) {
+            match mqtt.write(writes).await {
+                Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
+                Err(fault) => {
+                    tracing::warn!(client_id = &*client_id, reason = fault.text, "failed to release MQTT session")
+                }
+            }
+        }
+        let _ = timeout(TEARDOWN_TIMEOUT, closed).await;
+        drop((registration, claim));
+        transport
+    }
+
+    fn last_writes(&mut self) -> Vec<Write> {
+        let queues = self.queues.iter().flatten();
+        let Some(stored) = &mut self.record else {
+            return queues.filter(|queue| !queue.durable).map(sessions::delete_queue).collect();
+        };
+        if self.expiry == 0 {
+            let record = stored.require_created(stored.create_revision).and(sessions::delete_record(stored));
+            return queues.map(sessions::delete_queue).chain([record]).collect();
+        }
+        (stored.record.expiry, stored.record.disconnected_ms) = (self.expiry, Some(now_ms()));
+        self.save_record().into_iter().chain(sessions::change_expiry(&self.queues, self.expiry)).collect()
+    }
+}

@@ -1,0 +1,104 @@
+//! Writes a batch's changes to the metadata before the client or a queue sees their effects.
+
+use warren_broker::session::confirms::Token;
+use warren_broker::{BrokerError, PublishOptions, QueuedMessage, Route, Settlement};
+use warren_metastore::machine::Write;
+use warren_proto::message::Message;
+use warren_proto::mqtt::Reason;
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::retained::Updates;
+
+/// What waits for the next commit: the work of one read of the socket, at most.
+#[derive(Default)]
+pub struct Staged {
+    retained: Updates,
+    /// The publishes that fail if `retained` cannot be stored.
+    retaining: Vec<Token>,
+    publishes: Vec<(Route, QueuedMessage, PublishOptions)>,
+    settlements: Vec<(u64, Settlement)>,
+}
+
+impl Staged {
+    pub fn retain(&mut self, message: Message, token: Option<Token>) {
+        self.retained.insert(message.routing_key_str().to_owned(), message);
+        self.retaining.extend(token);
+    }
+}
+
+impl Connection {
+    #[inline]
+    pub(super) fn needs_commit(&self) -> bool {
+        self.has_unsaved_flows() || !self.staged.retained.is_empty()
+    }
+
+    fn has_unsaved_flows(&self) -> bool {
+        self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0)
+    }
+
+    #[inline]
+    pub(super) fn submit(
+        &mut self,
+        route: &Route,
+        message: QueuedMessage,
+        options: PublishOptions,
+    ) -> Result<(), BrokerError> {
+        if !self.needs_commit() {
+            return self.session.submit(route, message, options);
+        }
+        self.staged.publishes.push((route.clone(), message, options));
+        Ok(())
+    }
+
+    pub(super) fn settle(&mut self, delivery_tag: u64, settlement: Settlement) {
+        if self.needs_commit() {
+            self.staged.settlements.push((delivery_tag, settlement));
+        } else {
+            let settled = self.session.settle(delivery_tag, false, settlement);
+            debug_assert!(settled.is_ok());
+        }
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), Fault> {
+        let staged = std::mem::take(&mut self.staged);
+        if self.has_unsaved_flows() {
+            let writes = self.save_record().into_iter().collect();
+            if let Err(fault) = self.mqtt.write(writes).await {
+                // To the client and the queues, this node has crashed before the batch.
+                self.transport.mute();
+                self.record = None;
+                return Err(fault);
+            }
+        }
+        if let Err(error) = self.mqtt.retain(&self.caller.vhost, staged.retained).await {
+            tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
+            staged
+                .retaining
+                .into_iter()
+                .for_each(|token| self.acks.resolve(token, Reason::IMPLEMENTATION_SPECIFIC_ERROR));
+        }
+        for (route, message, options) in staged.publishes {
+            let route = self.refresh(route, &message);
+            self.session.submit(&route, message, options)?;
+        }
+        staged.settlements.into_iter().for_each(|(tag, settlement)| self.settle(tag, settlement));
+        Ok(())
+    }
+
+    /// Whoever subscribed just before a message was retained must get it live.
+    fn refresh(&mut self, route: Route, message: &QueuedMessage) -> Route {
+        if self.publisher.may_reuse(&route) {
+            return route;
+        }
+        Message::parse(message.head.clone()).ok().and_then(|head| self.route(&head).ok()).unwrap_or(route)
+    }
+
+    /// Saves the session's record, unless another connection has taken it.
+    pub(super) fn save_record(&mut self) -> Option<Write> {
+        let stored = self.record.as_mut()?;
+        self.flows.unsaved = false;
+        stored.record.flows = self.flows.encode();
+        Some(stored.require_created(stored.create_revision).and(stored.put()))
+    }
+}

@@ -1,0 +1,232 @@
+//! Sends messages to the client and settles them.
+
+use bytes::Bytes;
+use twox_hash::XxHash64;
+use warren_broker::dead_letter::Treatment;
+use warren_broker::stats::Metric;
+use warren_broker::{Delivered, Settlement};
+use warren_metastore::records::MqttShare;
+use warren_proto::amqp091::FrameSink;
+use warren_proto::message::{Content, Message};
+use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, write};
+use warren_queues::quorum::DeadReason;
+
+use super::Connection;
+use crate::encoder::{Template, Unsendable};
+use crate::flows::Identity;
+use crate::subscriptions::{SessionQueue, Subscription};
+
+/// Bytes of unsent output at which deliveries pause.
+const HIGH_WATER: usize = 256 << 10;
+/// Bytes of a payload that go into the fingerprint of a QoS 1 message. A collision only swaps two packet identifiers.
+const FINGERPRINTED_BYTES: usize = 256;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Own(SessionQueue),
+    /// An index into the session's shared subscriptions.
+    Shared(usize),
+}
+
+/// The template of the last delivery. The next often has the same head.
+pub struct Prepared {
+    source: Source,
+    /// `None` if the template fits no other message.
+    head: Option<Box<[u8]>>,
+    template: Template,
+}
+
+enum Outcome {
+    /// The window is full.
+    Blocked,
+    /// The client's acknowledgement settles it.
+    InFlight,
+    Done,
+}
+
+impl Connection {
+    /// Whether the output can take another delivery.
+    pub(super) fn has_room(&self) -> bool {
+        self.transport.output.len() < HIGH_WATER && !self.transport.is_muted()
+    }
+
+    pub(super) fn is_window_full(&self) -> bool {
+        self.flows.in_flight() >= usize::from(self.window)
+    }
+
+    /// Sends what waits, retained messages first, as far as the window and the output allow.
+    pub(super) fn deliver(&mut self) {
+        self.replay_retained();
+        if self.replay.is_some() {
+            return;
+        }
+        while self.has_room()
+            && let Some(delivery) = self.backlog.pop_front()
+        {
+            if !self.deliver_queued(&delivery) {
+                self.backlog.push_front(delivery);
+                break;
+            }
+        }
+        self.deliver_mail();
+    }
+
+    fn deliver_mail(&mut self) {
+        let mut count = 0;
+        while self.has_room()
+            && let Some(batch) = self.mailbox.as_ref().and_then(|mailbox| mailbox.messages.pop())
+        {
+            for container in batch.iter() {
+                count += u64::from(self.send(Source::Own(SessionQueue::Qos0), container, batch.buffer(), None).is_ok());
+            }
+        }
+        if let (1.., Some(mailbox), [Some(queue), _]) = (count, &mut self.mailbox, &self.queues) {
+            mailbox.recorder.add_at(queue, Metric::DeliverNoAck, count);
+            mailbox.recorder.flush();
+        }
+    }
+
+    /// False if it has to wait for the window.
+    fn deliver_queued(&mut self, delivery: &Delivered) -> bool {
+        let own = SessionQueue::BOTH.into_iter().find(|queue| delivery.tag == queue.consumer_tag()).map(Source::Own);
+        let source =
+            own.or_else(|| self.shares().iter().position(|share| delivery.tag == share.queue).map(Source::Shared));
+        let settlement =
+            match source.map(|source| self.send(source, &delivery.container, &delivery.container, Some(delivery))) {
+                Some(Ok(Outcome::Blocked)) => return false,
+                Some(Ok(Outcome::InFlight)) => return true,
+                Some(Ok(Outcome::Done) | Err(Unsendable::Unmatched)) => Settlement::Ack,
+                Some(Err(Unsendable::Expired)) => {
+                    if let Some((_, queue)) = self.session.consumed().find(|(tag, _)| **tag == delivery.tag) {
+                        self.mqtt.broker.dead_letters().count(queue.kind, DeadReason::Expired, Treatment::Disabled, 1);
+                    }
+                    Settlement::Ack
+                }
+                Some(Err(Unsendable::Unfit)) => Settlement::Discard { failed: true },
+                // The client has left that shared subscription.
+                None => Settlement::Requeue { failed: false },
+            };
+        self.settle(delivery.delivery_tag, settlement);
+        true
+    }
+
+    fn shares(&self) -> &[MqttShare] {
+        self.record.as_ref().map_or(&[], |record| &record.shares)
+    }
+
+    /// `container` is a slice of `buffer`.
+    #[inline]
+    fn send(
+        &mut self,
+        source: Source,
+        container: &[u8],
+        buffer: &Bytes,
+        delivery: Option<&Delivered>,
+    ) -> Result<Outcome, Unsendable> {
+        let body;
+        let last = self.last_delivery.take().filter(|last| last.source == source);
+        let (payload, prepared, buffer) =
+            match last.and_then(|last| Some((container.strip_prefix(last.head.as_deref()?)?, last))) {
+                Some((payload, last)) => (payload, last, buffer),
+                None => {
+                    let prepared;
+                    (prepared, body) = self.prepare_delivery(source, buffer.slice_ref(container))?;
+                    (&body[..], prepared, &body)
+                }
+            };
+        let mut publish = prepared.template.publish(payload);
+        if !self.encoder.fits(&publish) {
+            return Err(Unsendable::Unfit);
+        }
+        let (outcome, wanted) = match (publish.qos, delivery) {
+            (_, None) => (Outcome::Done, true),
+            (Qos::Zero, Some(delivery)) => (Outcome::Done, !delivery.redelivered),
+            _ if self.is_window_full() => (Outcome::Blocked, false),
+            (_, Some(delivery)) => match self.begin_delivery(&mut publish, &prepared, delivery) {
+                true => (Outcome::InFlight, true),
+                false => (Outcome::Done, false),
+            },
+        };
+        if wanted {
+            self.encoder.write(&publish, buffer, &mut self.transport.output);
+        }
+        self.last_delivery = Some(prepared);
+        Ok(outcome)
+    }
+
+    /// Also returns the payload.
+    fn prepare_delivery(&self, source: Source, container: Bytes) -> Result<(Box<Prepared>, Bytes), Unsendable> {
+        let message = Message::parse(container).map_err(|error| {
+            tracing::error!(client_id = &*self.client_id, %error, "rejected an unreadable message");
+            Unsendable::Unfit
+        })?;
+        let reusable = matches!(message.content(), Content::Amqp091(_)) && message.received_at_ms().is_none();
+        let (message, settings) = (message.into_amqp091(), &self.mqtt.settings);
+        let template = match source {
+            Source::Own(queue) => {
+                let routing = self.subscriptions.routing(message.routing_key(), queue);
+                Template::new(&message, routing, queue.default_qos(), self.version, settings)?
+            }
+            Source::Shared(at) => {
+                let share = Subscription::of_share(&self.shares()[at], settings.translation);
+                let routing = Some(&share)
+                    .filter(|share| warren_proto::mqtt::topic::routes(&share.pattern, message.routing_key()));
+                Template::new(&message, routing.into_iter(), share.options.qos, self.version, settings)?
+            }
+        };
+        Ok((
+            Box::new(Prepared { source, head: reusable.then(|| message.head()[..].into()), template }),
+            message.body().clone(),
+        ))
+    }
+
+    /// Gives a delivery its packet identifier. False for a QoS 2 message that the client has had.
+    fn begin_delivery(&mut self, publish: &mut Publish<'_>, prepared: &Prepared, delivery: &Delivered) -> bool {
+        let (attributes, tag) = (prepared.template.attributes, Some(delivery.delivery_tag));
+        let own = matches!(prepared.source, Source::Own(_));
+        let fingerprint = (own && self.record.is_some()).then(|| {
+            let seed = XxHash64::oneshot(attributes.origin.wrapping_add(attributes.sequence), publish.topic.as_bytes());
+            XxHash64::oneshot(seed, &publish.payload[..publish.payload.len().min(FINGERPRINTED_BYTES)])
+        });
+        if let Some(resumed) = fingerprint.and_then(|fingerprint| self.flows.resume(fingerprint, tag)) {
+            ((publish.packet_id, publish.qos), publish.dup) = (resumed, true);
+            return true;
+        }
+        if own && !delivery.redelivered {
+            // A queue redelivers before it delivers anything new.
+            let out = self.transport.output.buffer();
+            self.flows
+                .abandon_suspended(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
+        }
+        let identity = Identity { origin: attributes.origin, sequence: attributes.sequence };
+        if publish.qos == Qos::Two && self.flows.note_sent(identity) {
+            return false;
+        }
+        publish.dup = own && delivery.redelivered && publish.qos == Qos::One;
+        publish.packet_id = self.flows.begin(publish.qos, fingerprint, tag);
+        true
+    }
+
+    pub(super) fn acknowledged(&mut self, kind: Ack, packet_id: u16, reason: Reason) -> Result<(), Violation> {
+        let known = if kind == Ack::Pubrel {
+            self.flows.release(packet_id)
+        } else {
+            let flow = self.flows.acknowledge(kind, packet_id, reason)?;
+            if let Some(Some(tag)) = flow {
+                self.settle(
+                    tag,
+                    if reason.is_error() { Settlement::Discard { failed: true } } else { Settlement::Ack },
+                );
+            }
+            flow.is_some()
+        };
+        let reply = match kind {
+            Ack::Pubrel => Ack::Pubcomp,
+            Ack::Pubrec if !reason.is_error() => Ack::Pubrel,
+            Ack::Puback | Ack::Pubrec | Ack::Pubcomp => return Ok(()),
+        };
+        let reason = if known { Reason::SUCCESS } else { Reason::PACKET_IDENTIFIER_NOT_FOUND };
+        write::ack(self.transport.output.buffer(), self.version, reply, packet_id, reason);
+        Ok(())
+    }
+}

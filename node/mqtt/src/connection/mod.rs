@@ -1,0 +1,111 @@
+//! One connection: a task that reads, handles and writes in batches.
+
+mod acks;
+mod close;
+mod commit;
+mod deliver;
+mod open;
+mod publish;
+mod queues;
+mod replay;
+mod resume;
+mod run;
+mod subscribe;
+mod timer;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_broker::access::Watch;
+use warren_broker::operations::Context;
+use warren_broker::queue_rpc::client_ids::Claim;
+use warren_broker::{Broker, Delivered, EventReceiver, Publisher, Session};
+use warren_metastore::records::{MqttSession, Stored};
+use warren_net::Socket;
+use warren_proto::message::Message;
+use warren_proto::mqtt::Version;
+
+pub use publish::queued;
+
+use crate::encoder::Encoder;
+use crate::flows::Flows;
+use crate::service::{Mqtt, Permits};
+use crate::sessions::Queues;
+use crate::subscriptions::Subscriptions;
+use crate::transport::{Framing, Transport};
+
+/// An admitted connection. What few connections need is boxed, since most are idle.
+struct Connection {
+    mqtt: Arc<Mqtt>,
+    transport: Transport,
+    version: Version,
+    client_id: Arc<str>,
+    caller: Context,
+    registration: Registration,
+    claim: Claim,
+    access: Watch,
+    /// In seconds; 0 is off.
+    keep_alive: u16,
+    /// Time to the next tick; zero if something has happened since the last.
+    pause: Duration,
+    will: Option<Box<Will>>,
+
+    /// The session expiry interval, in seconds.
+    expiry: u32,
+    record: Option<Box<Stored<MqttSession>>>,
+    subscriptions: Subscriptions,
+    queues: Queues,
+    flows: Flows,
+    staged: commit::Staged,
+
+    /// The connection as a client of queues.
+    session: Session,
+    events: EventReceiver,
+
+    publisher: Publisher,
+    has_published: bool,
+    /// The client's topic aliases, from 1.
+    aliases: Vec<Option<Arc<str>>>,
+    last_publish: Option<Box<publish::Prepared>>,
+    acks: acks::Acks,
+
+    encoder: Encoder,
+    /// Unfinished deliveries with QoS 1 or 2, at most.
+    window: u16,
+    mailbox: Option<Box<queues::OpenMailbox>>,
+    /// Deliveries that wait for the window, the socket or retained messages.
+    backlog: VecDeque<Delivered>,
+    last_delivery: Option<Box<deliver::Prepared>>,
+    replay: Option<Box<replay::Replay>>,
+}
+
+struct Will {
+    message: Message,
+    /// In seconds.
+    delay: u32,
+}
+
+/// Keeps a connection in the node's listings and limits.
+struct Registration {
+    broker: Arc<Broker>,
+    connection: Arc<warren_broker::Connection>,
+    _permits: Permits,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.broker.connections().remove(self.connection.id);
+        self.broker.sessions().disconnect(self.connection.id);
+    }
+}
+
+pub fn serve(mqtt: Arc<Mqtt>, socket: Socket, framing: Framing) -> impl Future<Output = ()> + Send {
+    // The phases are boxed, so that an idle connection's task holds the state of its loop alone.
+    let opening = Box::pin(open::open(mqtt, Transport::new(socket), framing));
+    async move {
+        let Some(mut connection) = opening.await else { return };
+        let Err(end) = connection.run().await;
+        Box::pin(connection.close(end)).await;
+    }
+}

@@ -1,0 +1,282 @@
+//! From the first byte to CONNACK (sections 3.1 and 3.2).
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout_at;
+use warren_broker::limits::Admission;
+use warren_broker::metadata::now_ms;
+use warren_broker::operations::Context;
+use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
+use warren_broker::queue_rpc::registry::Sessions;
+use warren_broker::{ConnectionInfo, Publisher, Session};
+use warren_proto::amqp091::{FrameSink, ShortStr};
+use warren_proto::message::{Message, MqttAttributes};
+use warren_proto::mqtt::properties::{self, Value, id};
+use warren_proto::mqtt::{
+    Ack, Connect, ConnectError, Frame, MAX_REMAINING_LENGTH, Properties, Qos, Reason, Version, kind, write,
+};
+use warren_proto::table::{FieldTable, FieldValue};
+
+use super::publish::check_limits;
+use super::{Connection, Registration, Will};
+use crate::encoder::Encoder;
+use crate::fault::Fault;
+use crate::flows::Identity;
+use crate::login::{Login, protocol};
+use crate::service::{Mqtt, Permits};
+use crate::settings::Settings;
+use crate::transport::{Framing, Transport};
+
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// Bytes of a CONNACK without properties, and with all of them.
+const MIN_CONNACK: usize = 5;
+const MAX_CONNACK: usize = 55;
+
+struct Admitted {
+    login: Login,
+    permits: Permits,
+    /// Counts the connection against limits until it is registered.
+    admission: Admission,
+    claim: Claim,
+}
+
+pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Framing) -> Option<Box<Connection>> {
+    let (peer, deadline) = (transport.socket.peer_addr(), transport.socket.opened_at() + mqtt.settings.login_timeout);
+    let first = timeout_at(deadline, first_packet(&mut transport, framing, &mqtt.settings)).await;
+    match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(Frame::connect) {
+        Ok(Ok(connect)) => return Box::pin(accept(mqtt, transport, &connect)).await,
+        Ok(Err(error)) => {
+            tracing::info!(%peer, %error, "invalid MQTT CONNECT");
+            if let ConnectError::UnsupportedLevel(version) = error {
+                write::connack(
+                    transport.output.buffer(),
+                    version,
+                    false,
+                    Reason::UNSUPPORTED_PROTOCOL_VERSION,
+                    Properties::default(),
+                );
+            }
+        }
+        // As a load balancer's health check does.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+        Err(error) => tracing::info!(%peer, %error, "MQTT connection closed before CONNECT"),
+    }
+    transport.close(Reason::PROTOCOL_ERROR).await;
+    None
+}
+
+async fn first_packet(transport: &mut Transport, framing: Framing, settings: &Settings) -> io::Result<Frame> {
+    if framing == Framing::WebSocket {
+        transport.upgrade(&settings.websocket).await?;
+    }
+    loop {
+        match transport.input.first().copied() {
+            None | Some(kind::CONNECT) => {}
+            Some(TLS_HANDSHAKE) => return Err(io::Error::other("TLS client on plain listener")),
+            Some(_) => return Err(io::Error::other("the client does not speak MQTT")),
+        }
+        if let Some(frame) = Frame::split(&mut transport.input, settings.max_connect_size).map_err(io::Error::other)? {
+            return Ok(frame);
+        }
+        transport.read().await?;
+    }
+}
+
+async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) -> Option<Box<Connection>> {
+    let (fault, mut transport) = match admit(&mqtt, &transport, connect).await {
+        Err(fault) => (fault, transport),
+        Ok(admitted) => {
+            let mut connection = Connection::new(mqtt, transport, connect, admitted);
+            let Some(properties) = connection.connack_properties(connect) else {
+                tracing::info!(client_id = connect.client_id, "CONNACK exceeds the client's maximum packet size");
+                connection.release().await.close(Reason::PACKET_TOO_LARGE).await;
+                return None;
+            };
+            match connection.open_session(connect.clean_start).await {
+                Ok(present) => {
+                    connection.greet(connect, present, Properties(&properties));
+                    return Some(connection);
+                }
+                Err(fault) if fault.reason == Reason::NOT_AUTHORIZED => (fault, connection.release().await),
+                Err(fault) => (Fault { reason: Reason::SERVER_UNAVAILABLE, ..fault }, connection.release().await),
+            }
+        }
+    };
+    let peer = transport.socket.peer_addr();
+    tracing::info!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    let properties = fault.properties(max_packet_size(connect));
+    write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
+    transport.close(fault.reason).await;
+    None
+}
+
+async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
+    let broker = &mqtt.broker;
+    broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+    let login = mqtt.login(connect, &transport.socket).await?;
+    let permits = mqtt.admit(transport.framing())?;
+    let admission = broker.admit_connection(&login.user.name, &login.vhost).await;
+    let admission = admission.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
+    if let Some(will) = &connect.will {
+        check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
+    }
+    let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
+    let claim = broker.claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
+    Ok(Admitted { login, permits, admission, claim })
+}
+
+fn will_delay(connect: &Connect<'_>) -> u32 {
+    connect.will.and_then(|will| will.properties.number(id::WILL_DELAY)).unwrap_or(0)
+}
+
+fn max_packet_size(connect: &Connect<'_>) -> usize {
+    (connect.properties.number(id::MAXIMUM_PACKET_SIZE).unwrap_or(u32::MAX) as usize).min(MAX_REMAINING_LENGTH)
+}
+
+fn session_expiry(connect: &Connect<'_>, settings: &Settings) -> u32 {
+    let persistent = connect.version != Version::V5 && !connect.clean_start;
+    let wanted = if persistent { u32::MAX } else { connect.properties.number(id::SESSION_EXPIRY).unwrap_or(0) };
+    wanted.min(settings.max_session_expiry)
+}
+
+fn keep_alive(connect: &Connect<'_>, settings: &Settings) -> u16 {
+    match (connect.version, settings.max_keep_alive) {
+        (Version::V5, max @ 1..) if !(1..=max).contains(&connect.keep_alive) => max,
+        _ => connect.keep_alive,
+    }
+}
+
+fn info(transport: &Transport, connect: &Connect<'_>, login: &Login, keep_alive: u16) -> ConnectionInfo {
+    let web = match connect.version {
+        Version::V31 => "Web MQTT 3-1",
+        Version::V311 => "Web MQTT 3-1-1",
+        Version::V5 => "Web MQTT 5-0",
+    };
+    let mut properties = FieldTable::new()
+        .with("client_id", &*login.client_id)
+        .with("clean_start", connect.clean_start)
+        .with("will", connect.will.is_some());
+    let user = connect
+        .properties
+        .user()
+        .filter_map(|(name, value)| Some((ShortStr::try_from(name).ok()?, FieldValue::text(value))));
+    let user: FieldTable = user.collect();
+    if !user.is_empty() {
+        properties.push("user_property", user);
+    }
+    ConnectionInfo {
+        user: login.user.name.to_string(),
+        vhost: login.vhost.to_string(),
+        protocol: if transport.framing() == Framing::WebSocket { web } else { web.trim_start_matches("Web ") },
+        peer: transport.socket.peer_addr(),
+        local: transport.socket.local_addr(),
+        tls: transport.socket.tls_info().map(Box::new),
+        client_name: None,
+        container_id: None,
+        client_properties: properties.to_bytes(),
+        channel_max: 0,
+        frame_max: 0,
+        heartbeat: keep_alive,
+        auth_mechanism: login.mechanism.to_owned(),
+        traffic: Arc::clone(&transport.traffic),
+    }
+}
+
+impl Connection {
+    fn new(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>, admitted: Admitted) -> Box<Self> {
+        let Admitted { login, permits, admission, claim } = admitted;
+        let (broker, settings) = (&mqtt.broker, &mqtt.settings);
+        let keep_alive = keep_alive(connect, settings);
+        let connection = broker.connections().add(info(&transport, connect, &login, keep_alive));
+        drop(admission);
+        let (sender, events) = Sessions::channel(broker.entry_reader());
+        broker.sessions().connect(connection.id, sender.clone());
+        let mut session = Session::open(broker.router(), sender);
+        session.count_as(protocol(connect.version), &login.vhost);
+        let short = |id| connect.properties.number(id).map(|number| number as u16);
+        let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
+        Box::new(Connection {
+            transport,
+            version: connect.version,
+            client_id: login.client_id,
+            publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
+            caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
+            registration: Registration { broker: Arc::clone(broker), connection, _permits: permits },
+            claim,
+            access: Default::default(),
+            keep_alive,
+            pause: Duration::ZERO,
+            will: None,
+            expiry: session_expiry(connect, settings),
+            record: None,
+            subscriptions: Default::default(),
+            queues: Default::default(),
+            flows: Default::default(),
+            staged: Default::default(),
+            session,
+            events,
+            has_published: false,
+            aliases: Vec::new(),
+            last_publish: None,
+            acks: Default::default(),
+            encoder: Encoder::new(connect.version, max_packet_size(connect), max_aliases),
+            window: short(id::RECEIVE_MAXIMUM).unwrap_or(u16::MAX).min(settings.prefetch),
+            mailbox: None,
+            backlog: VecDeque::new(),
+            last_delivery: None,
+            replay: None,
+            mqtt,
+        })
+    }
+
+    /// Sends CONNACK, from which on the will counts.
+    fn greet(&mut self, connect: &Connect<'_>, session_present: bool, properties: Properties<'_>) {
+        let ConnectionInfo { peer, user, vhost, .. } = &self.registration.connection.info;
+        tracing::info!(%peer, user, vhost, client_id = &*self.client_id, "MQTT connection opened");
+        self.will = connect.will.map(|will| {
+            let origin = if will.qos == Qos::Two { Identity::random().origin } else { 0 };
+            let attributes = MqttAttributes { qos: will.qos, retain: will.retain, origin, ..MqttAttributes::default() };
+            let envelope = self.envelope(will.topic, attributes, will.properties);
+            Box::new(Will {
+                message: Message::from_mqtt(&envelope, Bytes::copy_from_slice(will.payload), now_ms),
+                delay: will_delay(connect),
+            })
+        });
+        let out = self.transport.output.buffer();
+        write::connack(out, self.version, session_present, Reason::SUCCESS, properties);
+        self.flows
+            .released()
+            .for_each(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
+        self.transport.last_read = tokio::time::Instant::now();
+        self.transport.try_write();
+        self.transport.shrink();
+    }
+
+    /// `None` if the client cannot receive even those that it must know.
+    fn connack_properties(&self, connect: &Connect<'_>) -> Option<Vec<u8>> {
+        let roomy = self.encoder.max_packet_size >= MAX_CONNACK;
+        let shortened = connect.properties.number(id::SESSION_EXPIRY) > Some(self.expiry);
+        let settings = &self.mqtt.settings;
+        let all = [
+            (roomy || shortened, id::SESSION_EXPIRY, Value::Long(self.expiry)),
+            (roomy, id::MAXIMUM_PACKET_SIZE, Value::Long(settings.max_packet_size as u32)),
+            (roomy, id::TOPIC_ALIAS_MAXIMUM, Value::Short(settings.topic_alias_maximum)),
+            (connect.client_id.is_empty(), id::ASSIGNED_CLIENT_ID, Value::Text(&self.client_id)),
+            (settings.receive_maximum < u16::MAX, id::RECEIVE_MAXIMUM, Value::Short(settings.receive_maximum)),
+            (self.keep_alive != connect.keep_alive, id::SERVER_KEEP_ALIVE, Value::Short(self.keep_alive)),
+            (settings.max_qos < Qos::Two, id::MAXIMUM_QOS, Value::Byte(settings.max_qos as u8)),
+            (!settings.retain, id::RETAIN_AVAILABLE, Value::Byte(0)),
+            (!settings.shared_subscriptions, id::SHARED_SUBSCRIPTION_AVAILABLE, Value::Byte(0)),
+        ];
+        let mut encoded = Vec::new();
+        all.into_iter()
+            .filter(|(applies, ..)| *applies)
+            .for_each(|(_, id, value)| properties::put(&mut encoded, id, value));
+        (MIN_CONNACK + encoded.len() <= self.encoder.max_packet_size).then_some(encoded)
+    }
+}

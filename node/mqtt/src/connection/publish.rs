@@ -1,0 +1,190 @@
+//! Checks and routes a client's PUBLISH (section 3.3).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_broker::metadata::now_ms;
+use warren_broker::{PublishOptions, QueuedMessage, Route, Traits};
+use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
+use warren_proto::mqtt::properties::id;
+use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, topic};
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::flows::Arrival;
+use crate::settings::Settings;
+use crate::subscriptions::SessionQueue;
+
+/// The head and route of the last publish. The next often differs only in its payload.
+pub struct Prepared {
+    topic: String,
+    properties: Vec<u8>,
+    attributes: MqttAttributes,
+    message: Message,
+    traits: Traits,
+    route: Route,
+}
+
+fn traits(message: &Message) -> Traits {
+    Traits { ttl_ms: message.expiration_ms(), ..Traits::default() }
+}
+
+pub fn queued(message: &Message) -> QueuedMessage {
+    QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits: traits(message) }
+}
+
+/// Checks a publish or a will against the settings. Only MQTT 5 clients are told of those for QoS and RETAIN.
+pub fn check_limits(
+    settings: &Settings,
+    version: Version,
+    topic: &str,
+    qos: Qos,
+    retain: bool,
+) -> Result<(), Violation> {
+    let untold = version != Version::V5;
+    Violation { reason: Reason::QOS_NOT_SUPPORTED, text: "QoS 2 is disabled" }
+        .unless(untold || qos <= settings.max_qos)?;
+    Violation { reason: Reason::RETAIN_NOT_SUPPORTED, text: "retained messages are disabled" }
+        .unless(untold || !retain || settings.retain)?;
+    Violation::protocol("the topic has too many levels").unless(topic::depth(topic) <= settings.max_topic_slashes)
+}
+
+impl Connection {
+    /// The payload of `publish` is a slice of `buffer`.
+    #[inline]
+    pub(super) fn publish(&mut self, publish: &Publish<'_>, buffer: &Bytes) -> Result<(), Fault> {
+        self.has_published = true;
+        let aliased = self.resolve_alias(publish)?;
+        let publish = &Publish { topic: aliased.as_deref().unwrap_or(publish.topic), ..*publish };
+        let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
+        let payload = buffer.slice_ref(publish.payload);
+        let prepared = match self.prepare(publish, attributes, &payload) {
+            Ok(prepared) => prepared,
+            Err(fault) => {
+                let reason = self.tolerate(fault)?;
+                self.acks.owe(publish, Some(reason));
+                return Ok(());
+            }
+        };
+        let token = self.acks.owe(publish, None);
+        if publish.retain && self.mqtt.settings.retain {
+            self.staged.retain(prepared.message.clone(), token);
+        }
+        let message = QueuedMessage { head: prepared.message.head().clone(), body: payload, traits: prepared.traits };
+        self.submit(&prepared.route, message, PublishOptions { token, mandatory: token.is_some() })?;
+        // The head of a message that expires has the time of its arrival.
+        self.last_publish = Some(prepared).filter(|prepared| !publish.retain && prepared.traits.ttl_ms.is_none());
+        Ok(())
+    }
+
+    /// Turns a refusal into a reason code if the connection may stay open.
+    pub(super) fn tolerate(&self, fault: Fault) -> Result<Reason, Fault> {
+        if fault.reason != Reason::NOT_AUTHORIZED || self.mqtt.settings.disconnect_on_unauthorized {
+            return Err(fault);
+        }
+        tracing::debug!(client_id = &*self.client_id, reason = fault.text, "MQTT request refused");
+        Ok(fault.reason)
+    }
+
+    fn resolve_alias(&mut self, publish: &Publish<'_>) -> Result<Option<Arc<str>>, Violation> {
+        let Some(alias) = publish.properties.number(id::TOPIC_ALIAS).map(|alias| alias as usize) else {
+            return Ok(None);
+        };
+        let valid = (1..=usize::from(self.mqtt.settings.topic_alias_maximum)).contains(&alias);
+        Violation { reason: Reason::TOPIC_ALIAS_INVALID, text: "the topic alias is out of range" }.unless(valid)?;
+        self.aliases.resize(self.aliases.len().max(alias), None);
+        let known = &mut self.aliases[alias - 1];
+        if !publish.topic.is_empty() {
+            *known = Some(publish.topic.into());
+        }
+        known.clone().map(Some).ok_or(Violation::protocol("unknown topic alias"))
+    }
+
+    /// `None` for a resend that must not be routed.
+    fn begin_flow(&mut self, publish: &Publish<'_>) -> Result<Option<MqttAttributes>, Violation> {
+        let plain = MqttAttributes { qos: publish.qos, retain: publish.retain, ..MqttAttributes::default() };
+        let attributes = match publish.qos {
+            Qos::Zero => return Ok(Some(plain)),
+            Qos::One if publish.dup && self.acks.owes(publish.packet_id) => return Ok(None),
+            Qos::One => plain,
+            Qos::Two => match self.flows.arrive(publish.packet_id)? {
+                Arrival::Route(identity) => {
+                    MqttAttributes { origin: identity.origin, sequence: identity.sequence, ..plain }
+                }
+                Arrival::Acknowledge => {
+                    self.acks.owe(publish, Some(Reason::SUCCESS));
+                    return Ok(None);
+                }
+                Arrival::Ignore => return Ok(None),
+            },
+        };
+        let unfinished = self.flows.unreleased() + self.acks.qos1 + usize::from(publish.qos == Qos::One);
+        let allowed = self.version != Version::V5 || unfinished <= usize::from(self.mqtt.settings.receive_maximum);
+        Violation { reason: Reason::RECEIVE_MAXIMUM_EXCEEDED, text: "too many unfinished publishes" }
+            .unless(allowed)?;
+        Ok(Some(attributes))
+    }
+
+    fn prepare(
+        &mut self,
+        publish: &Publish<'_>,
+        attributes: MqttAttributes,
+        payload: &Bytes,
+    ) -> Result<Box<Prepared>, Fault> {
+        if let Some(last) = self.last_publish.take()
+            && (&*last.topic, &last.properties[..], last.attributes)
+                == (publish.topic, publish.properties.0, attributes)
+            && self.publisher.may_reuse(&last.route)
+        {
+            return Ok(last);
+        }
+        check_limits(&self.mqtt.settings, self.version, publish.topic, publish.qos, publish.retain)?;
+        let retained_payload = if publish.retain { payload.clone() } else { Bytes::new() };
+        let message =
+            Message::from_mqtt(&self.envelope(publish.topic, attributes, publish.properties), retained_payload, now_ms);
+        let (route, traits) = (self.route(&message)?, traits(&message));
+        Ok(Box::new(Prepared {
+            topic: publish.topic.to_owned(),
+            properties: publish.properties.0.to_vec(),
+            attributes,
+            message,
+            traits,
+            route,
+        }))
+    }
+
+    pub(super) fn envelope<'a>(
+        &'a self,
+        topic: &'a str,
+        attributes: MqttAttributes,
+        properties: Properties<'a>,
+    ) -> MqttEnvelope<'a> {
+        let settings = &self.mqtt.settings;
+        let client_id = settings.annotate_client_id.then_some(&*self.client_id);
+        MqttEnvelope {
+            exchange: &settings.exchange,
+            translation: settings.translation,
+            topic,
+            attributes,
+            properties,
+            client_id,
+        }
+    }
+
+    /// Authorises and routes a message, and applies No Local.
+    pub(super) fn route(&mut self, message: &Message) -> Result<Route, Fault> {
+        let key = message.routing_key();
+        if key.starts_with(b"$SYS.") {
+            return Err(Fault::new(Reason::NOT_AUTHORIZED, "topics below $SYS/ are reserved"));
+        }
+        let mut route = self.publisher.route(message.exchange(), &[key], Some(message))?;
+        for (which, own) in SessionQueue::BOTH.into_iter().zip(&self.queues) {
+            let Some(own) = own.as_ref().filter(|_| self.version == Version::V5) else { continue };
+            let matching = self.subscriptions.routing(key, which).filter(|other| topic::matches(&other.pattern, key));
+            if matching.map(|subscription| subscription.options.no_local).min() == Some(true) {
+                route.queues.retain(|queue| queue.group != own.group);
+            }
+        }
+        Ok(route)
+    }
+}

@@ -1,0 +1,126 @@
+//! Declares and consumes the queues behind subscriptions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_broker::access::{Permission, Resource};
+use warren_broker::error::no_queue;
+use warren_broker::operations::QueueSpec;
+use warren_broker::queue_rpc::mailbox::Mailbox;
+use warren_broker::stats::Recorder;
+use warren_broker::{Broker, BrokerError, ConsumerSpec};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Queue, QueueKind};
+use warren_proto::ids::GroupId;
+use warren_proto::mqtt::Reason;
+use warren_proto::table::FieldTable;
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::login::protocol;
+use crate::sessions;
+use crate::subscriptions::SessionQueue;
+
+/// The prefetch for the stored QoS 0 messages of a persistent session, which are settled when they are sent.
+const QOS0_PREFETCH: u16 = 256;
+
+/// The mailbox of a connection's QoS 0 queue.
+pub struct OpenMailbox {
+    pub messages: Arc<Mailbox>,
+    pub recorder: Recorder,
+    broker: Arc<Broker>,
+    group: GroupId,
+}
+
+impl Drop for OpenMailbox {
+    fn drop(&mut self) {
+        self.broker.links().mailboxes().close(self.group);
+    }
+}
+
+impl Connection {
+    pub(super) fn check_queue(&self, permission: Permission, name: &str) -> Result<(), BrokerError> {
+        self.mqtt.broker.check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(name))
+    }
+
+    /// Checks that the client may have one of its own queues, and returns the record to write.
+    pub(super) fn plan_session_queue(&mut self, which: SessionQueue) -> Result<Queue, Fault> {
+        let kind = match (which, self.expiry) {
+            (SessionQueue::Qos0, 0) => QueueKind::MqttQos0,
+            (SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
+            (SessionQueue::Qos0, 1..) | (SessionQueue::Qos1, 0) => QueueKind::Classic,
+        };
+        let queue = self.plan_queue(which.name(&self.client_id), kind, self.expiry)?;
+        if kind == QueueKind::MqttQos0 {
+            let broker = Arc::clone(&self.mqtt.broker);
+            let messages = broker.links().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
+            let mut recorder = Recorder::new(broker.stats(), protocol(self.version), &self.caller.vhost, None);
+            recorder.set_consumers(1);
+            self.mailbox = Some(Box::new(OpenMailbox { messages, recorder, broker, group: queue.group }));
+        }
+        Ok(queue)
+    }
+
+    /// The same for any queue. With an `expiry` of 0 it is exclusive.
+    pub(super) fn plan_queue(&self, name: String, kind: QueueKind, expiry: u32) -> Result<Queue, Fault> {
+        let broker = &self.mqtt.broker;
+        self.check_queue(Permission::Configure, &name)?;
+        self.check_queue(Permission::Read, &name)?;
+        if broker.metadata().queue_target(&self.caller.vhost, &name).is_none() {
+            broker
+                .check_queue_limit(&self.caller.vhost, &name)
+                .map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
+        }
+        let mut arguments = FieldTable::new();
+        if kind == QueueKind::Quorum {
+            arguments.push("x-queue-type", kind.name());
+        }
+        sessions::set_expiry(&mut arguments, expiry);
+        let spec = QueueSpec {
+            name,
+            passive: false,
+            durable: expiry > 0,
+            exclusive: expiry == 0,
+            auto_delete: false,
+            nowait: true,
+            arguments,
+        };
+        Ok(broker.plan_queue(&self.caller, kind, &spec))
+    }
+
+    /// Starts to consume a queue whose record was just written.
+    pub(super) async fn attach(&mut self, name: &str) -> Result<(), BrokerError> {
+        let (broker, vhost) = (&self.mqtt.broker, &self.caller.vhost);
+        let queue = broker.metadata().queue_target(vhost, name).ok_or_else(|| no_queue(vhost, name))?;
+        broker.start_here(&queue.record()).await;
+        if let Some(which) = self.session_queue(name) {
+            self.queues[which as usize] = Some(Arc::clone(&queue));
+        }
+        if queue.kind == QueueKind::MqttQos0 { Ok(()) } else { self.consume(&queue).await }
+    }
+
+    /// The consumer tag of a shared subscription is the name of its queue.
+    pub(super) async fn consume(&mut self, queue: &Arc<QueueTarget>) -> Result<(), BrokerError> {
+        let own = self.session_queue(&queue.name);
+        let spec = ConsumerSpec {
+            tag: own.map_or_else(|| queue.name.to_string().into(), |own| Bytes::from(own.consumer_tag())),
+            no_ack: false,
+            exclusive: false,
+            prefetch: if own == Some(SessionQueue::Qos0) { QOS0_PREFETCH } else { self.window },
+            priority: 0,
+            arguments: Bytes::new(),
+            user: self.caller.user.name.to_string(),
+            timeout_ms: None,
+        };
+        self.session.consume(queue, spec).await
+    }
+
+    fn session_queue(&self, name: &str) -> Option<SessionQueue> {
+        SessionQueue::BOTH.into_iter().find(|queue| queue.name(&self.client_id) == name)
+    }
+
+    /// Every queue that the client gets messages from, some of them twice.
+    pub(super) fn consumed(&self) -> impl Iterator<Item = &Arc<QueueTarget>> {
+        self.session.consumed().map(|(_, queue)| queue).chain(self.queues.iter().flatten())
+    }
+}

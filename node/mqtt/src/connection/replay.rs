@@ -1,0 +1,90 @@
+//! Sends retained messages to new subscriptions (section 3.3.1.3).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use warren_broker::metadata::now_ms;
+use warren_proto::message::{Message, MqttAttributes};
+use warren_proto::mqtt::{Publish, Qos};
+
+use super::{Connection, queued};
+use crate::encoder::Template;
+use crate::flows::Identity;
+use crate::retained;
+use crate::subscriptions::Subscription;
+
+/// Filters are looked up one at a time, so a client that does not read holds one list of references.
+#[derive(Default)]
+pub struct Replay {
+    patterns: VecDeque<Arc<str>>,
+    /// The pattern that `messages` were found for.
+    current: Arc<str>,
+    messages: VecDeque<Arc<[u8]>>,
+    /// Each replay of a QoS 2 message is a new message.
+    last_identity: Option<Identity>,
+}
+
+impl Replay {
+    pub fn request(&mut self, pattern: Arc<str>) {
+        if !self.patterns.contains(&pattern) {
+            self.patterns.push_back(pattern);
+        }
+    }
+}
+
+impl Connection {
+    /// Leaves `replay` set if it has to wait.
+    pub(super) fn replay_retained(&mut self) {
+        let Some(mut replay) = self.replay.take() else { return };
+        loop {
+            let subscription = self.subscriptions.get(&replay.current).map(|(subscription, _)| subscription.clone());
+            while let (Some(subscription), Some(container)) = (&subscription, replay.messages.front()) {
+                let live =
+                    retained::parse(container).filter(|message| message.expires_at_ms().is_none_or(|at| at > now_ms()));
+                if live.is_some_and(|message| !self.replay_one(&message, subscription, &mut replay.last_identity)) {
+                    self.replay = Some(replay);
+                    return;
+                }
+                replay.messages.pop_front();
+            }
+            let Some(pattern) = replay.patterns.pop_front() else { return };
+            replay.messages =
+                retained::matching(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &pattern).into();
+            replay.current = pattern;
+        }
+    }
+
+    /// False if it has to wait.
+    fn replay_one(&mut self, message: &Message, subscription: &Subscription, last: &mut Option<Identity>) -> bool {
+        let template = Template::new(message, [subscription].into_iter(), Qos::Zero, self.version, &self.mqtt.settings);
+        let Ok(template) = template else { return true };
+        let mut publish = Publish { retain: true, ..template.publish(message.body()) };
+        if let (Qos::One | Qos::Two, 1.., [_, Some(queue)]) = (publish.qos, self.expiry, &self.queues) {
+            // Through the session's queue, which redelivers it until it is acknowledged.
+            if self.session.is_blocked() {
+                return false;
+            }
+            let last = last.get_or_insert_with(Identity::random);
+            last.sequence += 1;
+            let attributes = MqttAttributes {
+                qos: publish.qos,
+                retain: true,
+                replayed: true,
+                origin: last.origin,
+                sequence: last.sequence,
+            };
+            self.session.publish(std::slice::from_ref(queue), queued(&message.with_mqtt_attributes(attributes)));
+            return true;
+        }
+        if !self.has_room() || (publish.qos != Qos::Zero && self.is_window_full()) {
+            return false;
+        }
+        if self.encoder.fits(&publish) {
+            if publish.qos != Qos::Zero {
+                publish.packet_id = self.flows.begin(publish.qos, None, None);
+            }
+            self.encoder.write(&publish, message.body(), &mut self.transport.output);
+        }
+        true
+    }
+}

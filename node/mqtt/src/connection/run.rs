@@ -1,0 +1,208 @@
+//! The event loop of an open connection.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use warren_broker::access::{Permission, Revoked};
+use warren_broker::queue_rpc::client_ids::Takeover;
+use warren_broker::{CloseReason, Hold, Output, SessionEvent};
+use warren_proto::amqp091::FrameSink;
+use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
+
+use super::Connection;
+use crate::fault::{End, Fault};
+
+/// Queue events in one batch, at most, so that reading is not starved.
+const EVENTS_PER_BATCH: usize = 16;
+/// Reads of the socket that a connection still makes once it is taken over.
+const TAKEOVER_READS: usize = 8;
+/// Unacknowledged publishes at which input pauses.
+const MAX_UNCONFIRMED: usize = 4096;
+/// Bytes of unsent output, besides one message, at which input pauses.
+const MAX_UNSENT: usize = 1 << 20;
+
+/// What the loop does after it has woken.
+enum Wake {
+    Read,
+    Tick,
+    Flush,
+}
+
+impl Connection {
+    pub(super) async fn run(&mut self) -> Result<Infallible, End> {
+        let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
+        let mut alarms = self.mqtt.broker.alarms().changes();
+        // The client may have sent packets behind its CONNECT.
+        self.handle_input().await?;
+        loop {
+            let throttled = self.flush().await?;
+            let reading = self.apply_back_pressure(!alarms.borrow_and_update().is_empty());
+            let due = self.next_tick();
+            if due < timer.deadline() {
+                timer.as_mut().reset(due);
+            }
+            // Socket readiness does not yield to other tasks by itself.
+            tokio::task::consume_budget().await;
+            let (writing, stalled) =
+                (throttled || self.transport.has_output(), !self.has_room() || self.replay.is_some());
+            let (socket, mailbox) = (&self.transport.socket, &self.mailbox);
+            let wake = tokio::select! {
+                ready = async { if reading { socket.readable().await } else { socket.closed().await } } => {
+                    ready.map(|()| Wake::Read).map_err(End::Lost)?
+                }
+                ready = socket.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
+                Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
+                exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
+                    exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?
+                }
+                order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
+                Ok(()) = alarms.changed(), if self.has_published => Wake::Flush,
+                () = &mut timer => Wake::Tick,
+            };
+            if !reading {
+                // The client's silence is not its fault.
+                self.transport.last_read = tokio::time::Instant::now();
+            }
+            match wake {
+                Wake::Tick if !self.is_silent() => {
+                    self.tick()?;
+                    timer.as_mut().reset(self.next_tick());
+                }
+                // After a stall of this process, the timer can win against input that waits in the socket.
+                Wake::Read | Wake::Tick => self.read().await?,
+                Wake::Flush => self.pause = Duration::ZERO,
+            }
+        }
+    }
+
+    async fn read(&mut self) -> Result<(), End> {
+        self.pause = Duration::ZERO;
+        let result = self.transport.try_read();
+        Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
+        self.handle_input().await?;
+        result.map_err(End::Lost)
+    }
+
+    async fn handle_input(&mut self) -> Result<(), End> {
+        while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
+            match frame.packet(self.version)? {
+                Packet::Publish(publish) => self.publish(&publish, &frame.body)?,
+                Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
+                Packet::Subscribe { packet_id, subscription_id, filters } => {
+                    Box::pin(self.subscribe(packet_id, subscription_id, filters)).await?
+                }
+                Packet::Unsubscribe { packet_id, filters } => Box::pin(self.unsubscribe(packet_id, filters)).await?,
+                Packet::Pingreq => write::frame(self.transport.output.buffer(), kind::PINGRESP, &[]),
+                Packet::Disconnect { reason, session_expiry } => return Err(self.disconnect(reason, session_expiry)),
+            }
+        }
+        Ok(())
+    }
+
+    fn disconnect(&mut self, reason: Reason, session_expiry: Option<u32>) -> End {
+        if self.expiry == 0 && session_expiry > Some(0) {
+            return Violation::protocol("a session expiry interval of 0 cannot be raised").into();
+        }
+        self.expiry = session_expiry.unwrap_or(self.expiry).min(self.mqtt.settings.max_session_expiry);
+        self.will.take_if(|_| reason == Reason::SUCCESS);
+        End::Disconnected
+    }
+
+    async fn taken_over(&mut self, order: Option<Takeover>) -> End {
+        // A client that reconnects at once can overtake its own last packets, and its DISCONNECT.
+        for _ in 0..TAKEOVER_READS {
+            if let Err(end) = self.read().await {
+                return end;
+            }
+            if let Err(fault) = self.commit().await {
+                return fault.into();
+            }
+        }
+        self.will.take_if(|_| order.is_some_and(|order| order.cancel_will));
+        self.will.iter_mut().for_each(|will| will.delay = 0);
+        Fault::new(Reason::SESSION_TAKEN_OVER, "another connection has the same client identifier").into()
+    }
+
+    fn handle_events(&mut self, first: SessionEvent) -> Result<(), Fault> {
+        let mut outputs = Vec::new();
+        for event in [first].into_iter().chain(std::iter::from_fn(|| self.events.try_recv())).take(EVENTS_PER_BATCH) {
+            match event {
+                SessionEvent::Queue(to) => self.session.handle(to, &mut outputs),
+                SessionEvent::Missed { group, .. } => self.session.missed(group),
+                SessionEvent::NodeUp(node) => self.session.node_up(node),
+                SessionEvent::Close(reason) => return Err(forced(&self.mqtt.broker, reason)),
+            }
+        }
+        self.take_outputs(outputs)
+    }
+
+    pub(super) fn take_outputs(&mut self, outputs: Vec<Output>) -> Result<(), Fault> {
+        for output in outputs {
+            match output {
+                Output::Deliver(delivery) => self.backlog.push_back(delivery),
+                Output::Cancelled { .. } => return Err(queue_deleted()),
+                Output::TimedOut { .. } => {
+                    return Err(Fault::new(
+                        Reason::IMPLEMENTATION_SPECIFIC_ERROR,
+                        "delivery acknowledgement timed out",
+                    ));
+                }
+                Output::Credit { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a batch. Returns whether deliveries stopped for lack of room in the output.
+    async fn flush(&mut self) -> Result<bool, Fault> {
+        self.check_access()?;
+        self.write_acks();
+        self.deliver();
+        while self.needs_commit() {
+            Box::pin(self.commit()).await?;
+            self.write_acks();
+        }
+        self.session.flush();
+        let throttled = !self.has_room() && !self.transport.is_muted();
+        self.transport.try_write();
+        Ok(throttled)
+    }
+
+    /// Returns whether to read from the client.
+    fn apply_back_pressure(&mut self, alarm: bool) -> bool {
+        self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
+        let hold = match self.has_published {
+            true if alarm => Hold::Alarm,
+            true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
+            _ => Hold::Nothing,
+        };
+        self.registration.connection.set_hold(hold);
+        hold == Hold::Nothing && self.transport.output.len() < MAX_UNSENT + self.mqtt.settings.max_packet_size
+    }
+
+    fn check_access(&mut self) -> Result<(), Fault> {
+        match self.access.poll(&self.mqtt.broker, &self.caller.user, &self.caller.vhost) {
+            Ok(false) => Ok(()),
+            Ok(true) => Ok(self.consumed().try_for_each(|queue| self.check_queue(Permission::Read, &queue.name))?),
+            Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
+            Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),
+        }
+    }
+}
+
+fn queue_deleted() -> Fault {
+    Fault::new(Reason::ADMINISTRATIVE_ACTION, "the queue of a subscription was deleted")
+}
+
+fn forced(broker: &warren_broker::Broker, reason: CloseReason) -> Fault {
+    match reason {
+        CloseReason::Shutdown => Fault::new(Reason::SERVER_SHUTTING_DOWN, "the node is shutting down"),
+        CloseReason::Operator(text) if broker.is_in_maintenance() => Fault::new(Reason::SERVER_SHUTTING_DOWN, text),
+        CloseReason::Operator(text) => Fault::new(Reason::ADMINISTRATIVE_ACTION, text),
+        CloseReason::VhostDeleted(vhost) => {
+            Fault::new(Reason::ADMINISTRATIVE_ACTION, format!("vhost '{vhost}' is deleted"))
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! SUBSCRIBE and UNSUBSCRIBE (sections 3.8 to 3.11). A packet's queues and bindings change in one metadata command.
+
+use std::sync::Arc;
+
+use warren_broker::error::no_exchange;
+use warren_broker::operations::BindingSpec;
+use warren_metastore::machine::Write;
+use warren_metastore::records::{Binding, DestinationKind, MqttShare};
+use warren_proto::amqp091::FrameSink;
+use warren_proto::mqtt::{Qos, Reason, RetainHandling, SubscriptionOptions, Violation, topic, write};
+use warren_proto::table::FieldTable;
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::retained::STORE_TIMEOUT;
+use crate::subscriptions::{Subscription, shared_queue};
+
+/// These keep a command within the metadata store's size limit.
+const FILTERS_PER_COMMAND: usize = 64;
+const MAX_FILTER_BYTES: usize = 4096;
+/// Shared subscriptions of one session, which are all in its record.
+const MAX_SHARES: usize = 256;
+
+#[derive(Default)]
+struct Changes {
+    writes: Vec<Write>,
+    /// Queues to consume once they are written.
+    queues: Vec<Arc<str>>,
+}
+
+impl Connection {
+    pub(super) async fn subscribe(
+        &mut self,
+        packet_id: u16,
+        id: Option<u32>,
+        filters: Vec<(&str, SubscriptionOptions)>,
+    ) -> Result<(), Fault> {
+        let shallow = filters.iter().all(|(filter, _)| topic::depth(filter) <= self.mqtt.settings.max_topic_slashes);
+        Violation::malformed("the topic filter has too many levels").unless(shallow)?;
+        self.commit().await?;
+        self.session.flush();
+        if self.record.is_none() && filters.iter().any(|(filter, _)| filter.starts_with(topic::SHARE)) {
+            self.record = Some(self.mqtt.acquire(Vec::new(), self.new_record()).await?);
+        }
+        let (mut reasons, mut result) = (Vec::new(), Ok(()));
+        for chunk in filters.chunks(FILTERS_PER_COMMAND) {
+            result = self.subscribe_chunk(chunk, id, &mut reasons).await;
+            if let Err(fault) = &result {
+                let specific = [Reason::NOT_AUTHORIZED, Reason::QUOTA_EXCEEDED].contains(&fault.reason);
+                reasons.resize(filters.len(), if specific { fault.reason } else { Reason::UNSPECIFIED_ERROR });
+                break;
+            }
+        }
+        write::suback(self.transport.output.buffer(), self.version, packet_id, &reasons);
+        result
+    }
+
+    /// Appends the reason codes of the filters before the first fatal error.
+    async fn subscribe_chunk(
+        &mut self,
+        filters: &[(&str, SubscriptionOptions)],
+        id: Option<u32>,
+        reasons: &mut Vec<Reason>,
+    ) -> Result<(), Fault> {
+        let (mut changes, mut planned) = (Changes::default(), Vec::new());
+        let result = filters.iter().try_for_each(|(filter, options)| {
+            planned.push(self.add_filter(filter, *options, id, &mut changes).or_else(|fault| self.tolerate(fault))?);
+            Ok(())
+        });
+        // A write would make this node see all retained messages that were acknowledged before it.
+        if changes.writes.is_empty()
+            && self.replay.is_some()
+            && let Err(error) = self.mqtt.broker.metadata().fence(STORE_TIMEOUT).await
+        {
+            tracing::warn!(client_id = &*self.client_id, %error, "retained messages may be out of date");
+        }
+        self.apply(changes).await?;
+        reasons.append(&mut planned);
+        result
+    }
+
+    fn add_filter(
+        &mut self,
+        filter: &str,
+        options: SubscriptionOptions,
+        id: Option<u32>,
+        changes: &mut Changes,
+    ) -> Result<Reason, Fault> {
+        if filter.len() > MAX_FILTER_BYTES {
+            return Ok(Reason::TOPIC_FILTER_INVALID);
+        }
+        if filter.starts_with(topic::SHARE) {
+            return self.join_share(filter, options, id, changes);
+        }
+        let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
+        let new = Subscription { pattern: self.mqtt.settings.translation.key(filter).into(), options, id };
+        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments())?;
+        let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
+        if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
+            let replaced = self.stored_binding(&new.pattern)?.filter(|old| *old != binding);
+            if self.queues[new.queue() as usize].is_none() && !changes.queues.contains(&binding.destination) {
+                changes.writes.push(self.plan_session_queue(new.queue())?.create_or_get());
+                changes.queues.push(Arc::clone(&binding.destination));
+                self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
+            }
+            changes.writes.push(binding.put());
+            changes.writes.extend(replaced.map(|old| old.delete()));
+            self.subscriptions.insert(new.clone(), binding.arguments);
+        }
+        if self.mqtt.settings.retain
+            && matches!((options.retain_handling, is_new), (RetainHandling::Always, _) | (RetainHandling::IfNew, true))
+        {
+            self.replay.get_or_insert_default().request(new.pattern);
+        }
+        Ok(Reason(options.qos as u8))
+    }
+
+    fn join_share(
+        &mut self,
+        filter: &str,
+        options: SubscriptionOptions,
+        id: Option<u32>,
+        changes: &mut Changes,
+    ) -> Result<Reason, Fault> {
+        let settings = &self.mqtt.settings;
+        if !settings.shared_subscriptions {
+            return Ok(Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
+        }
+        let Some(queue) = shared_queue(filter) else { return Ok(Reason::TOPIC_FILTER_INVALID) };
+        // What a member leaves unacknowledged goes to another, which QoS 2 forbids.
+        let options = SubscriptionOptions { qos: options.qos.min(Qos::One), ..options };
+        let share = MqttShare { queue, options: options.to_byte().into(), id };
+        let binding =
+            self.binding(&Subscription::of_share(&share, settings.translation), share.queue.clone(), Arc::default())?;
+        let queue = self.plan_queue(share.queue.clone(), settings.durable_queue_type, u32::MAX)?;
+        let writes = [queue.create_if_absent(), binding.put(), share.join(&self.caller.vhost, &self.client_id)];
+        let Some(shares) = self.record.as_mut().map(|stored| &mut stored.record.shares) else {
+            return Ok(Reason::UNSPECIFIED_ERROR);
+        };
+        match shares.iter().position(|joined| joined.queue == share.queue) {
+            Some(at) => shares[at] = share,
+            None if shares.len() >= MAX_SHARES => return Ok(Reason::QUOTA_EXCEEDED),
+            None => {
+                shares.push(share);
+                changes.queues.push(queue.name);
+            }
+        }
+        changes.writes.extend(writes);
+        Ok(Reason(options.qos as u8))
+    }
+
+    pub(super) async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<&str>) -> Result<(), Fault> {
+        self.commit().await?;
+        self.session.flush();
+        let mut reasons = Vec::new();
+        for chunk in filters.chunks(FILTERS_PER_COMMAND) {
+            let mut changes = Changes::default();
+            for filter in chunk {
+                reasons.push(match self.remove_filter(filter) {
+                    Ok(Some(write)) => {
+                        changes.writes.push(write);
+                        Reason::SUCCESS
+                    }
+                    Ok(None) => Reason::NO_SUBSCRIPTION_EXISTED,
+                    Err(fault) => fault.reason,
+                });
+            }
+            self.apply(changes).await?;
+        }
+        write::unsuback(self.transport.output.buffer(), self.version, packet_id, &reasons);
+        Ok(())
+    }
+
+    fn remove_filter(&mut self, filter: &str) -> Result<Option<Write>, Fault> {
+        if let Some(queue) = shared_queue(filter) {
+            self.session.cancel(queue.as_bytes());
+            self.session.cancelled(queue.as_bytes());
+            let share = self
+                .record
+                .as_mut()
+                .and_then(|stored| stored.record.shares.extract_if(.., |share| share.queue == queue).next());
+            return Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)));
+        }
+        let pattern = self.mqtt.settings.translation.key(filter);
+        let binding = self.stored_binding(&pattern)?;
+        self.subscriptions.remove(&pattern);
+        Ok(binding.map(|binding| binding.delete()))
+    }
+
+    async fn apply(&mut self, Changes { mut writes, queues }: Changes) -> Result<(), Fault> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        (self.last_publish, self.last_delivery) = (None, None);
+        writes.extend(self.save_record());
+        // After a failure the record here may be ahead of the stored one, and must not be saved.
+        self.mqtt.write(writes).await.inspect_err(|_| self.record = None)?;
+        for name in queues {
+            self.attach(&name).await?;
+        }
+        Ok(())
+    }
+
+    fn stored_binding(&self, pattern: &str) -> Result<Option<Binding>, Fault> {
+        let stored = self.subscriptions.get(pattern);
+        stored
+            .map(|(old, arguments)| self.binding(old, old.queue().name(&self.client_id), Arc::clone(arguments)))
+            .transpose()
+    }
+
+    /// The binding of a subscription, if the user may add and remove it.
+    fn binding(&self, subscription: &Subscription, queue: String, arguments: Arc<[u8]>) -> Result<Binding, Fault> {
+        let (broker, vhost) = (&self.mqtt.broker, &self.caller.vhost);
+        let spec = BindingSpec {
+            source: self.mqtt.settings.exchange.clone(),
+            kind: DestinationKind::Queue,
+            destination: queue,
+            key: subscription.binding_key().into_bytes(),
+            arguments: FieldTable::new(),
+        };
+        let exchange =
+            broker.metadata().exchange(vhost, &spec.source).ok_or_else(|| no_exchange(vhost, &spec.source))?;
+        broker.check_binding(&self.caller, &spec)?;
+        Ok(Binding {
+            vhost: Arc::clone(vhost),
+            source: Arc::clone(&exchange.name),
+            destination_kind: spec.kind,
+            destination: spec.destination.into(),
+            key: spec.key.into(),
+            arguments,
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! A connection's one timer: keep alive, retries, and the release of idle buffers.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_proto::mqtt::Reason;
+
+use super::Connection;
+use crate::fault::{End, Fault};
+use crate::transport::Framing;
+
+/// The interval while the connection is busy. It grows while nothing happens.
+const TICK: Duration = Duration::from_millis(100);
+/// The longest interval with consumers, whose queues may vanish unannounced, and without.
+const CONSUMER_TICK: Duration = Duration::from_secs(10);
+const IDLE_TICK: Duration = Duration::from_secs(3600);
+
+impl Connection {
+    fn websocket_timeout(&self) -> Option<Duration> {
+        (self.transport.framing() == Framing::WebSocket).then_some(self.mqtt.settings.websocket.idle_timeout)
+    }
+
+    /// When a client that sends nothing counts as lost.
+    fn read_deadline(&self) -> Option<Instant> {
+        let keep_alive = (self.keep_alive > 0).then(|| Duration::from_millis(u64::from(self.keep_alive) * 1500));
+        keep_alive.into_iter().chain(self.websocket_timeout()).min().map(|silence| self.transport.last_read + silence)
+    }
+
+    fn write_deadline(&self) -> Option<Instant> {
+        self.transport.stalled_since.map(|since| since + self.mqtt.settings.send_timeout)
+    }
+
+    fn ping_time(&self) -> Option<Instant> {
+        self.websocket_timeout().map(|timeout| self.transport.last_read + timeout / 2)
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        has_passed(self.read_deadline())
+    }
+
+    pub(super) fn next_tick(&self) -> Instant {
+        let now = Instant::now();
+        let deadlines = [
+            self.read_deadline(),
+            self.write_deadline(),
+            self.ping_time().filter(|at| *at > now),
+            self.access.deadline().map(Instant::from),
+        ];
+        deadlines.into_iter().flatten().fold(now + self.pause.max(TICK), Instant::min)
+    }
+
+    pub(super) fn tick(&mut self) -> Result<(), End> {
+        if has_passed(self.write_deadline()) {
+            return Err(End::Lost(io::Error::other("send timeout: the client does not read")));
+        }
+        if has_passed(self.ping_time()) {
+            self.transport.ping();
+        }
+        let mut outputs = Vec::new();
+        self.session.tick(&mut outputs);
+        self.take_outputs(outputs)?;
+        self.check_session()?;
+        if self.pause.is_zero() || self.session.is_waiting() {
+            self.pause = TICK;
+            return Ok(());
+        }
+        self.pause = if self.session.needs_tick() { (self.pause * 4).min(CONSUMER_TICK) } else { IDLE_TICK };
+        (self.last_publish, self.last_delivery) = (None, None);
+        self.transport.shrink();
+        self.backlog.shrink_to_fit();
+        self.acks.shrink();
+        Ok(())
+    }
+
+    /// Fails if the session has become unusable, so that the client reconnects and finds out.
+    fn check_session(&self) -> Result<(), Fault> {
+        let failed = |text: String| Err(Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, text));
+        if let Some(queue) = self.consumed().find(|queue| self.mqtt.broker.home_is_lost(queue)) {
+            return failed(format!("the node of queue '{}' is down", queue.name));
+        }
+        let Some(own) = &self.record else { return Ok(()) };
+        match self.mqtt.record_of(&own.vhost, &own.client_id)? {
+            Some(stored) if stored.create_revision == own.create_revision && stored.disconnected_ms.is_none() => Ok(()),
+            _ => failed("the session was released while this node was unreachable".into()),
+        }
+    }
+}
+
+fn has_passed(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|at| at <= Instant::now())
+}

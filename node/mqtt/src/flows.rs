@@ -1,0 +1,284 @@
+//! The unfinished QoS 1 and QoS 2 flows of a session (section 4.3). No I/O.
+//!
+//! A node can die between two steps that no transaction covers: enqueuing a message and noting that in the publisher's
+//! session. So a QoS 2 message first gets an [`Identity`], which is saved. If its flow is interrupted it is routed again
+//! under that identity, and each subscriber's session drops what it has already seen.
+//!
+//! While [`Flows::unsaved`] is set, nothing may reach the client or a queue.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Buf, BufMut};
+use warren_proto::mqtt::{Ack, Qos, Reason, Violation};
+
+/// Publishers whose latest QoS 2 message a subscriber remembers.
+const REMEMBERED_ORIGINS: usize = 1024;
+/// Flows in each direction, at most. It keeps a session record within the size of a metadata payload.
+const MAX_FLOWS: usize = 30_000;
+
+/// Names a QoS 2 message in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// Random for each publishing connection.
+    pub origin: u64,
+    /// Rises in publish order.
+    pub sequence: u64,
+}
+
+impl Identity {
+    /// The start of a new sequence.
+    pub fn random() -> Self {
+        Identity { origin: getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), sequence: 0 }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Inbound {
+    Routing,
+    /// It was being routed when an earlier connection ended.
+    Interrupted,
+    /// Its queues have it.
+    Received,
+}
+
+/// What to do with a QoS 2 PUBLISH.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Arrival {
+    Route(Identity),
+    /// Send PUBREC again.
+    Acknowledge,
+    /// The first copy's PUBREC is still to come.
+    Ignore,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Outbound {
+    packet_id: u16,
+    awaits: Ack,
+    /// Recognises the message when its queue redelivers it; `None` if it will not.
+    fingerprint: Option<u64>,
+    delivery_tag: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Flows {
+    /// A change must be saved before its effects are visible.
+    pub unsaved: bool,
+    last_identity: Option<Identity>,
+    inbound: BTreeMap<u16, (Identity, Inbound)>,
+    last_packet_id: u16,
+    /// Begun or resumed on this connection, oldest first.
+    outbound: VecDeque<Outbound>,
+    /// Begun on an earlier connection, and waiting for their messages to be redelivered.
+    suspended: VecDeque<Outbound>,
+    /// The newest message of each origin that was sent, least recent origin first.
+    seen: VecDeque<Identity>,
+}
+
+impl Flows {
+    /// Registers a QoS 2 PUBLISH.
+    pub fn arrive(&mut self, packet_id: u16) -> Result<Arrival, Violation> {
+        Ok(match self.inbound.get_mut(&packet_id) {
+            Some((_, Inbound::Routing)) => Arrival::Ignore,
+            Some((_, Inbound::Received)) => Arrival::Acknowledge,
+            Some((identity, stage @ Inbound::Interrupted)) => {
+                *stage = Inbound::Routing;
+                Arrival::Route(*identity)
+            }
+            None => {
+                Violation { reason: Reason::QUOTA_EXCEEDED, text: "too many unreleased messages" }
+                    .unless(self.inbound.len() < MAX_FLOWS)?;
+                let identity = self.last_identity.get_or_insert_with(Identity::random);
+                identity.sequence += 1;
+                self.inbound.insert(packet_id, (*identity, Inbound::Routing));
+                self.unsaved = true;
+                Arrival::Route(*identity)
+            }
+        })
+    }
+
+    /// The queues have a QoS 2 message. That need not be saved at once: routing it again is harmless.
+    pub fn routed(&mut self, packet_id: u16) {
+        self.inbound.entry(packet_id).and_modify(|(_, stage)| *stage = Inbound::Received);
+    }
+
+    /// Frees the identifier of a QoS 2 PUBLISH. Returns whether it was in use.
+    pub fn release(&mut self, packet_id: u16) -> bool {
+        let known = self.inbound.remove(&packet_id).is_some();
+        self.unsaved |= known;
+        known
+    }
+
+    pub fn unreleased(&self) -> usize {
+        self.inbound.len()
+    }
+
+    /// Deliveries that count against the client's receive maximum.
+    pub fn in_flight(&self) -> usize {
+        self.outbound.len()
+    }
+
+    /// Begins a delivery and returns its packet identifier.
+    pub fn begin(&mut self, qos: Qos, fingerprint: Option<u64>, delivery_tag: Option<u64>) -> u16 {
+        let mut packet_id = self.last_packet_id.wrapping_add(1);
+        while packet_id == 0 || self.outbound.iter().chain(&self.suspended).any(|flow| flow.packet_id == packet_id) {
+            packet_id = packet_id.wrapping_add(1);
+        }
+        self.last_packet_id = packet_id;
+        self.unsaved |= qos == Qos::Two;
+        let awaits = if qos == Qos::Two { Ack::Pubrec } else { Ack::Puback };
+        self.outbound.push_back(Outbound { packet_id, awaits, fingerprint, delivery_tag });
+        packet_id
+    }
+
+    /// Continues the delivery that an earlier connection began for this message. Returns its identifier and QoS.
+    pub fn resume(&mut self, fingerprint: u64, delivery_tag: Option<u64>) -> Option<(u16, Qos)> {
+        let at = self.suspended.iter().position(|flow| flow.fingerprint == Some(fingerprint))?;
+        let flow = self.suspended.remove(at)?;
+        self.outbound.push_back(Outbound { delivery_tag, ..flow });
+        Some((flow.packet_id, if flow.awaits == Ack::Puback { Qos::One } else { Qos::Two }))
+    }
+
+    /// Gives up on messages that were not redelivered, because they expired or were purged. The client may hold those
+    /// with QoS 2, so `pubrel` is called for each.
+    pub fn abandon_suspended(&mut self, mut pubrel: impl FnMut(u16)) {
+        for flow in self.suspended.drain(..).filter(|flow| flow.awaits == Ack::Pubrec) {
+            self.outbound.push_back(Outbound { awaits: Ack::Pubcomp, ..flow });
+            self.unsaved = true;
+            pubrel(flow.packet_id);
+        }
+    }
+
+    /// Notes that a QoS 2 message is being sent. Returns whether it, or a later one of its origin, was sent before.
+    pub fn note_sent(&mut self, identity: Identity) -> bool {
+        let at = self.seen.iter().rposition(|seen| seen.origin == identity.origin);
+        let newer = at.and_then(|at| self.seen.remove(at)).filter(|seen| seen.sequence >= identity.sequence);
+        if self.seen.len() == REMEMBERED_ORIGINS {
+            self.seen.pop_front();
+        }
+        self.seen.push_back(newer.unwrap_or(identity));
+        newer.is_some()
+    }
+
+    /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `None` for an unknown identifier, and otherwise the delivery tag to
+    /// settle, if there is one.
+    pub fn acknowledge(&mut self, kind: Ack, packet_id: u16, reason: Reason) -> Result<Option<Option<u64>>, Violation> {
+        if kind == Ack::Pubrec
+            && let Some(at) = self.suspended.iter().position(|flow| flow.packet_id == packet_id)
+        {
+            self.outbound.extend(self.suspended.remove(at));
+        }
+        let Some(at) = self.outbound.iter().position(|flow| flow.packet_id == packet_id) else { return Ok(None) };
+        let flow = &mut self.outbound[at];
+        let expected = kind == flow.awaits || (kind, flow.awaits) == (Ack::Pubrec, Ack::Pubcomp);
+        Violation::protocol("the acknowledgement does not fit the state of its message").unless(expected)?;
+        let delivery_tag = flow.delivery_tag.take();
+        self.unsaved |= kind == Ack::Pubrec;
+        if kind == Ack::Pubrec && !reason.is_error() {
+            flow.awaits = Ack::Pubcomp;
+        } else {
+            self.outbound.remove(at);
+        }
+        Ok(Some(delivery_tag))
+    }
+
+    /// The identifiers whose PUBREL a new connection repeats.
+    pub fn released(&self) -> impl Iterator<Item = u16> {
+        self.outbound.iter().filter(|flow| flow.awaits == Ack::Pubcomp).map(|flow| flow.packet_id)
+    }
+
+    /// The stored form; `docs/storage-format.md` has the layout.
+    pub fn encode(&self) -> Vec<u8> {
+        let resumable = self
+            .outbound
+            .iter()
+            .chain(&self.suspended)
+            .filter_map(|flow| Some((flow, flow.fingerprint?)))
+            .take(MAX_FLOWS);
+        let put_identity = |out: &mut Vec<u8>, identity: &Identity| {
+            [identity.origin, identity.sequence].iter().for_each(|n| out.put_u64(*n))
+        };
+        let mut out = self.last_packet_id.to_be_bytes().to_vec();
+        out.put_u16(self.inbound.len() as u16);
+        for (packet_id, (identity, stage)) in &self.inbound {
+            out.put_u16(*packet_id);
+            put_identity(&mut out, identity);
+            out.put_u8((*stage == Inbound::Received).into());
+        }
+        out.put_u16(resumable.clone().count() as u16);
+        for (flow, fingerprint) in resumable {
+            out.put_u16(flow.packet_id);
+            out.put_u8(flow.awaits as u8);
+            out.put_u64(fingerprint);
+        }
+        out.put_u16(self.seen.len() as u16);
+        self.seen.iter().for_each(|identity| put_identity(&mut out, identity));
+        out
+    }
+
+    /// The flows of an earlier connection.
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let identity = |bytes: &mut &[u8]| {
+            Some(Identity { origin: bytes.try_get_u64().ok()?, sequence: bytes.try_get_u64().ok()? })
+        };
+        let mut flows = Flows { last_packet_id: bytes.try_get_u16().ok()?, ..Flows::default() };
+        for _ in 0..bytes.try_get_u16().ok()? {
+            let (packet_id, identity) = (bytes.try_get_u16().ok()?, identity(&mut bytes)?);
+            let stage = if bytes.try_get_u8().ok()? == 0 { Inbound::Interrupted } else { Inbound::Received };
+            flows.inbound.insert(packet_id, (identity, stage));
+        }
+        for _ in 0..bytes.try_get_u16().ok()? {
+            let (packet_id, awaits) = (bytes.try_get_u16().ok()?, bytes.try_get_u8().ok()?);
+            let awaits = [Ack::Puback, Ack::Pubrec, Ack::Pubcomp].into_iter().find(|kind| *kind as u8 == awaits)?;
+            let list = if awaits == Ack::Pubcomp { &mut flows.outbound } else { &mut flows.suspended };
+            list.push_back(Outbound {
+                packet_id,
+                awaits,
+                fingerprint: Some(bytes.try_get_u64().ok()?),
+                delivery_tag: None,
+            });
+        }
+        for _ in 0..bytes.try_get_u16().ok()? {
+            flows.seen.push_back(identity(&mut bytes)?);
+        }
+        Some(flows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reconnected(flows: &Flows) -> Flows {
+        Flows::decode(&flows.encode()).unwrap()
+    }
+
+    fn identity_of(flows: &mut Flows, packet_id: u16) -> Identity {
+        let Ok(Arrival::Route(identity)) = flows.arrive(packet_id) else { panic!("not routed") };
+        identity
+    }
+
+    #[test]
+    fn an_interrupted_publish_is_a_duplicate_only_if_it_had_reached_the_subscriber() {
+        let (mut publisher, mut subscriber) = (Flows::default(), Flows::default());
+        assert!(!subscriber.note_sent(identity_of(&mut publisher, 1)));
+        identity_of(&mut publisher, 2);
+        let (mut publisher, mut subscriber) = (reconnected(&publisher), reconnected(&subscriber));
+        // Some clients send new messages before they resend old ones.
+        let duplicates = [3, 1, 2].map(|packet_id| subscriber.note_sent(identity_of(&mut publisher, packet_id)));
+        assert_eq!(duplicates, [false, true, false]);
+    }
+
+    #[test]
+    fn identifiers_wrap_around_those_in_flight() {
+        let mut flows = Flows::default();
+        let held = flows.begin(Qos::One, Some(7), None);
+        let mut flows = reconnected(&flows);
+        for _ in 0..70_000 {
+            let packet_id = flows.begin(Qos::One, None, Some(5));
+            assert!(packet_id != 0 && packet_id != held);
+            assert_eq!(flows.acknowledge(Ack::Puback, packet_id, Reason::SUCCESS), Ok(Some(Some(5))));
+        }
+        assert_eq!(flows.resume(7, None), Some((held, Qos::One)));
+    }
+}

@@ -1,0 +1,127 @@
+//! Decides who a client is, and which virtual host it uses.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use warren_broker::access::{Client, Principal};
+use warren_broker::stats::Protocol;
+use warren_metastore::records::GlobalParameter;
+use warren_net::{Certificate, Socket};
+use warren_proto::mqtt::properties::id;
+use warren_proto::mqtt::{Connect, Reason, Version};
+
+use crate::fault::Fault;
+use crate::service::Mqtt;
+
+/// Bytes of a client identifier, at most. It is repeated in the metadata for every subscription.
+const MAX_CLIENT_ID: usize = 1024;
+
+pub struct Login {
+    pub user: Arc<Principal>,
+    pub vhost: Arc<str>,
+    pub client_id: Arc<str>,
+    pub mechanism: &'static str,
+}
+
+pub fn protocol(version: Version) -> Protocol {
+    match version {
+        Version::V31 => Protocol::Mqtt310,
+        Version::V311 => Protocol::Mqtt311,
+        Version::V5 => Protocol::Mqtt50,
+    }
+}
+
+impl Mqtt {
+    /// A client whose credentials fail is kept waiting, and is not told why.
+    pub(crate) async fn login(&self, connect: &Connect<'_>, socket: &Socket) -> Result<Login, Fault> {
+        if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
+            return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
+        }
+        let certificate = socket.peer_certificate();
+        let client_id = self.client_id(connect, certificate.as_ref())?;
+        let login = self.authenticate(connect, client_id, socket, certificate.as_ref()).await;
+        self.broker.stats().login(protocol(connect.version), login.is_ok());
+        let Err(fault) = login else { return login };
+        tracing::warn!(peer = %socket.peer_addr(), client_id = connect.client_id, reason = fault.text, "MQTT login failed");
+        tokio::time::sleep(self.settings.auth_failure_delay).await;
+        Err(Fault::new(fault.reason, "login refused; the broker's log has the reason"))
+    }
+
+    fn client_id(&self, connect: &Connect<'_>, certificate: Option<&Certificate>) -> Result<Arc<str>, Fault> {
+        let invalid = |text: &str| Err(Fault::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, text));
+        let required = self.settings.certificate_client_id.and_then(|from| certificate?.login_name(from));
+        match connect.client_id {
+            given if required.is_some_and(|required| required != given) => {
+                invalid("the client identifier differs from the certificate")
+            }
+            given if given.len() > MAX_CLIENT_ID => invalid("the client identifier is too long"),
+            "" if connect.version != Version::V5 && !connect.clean_start => {
+                invalid("a persistent session needs a client identifier")
+            }
+            "" => {
+                let mut random = [0; 16];
+                getrandom::fill(&mut random).map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+                Ok(URL_SAFE_NO_PAD.encode(random).into())
+            }
+            given => Ok(given.into()),
+        }
+    }
+
+    async fn authenticate(
+        &self,
+        connect: &Connect<'_>,
+        client_id: Arc<str>,
+        socket: &Socket,
+        certificate: Option<&Certificate>,
+    ) -> Result<Login, Fault> {
+        let bad = |text: String| Fault::new(Reason::BAD_USER_NAME_OR_PASSWORD, text);
+        let (vhost, name) = self.vhost(connect.user_name, socket.local_addr().port(), certificate);
+        if self.broker.metadata().vhost(&vhost).is_none() {
+            return Err(bad(format!("vhost '{vhost}' not found")));
+        }
+        let client =
+            Client { client_id: Some(client_id.to_string()), vhost: Some(vhost.to_string()), ..Client::of(socket) };
+        let external = certificate.zip(self.settings.certificate_login);
+        let (mechanism, user) = match (name, connect.password, external, &self.settings.anonymous) {
+            (Some(name), Some(password @ [_, ..]), ..) => {
+                ("PLAIN", self.broker.authenticate(name, password, client).await)
+            }
+            (None, None, Some((certificate, from)), _) => {
+                ("EXTERNAL", self.broker.authenticate_certificate(certificate, from, client).await)
+            }
+            (None, None, None, Some((name, password))) => {
+                ("ANONYMOUS", self.broker.authenticate(name, password.as_bytes(), client).await)
+            }
+            _ => return Err(bad("the user name or the password is missing".into())),
+        };
+        let user = user.map_err(|error| bad(error.to_string()))?;
+        self.broker.check_vhost_access(&user, &vhost).map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
+        Ok(Login { user, vhost, client_id, mechanism })
+    }
+
+    /// The virtual host, and the user name without a prefix that chose it.
+    fn vhost<'a>(
+        &self,
+        name: Option<&'a str>,
+        port: u16,
+        certificate: Option<&Certificate>,
+    ) -> (Arc<str>, Option<&'a str>) {
+        let mapped = |parameter: &str, key: String| {
+            let mapping = GlobalParameter::get(&self.broker.metadata().tree(), parameter).ok()??;
+            Some((Arc::<str>::from(mapping.value.get(key)?.as_str()?), name))
+        };
+        let by_port = || mapped("mqtt_port_to_vhost_mapping", port.to_string());
+        let by_prefix = || {
+            let (vhost, user) = name.filter(|_| !self.settings.ignore_colons_in_username)?.rsplit_once(':')?;
+            Some((Arc::<str>::from(vhost), Some(user)))
+        };
+        let chosen = match certificate {
+            Some(certificate) => {
+                mapped("mqtt_default_vhosts", certificate.subject()).or_else(by_port).or_else(by_prefix)
+            }
+            None => by_prefix().or_else(by_port),
+        };
+        chosen.unwrap_or_else(|| (self.settings.vhost.as_str().into(), name))
+    }
+}

@@ -1,0 +1,61 @@
+//! What the MQTT connections of a node share.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use warren_broker::Broker;
+use warren_net::Handler;
+use warren_proto::mqtt::Reason;
+
+use crate::fault::Fault;
+use crate::retained::Quotas;
+use crate::settings::Settings;
+use crate::transport::Framing;
+use crate::{connection, sweeper};
+
+/// A connection's places within the node's limits.
+pub(crate) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+/// The MQTT frontend of a node.
+pub struct Mqtt {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) settings: Settings,
+    pub(crate) quotas: Quotas,
+    connections: Arc<Semaphore>,
+    websockets: Arc<Semaphore>,
+}
+
+impl Mqtt {
+    /// Starts the task that expires sessions and retained messages. It ends when the frontend is dropped.
+    pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
+        let limits = [settings.max_connections, settings.websocket.max_connections];
+        let [connections, websockets] = limits.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
+        let mqtt = Arc::new(Mqtt { broker, settings, quotas: Quotas::default(), connections, websockets });
+        tokio::spawn(sweeper::run(Arc::downgrade(&mqtt)));
+        mqtt
+    }
+
+    /// Serves MQTT over TCP or TLS.
+    pub fn handler(self: &Arc<Self>) -> Handler {
+        let mqtt = Arc::clone(self);
+        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), socket, Framing::Stream))
+    }
+
+    /// Serves MQTT over WebSocket.
+    pub fn websocket_handler(self: &Arc<Self>) -> Handler {
+        let mqtt = Arc::clone(self);
+        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), socket, Framing::WebSocket))
+    }
+
+    pub(crate) fn admit(&self, framing: Framing) -> Result<Permits, Fault> {
+        let acquire = |limit: &Arc<Semaphore>| {
+            Arc::clone(limit)
+                .try_acquire_owned()
+                .map_err(|_| Fault::new(Reason::QUOTA_EXCEEDED, "node connection limit is reached"))
+        };
+        Ok((
+            acquire(&self.connections)?,
+            (framing == Framing::WebSocket).then(|| acquire(&self.websockets)).transpose()?,
+        ))
+    }
+}

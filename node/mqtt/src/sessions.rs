@@ -1,0 +1,88 @@
+//! Creates, changes and ends sessions in the metadata.
+//!
+//! A session is its two queues, their bindings and a record. One that ends with its connection has no record, unless it
+//! has shared subscriptions that someone must leave if its node dies.
+
+use std::sync::Arc;
+
+use warren_metastore::machine::Write;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{MqttSession, Queue, Stored};
+use warren_proto::ids::{NodeId, SessionRef};
+use warren_proto::mqtt::Reason;
+use warren_proto::table::FieldTable;
+
+use crate::fault::Fault;
+use crate::service::Mqtt;
+use crate::subscriptions::SessionQueue;
+
+/// The queues of a session, indexed by [`SessionQueue`].
+pub type Queues = [Option<Arc<QueueTarget>>; 2];
+
+/// How queues know the latest connection of a session.
+pub fn owner(record: &MqttSession) -> SessionRef {
+    SessionRef { node: NodeId(record.node), incarnation: record.incarnation, id: record.consumer }
+}
+
+/// Sets `x-expires` to a session expiry interval.
+pub fn set_expiry(arguments: &mut FieldTable, seconds: u32) {
+    match seconds {
+        0 => {}
+        u32::MAX => drop(arguments.remove("x-expires")),
+        _ => arguments.set("x-expires", i64::from(seconds) * 1000),
+    }
+}
+
+/// Gives the queues that lack it this session expiry interval.
+pub fn change_expiry(queues: &Queues, seconds: u32) -> Vec<Write> {
+    let change = |queue: &Arc<QueueTarget>| {
+        let stored = queue.record();
+        let mut arguments = FieldTable::decode_bare(&stored.arguments).ok()?;
+        set_expiry(&mut arguments, seconds);
+        let arguments: Arc<[u8]> = arguments.to_bytes()[..].into();
+        (arguments != stored.arguments)
+            .then(|| Queue { arguments, ..stored.record.clone() }.update(stored.mod_revision))
+    };
+    queues.iter().flatten().filter_map(change).collect()
+}
+
+pub fn delete_queue(queue: &Arc<QueueTarget>) -> Write {
+    Queue::delete(&queue.vhost, &queue.name, queue.create_revision)
+}
+
+/// Deletes a record and leaves its shared subscriptions.
+pub fn delete_record(record: &MqttSession) -> Write {
+    record.shares.iter().map(|share| share.leave(&record.vhost, &record.client_id)).fold(record.delete(), Write::and)
+}
+
+impl Mqtt {
+    pub(crate) fn queues_of(&self, vhost: &str, client_id: &str) -> Queues {
+        SessionQueue::BOTH.map(|queue| self.broker.metadata().queue_target(vhost, &queue.name(client_id)))
+    }
+
+    pub(crate) fn record_of(&self, vhost: &str, client_id: &str) -> Result<Option<Stored<MqttSession>>, Fault> {
+        Ok(MqttSession::get(&self.broker.metadata().tree(), vhost, client_id)?)
+    }
+
+    /// Applies writes as one command.
+    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), Fault> {
+        if let Some(write) = writes.into_iter().reduce(Write::and) {
+            self.broker.metadata().write(write).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies `writes` and creates the record anew, so that earlier connections can no longer change it.
+    pub(crate) async fn acquire(
+        &self,
+        mut writes: Vec<Write>,
+        record: MqttSession,
+    ) -> Result<Box<Stored<MqttSession>>, Fault> {
+        writes.extend([record.delete(), record.put()]);
+        self.write(writes).await?;
+        let stored = self.record_of(&record.vhost, &record.client_id)?.filter(|stored| owner(stored) == owner(&record));
+        stored
+            .map(Box::new)
+            .ok_or_else(|| Fault::new(Reason::SESSION_TAKEN_OVER, "another connection took the session"))
+    }
+}

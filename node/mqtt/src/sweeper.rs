@@ -1,0 +1,148 @@
+//! Does what falls due while no client is connected: delayed wills, and the expiry of sessions and retained messages.
+//!
+//! One node sweeps, the first by name that is up. Every write is conditional on what it read, so two are harmless.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use warren_broker::access::Principal;
+use warren_broker::metadata::now_ms;
+use warren_broker::queue_rpc::registry::Sessions;
+use warren_broker::{Publisher, Session};
+use warren_metastore::machine::Write;
+use warren_metastore::records::{MqttRetained, MqttSession, Stored};
+use warren_metastore::tree::Tree;
+use warren_proto::ids::NodeId;
+use warren_proto::message::Message;
+
+use crate::connection::queued;
+use crate::fault::Fault;
+use crate::service::Mqtt;
+use crate::{retained, sessions};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Sweeps for which a node must have been down before its clients count as disconnected.
+const NODE_DOWN_SWEEPS: u32 = 6;
+/// Sweeps between two searches for expired retained messages. They are not delivered meanwhile.
+const RETAINED_SWEEPS: u64 = 12;
+/// Metadata writes in flight.
+const CONCURRENCY: usize = 64;
+
+pub async fn run(mqtt: Weak<Mqtt>) {
+    let mut down: HashMap<NodeId, u32> = HashMap::new();
+    for round in 0_u64.. {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(mqtt) = mqtt.upgrade() else { return };
+        let (broker, nodes) = (&mqtt.broker, mqtt.broker.metadata().nodes());
+        let absent = nodes.iter().filter(|node| !broker.links().is_up(node.id));
+        down = absent.map(|node| (node.id, down.get(&node.id).map_or(0, |sweeps| sweeps + 1))).collect();
+        if !broker.metadata().has_majority() {
+            continue;
+        }
+        let leads = nodes.iter().map(|node| node.id).find(|node| !down.contains_key(node)) == Some(broker.me());
+        let is_lost = |node| {
+            !broker.metadata().has_node(node) || down.get(&node).is_some_and(|sweeps| *sweeps >= NODE_DOWN_SWEEPS)
+        };
+        let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
+            (Some(_), _) => leads && due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64),
+            (None, owner) if owner.node == broker.me() => !broker.sessions().contains(owner),
+            (None, owner) => leads && is_lost(owner.node),
+        };
+        let vhosts: Vec<Arc<str>> =
+            broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
+        for vhost in vhosts {
+            let tree = broker.metadata().tree();
+            let mut writes = Vec::new();
+            for record in MqttSession::list(&tree, &vhost).filter(needs_work) {
+                match record.disconnected_ms {
+                    Some(_) => mqtt.schedule(&record),
+                    None => writes.push(mark_disconnected(record)),
+                }
+            }
+            if leads && round.is_multiple_of(RETAINED_SWEEPS) {
+                expire_retained(&tree, &vhost, &mut writes);
+            }
+            // What fails is found again.
+            futures_util::stream::iter(writes)
+                .map(|write| broker.metadata().write(write))
+                .buffer_unordered(CONCURRENCY)
+                .count()
+                .await;
+        }
+    }
+}
+
+fn due_ms(record: &MqttSession) -> Option<u64> {
+    record.will_due_ms.into_iter().chain(record.expires_ms()).min()
+}
+
+/// Starts the expiry of a session whose connection ended without saying so.
+fn mark_disconnected(Stored { record, mod_revision, .. }: Stored<MqttSession>) -> Write {
+    record.require_unchanged(mod_revision).and(MqttSession { disconnected_ms: Some(now_ms()), ..record }.put())
+}
+
+fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
+    let now = now_ms();
+    MqttRetained::visit(tree, vhost, "", &mut |stored| {
+        let expired =
+            retained::parse(&stored.container).filter(|message| message.expires_at_ms().is_some_and(|at| at <= now));
+        writes.extend(expired.map(|message| stored.expire(vhost, message.routing_key_str())));
+    });
+}
+
+impl Mqtt {
+    /// Sets a timer for a disconnected session's next deadline, unless a later sweep is in time for it.
+    pub(crate) fn schedule(self: &Arc<Self>, record: &MqttSession) {
+        let wait = due_ms(record).map(|due| Duration::from_millis((due + 1).saturating_sub(now_ms())));
+        let Some(wait) = wait.filter(|wait| *wait <= INTERVAL * 2) else { return };
+        let (mqtt, vhost, client_id) = (Arc::clone(self), record.vhost.clone(), record.client_id.clone());
+        tokio::spawn(async move {
+            tokio::time::sleep(wait).await;
+            if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id)).await {
+                tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session left to the next sweep");
+            }
+        });
+    }
+
+    /// Publishes a session's will if that is due, and ends the session if it has expired.
+    pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str) -> Result<(), Fault> {
+        let has_passed = |deadline: Option<u64>| deadline.is_some_and(|at| at <= now_ms());
+        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(due_ms(record)));
+        let Some(Stored { mut record, mod_revision, .. }) = stored else { return Ok(()) };
+        let will = record.will_due_ms.take().and_then(|_| Message::parse(std::mem::take(&mut record.will).into()).ok());
+        let mut writes = vec![record.require_unchanged(mod_revision)];
+        if has_passed(record.expires_ms()) {
+            writes.push(sessions::delete_record(&record));
+            writes.extend(self.queues_of(vhost, client_id).iter().flatten().map(sessions::delete_queue));
+        } else {
+            writes.push(record.put());
+        }
+        self.write(writes).await?;
+        if let Some(will) = will {
+            // It was authorised when it was stored.
+            let vhost = Arc::from(vhost);
+            let mut publisher =
+                Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), Arc::clone(&vhost));
+            let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
+            let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
+            let will = self.release_will(&vhost, &will).await;
+            session.publish(&route.queues, queued(&will));
+            drop(session.close());
+        }
+        Ok(())
+    }
+
+    /// Starts the expiry interval of a will, and retains it if it asks for that.
+    pub(crate) async fn release_will(&self, vhost: &Arc<str>, will: &Message) -> Message {
+        let will = will.with_received_at(now_ms());
+        if will.mqtt_attributes().retain && self.settings.retain {
+            let update = [(will.routing_key_str().to_owned(), will.clone())];
+            if let Err(error) = self.retain(vhost, update.into()).await {
+                tracing::warn!(vhost = &**vhost, key = will.routing_key_str(), %error, "failed to retain will");
+            }
+        }
+        will
+    }
+}

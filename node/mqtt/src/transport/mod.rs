@@ -1,0 +1,178 @@
+//! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
+
+mod upgrade;
+mod websocket;
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, BytesMut};
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+use warren_broker::Traffic;
+use warren_net::Socket;
+use warren_proto::amqp091::Egress;
+use warren_proto::mqtt::Reason;
+
+use websocket::WebSocket;
+
+/// The size of a read grows from the first to the second while reads fill it.
+const MIN_READ: usize = 512;
+const MAX_READ: usize = 128 << 10;
+/// How long a closing connection waits for the client to take the last output.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Framing {
+    Stream,
+    WebSocket,
+}
+
+pub struct Transport {
+    pub socket: Socket,
+    pub input: BytesMut,
+    pub output: Egress,
+    pub traffic: Arc<Traffic>,
+    pub last_read: Instant,
+    /// Since when the socket has accepted nothing of the pending output.
+    pub stalled_since: Option<Instant>,
+    websocket: Option<Box<WebSocket>>,
+    read_size: usize,
+    /// Output is discarded. Input is still read: a client may publish and leave without reading.
+    muted: bool,
+}
+
+impl Transport {
+    pub fn new(socket: Socket) -> Self {
+        Transport {
+            last_read: socket.opened_at(),
+            socket,
+            input: BytesMut::new(),
+            output: Egress::new(),
+            traffic: Arc::default(),
+            stalled_since: None,
+            websocket: None,
+            read_size: MIN_READ,
+            muted: false,
+        }
+    }
+
+    pub fn framing(&self) -> Framing {
+        if self.websocket.is_some() { Framing::WebSocket } else { Framing::Stream }
+    }
+
+    /// Reads once. After an error, `input` may still hold packets that came before it.
+    pub fn try_read(&mut self) -> io::Result<()> {
+        let buffer = self.websocket.as_mut().map_or(&mut self.input, |websocket| &mut websocket.input);
+        if buffer.capacity() - buffer.len() < self.read_size / 2 {
+            buffer.reserve(self.read_size);
+        }
+        let len = match self.socket.try_read_buf(&mut buffer.limit(MAX_READ)) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            result => result?,
+        };
+        self.read_size = self.read_size.max((len * 4).min(MAX_READ));
+        self.traffic.read(len);
+        self.last_read = Instant::now();
+        self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input))
+    }
+
+    pub async fn read(&mut self) -> io::Result<()> {
+        tokio::task::consume_budget().await;
+        self.socket.readable().await?;
+        self.try_read()
+    }
+
+    pub fn has_output(&self) -> bool {
+        !self.muted
+            && (!self.output.is_empty() || self.websocket.as_ref().is_some_and(|websocket| websocket.has_output()))
+    }
+
+    /// Writes what the socket takes now.
+    pub fn try_write(&mut self) {
+        while self.has_output() {
+            let written = match &mut self.websocket {
+                Some(websocket) => websocket.write(&mut self.socket, &mut self.output),
+                None => write(&mut self.socket, &mut self.output),
+            };
+            match written {
+                Ok(len) => self.traffic.wrote(len),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.stalled_since.get_or_insert_with(Instant::now);
+                    break;
+                }
+                Err(_) => self.muted = true,
+            }
+            self.stalled_since = None;
+        }
+        if self.muted {
+            self.output = Egress::new();
+        }
+        self.traffic.pending.store(self.output.len() as u64, Relaxed);
+    }
+
+    /// Discards all pending and future output.
+    pub fn mute(&mut self) {
+        self.muted = true;
+    }
+
+    pub fn is_muted(&self) -> bool {
+        self.muted
+    }
+
+    /// Sends a WebSocket ping.
+    pub fn ping(&mut self) {
+        if let Some(websocket) = &mut self.websocket {
+            websocket.ping();
+        }
+    }
+
+    pub fn shrink(&mut self) {
+        self.read_size = MIN_READ;
+        for buffer in [&mut self.input].into_iter().chain(self.websocket.as_mut().map(|websocket| &mut websocket.input))
+        {
+            if buffer.is_empty() {
+                *buffer = BytesMut::new();
+            }
+        }
+        if self.output.is_empty() {
+            self.output = Egress::new();
+        }
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        while self.has_output() {
+            self.socket.writable().await?;
+            self.try_write();
+        }
+        Ok(())
+    }
+
+    /// Sends the remaining output and closes the socket.
+    pub async fn close(mut self, reason: Reason) {
+        let closing = async {
+            self.flush().await?;
+            if let Some(websocket) = &mut self.websocket {
+                websocket.close(reason);
+            }
+            self.flush().await?;
+            self.socket.shutdown().await?;
+            // Closing with unread input would reset the connection, and could destroy that output.
+            tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await
+        };
+        if timeout(CLOSE_TIMEOUT, closing).await.is_err() && self.has_output() {
+            self.socket.abort();
+        }
+    }
+}
+
+fn write(socket: &mut Socket, bytes: &mut impl Buf) -> io::Result<usize> {
+    let mut slices = [IoSlice::new(&[]); 16];
+    let count = bytes.chunks_vectored(&mut slices);
+    let len = socket.try_write_vectored(&slices[..count])?;
+    bytes.advance(len);
+    Ok(len)
+}
