@@ -66,6 +66,7 @@ impl ClientListeners {
             ..ListenerOptions::default()
         };
         let streams = stream_services(settings, &amqp091, &broker, &plain);
+        let mqtt = mqtt_services(settings, &broker, &plain);
         let amqp10 =
             warren_amqp10::handler(Arc::clone(&broker), crate::config::amqp10::frontend_settings(settings, &amqp091));
         let amqp = AmqpDispatch {
@@ -90,6 +91,7 @@ impl ClientListeners {
                 handler: amqp,
             });
         }
+        services.extend(mqtt);
         services.extend(streams);
         ClientListeners {
             services,
@@ -206,6 +208,30 @@ fn stream_services(
         protocol,
         purpose,
         options: ListenerOptions { tls, ..plain.clone() },
+        handler: handler.clone(),
+    })
+}
+
+fn mqtt_services(settings: &Settings, broker: &Arc<Broker>, common: &ListenerOptions) -> [Service; 4] {
+    let frontend = warren_mqtt::Mqtt::start(Arc::clone(broker), crate::config::mqtt::frontend_settings(settings));
+    let crate::config::mqtt::Mqtt { native, web, web_tls, .. } = &settings.mqtt;
+    let (stream, websocket) = (frontend.handler(), frontend.websocket_handler());
+    let rows = [
+        ("mqtt", "MQTT", native, &native.plain, &None, &stream),
+        ("mqtt/ssl", "MQTT over TLS", native, &native.secure, &settings.tls.clients, &stream),
+        ("http/web-mqtt", "MQTT over WebSockets", web, &web.plain, &None, &websocket),
+        ("https/web-mqtt", "MQTT over WebSockets and TLS", web, &web.secure, web_tls, &websocket),
+    ];
+    rows.map(|(protocol, purpose, endpoints, addresses, tls, handler)| Service {
+        addresses: addresses.clone(),
+        protocol,
+        purpose,
+        options: ListenerOptions {
+            tcp: endpoints.tcp.clone(),
+            proxy_protocol: endpoints.proxy_protocol,
+            tls: tls.clone(),
+            ..common.clone()
+        },
         handler: handler.clone(),
     })
 }

@@ -5,6 +5,7 @@ use warren_broker::legacy_store::PartitionHandling;
 use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
 use super::management::{self, ManagementDraft};
+use super::mqtt::{self, MqttDraft};
 use super::new_vhosts::NewVhosts;
 use super::settings::{
     DefinitionsHash, LeaderLocator, LogFormat, LogLevel, LogOutput, Mechanism, MemoryStrategy, NodeName, QueueType,
@@ -37,6 +38,8 @@ pub struct Draft {
     pub no_effect: Option<&'static str>,
     /// Ignored keys that resemble a known one.
     pub misspelt: Vec<super::Problem>,
+    /// `mqtt` and `web_mqtt`.
+    pub mqtt: MqttDraft,
     /// Seeds by their key.
     pub seeds: Vec<(String, Seed)>,
     /// How nodes are found.
@@ -141,6 +144,28 @@ pub const KEYS: &[(&str, Apply)] = &[
     }),
     ("channel_max", channel_max),
     ("max_channels_per_connection", channel_max),
+    ("mqtt.listeners.tcp|ssl", mqtt::listener),
+    ("mqtt.listeners.tcp|ssl.*", mqtt::listener),
+    ("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf|send_timeout", mqtt::socket_option),
+    ("mqtt.allow_anonymous", |d, _, v| mqtt::login(d, &["allow_anonymous"], v)),
+    ("mqtt.vhost|ignore_colons_in_username|login_timeout|proxy_protocol", mqtt::login),
+    ("mqtt.ssl_cert_login|ssl_cert_client_id_from|ssl_cert_login_san_type|ssl_cert_login_san_index", mqtt::login),
+    ("mqtt.prefetch|receive_maximum|topic_alias_maximum|mailbox_soft_limit|max_connections", mqtt::bound),
+    ("mqtt.max_qos|max_keepalive|max_topic_slashes|max_session_expiry_interval_seconds", mqtt::bound),
+    ("mqtt.max_packet_size_unauthenticated|max_packet_size_authenticated", mqtt::bound),
+    ("mqtt.retained_message_store.max_messages|max_size_bytes", mqtt::bound),
+    ("mqtt.exchange|disconnect_on_unauthorized|durable_queue_type", mqtt::behaviour),
+    ("mqtt.shared_subscriptions|sparkplug|retained_message_store", mqtt::behaviour),
+    ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", |d, _, v| {
+        set(&mut d.settings.mqtt.frontend.annotate_client_id, value::boolean(v))
+    }),
+    ("web_mqtt.tcp|ssl.listener|ip|port|backlog", mqtt::web_listener),
+    ("web_mqtt.ssl.*", mqtt::web_tls),
+    ("web_mqtt.ssl.*.*", mqtt::web_tls),
+    ("web_mqtt.ws_path|max_connections|proxy_protocol", mqtt::web),
+    ("web_mqtt.ws_opts.max_frame_size|idle_timeout", mqtt::web),
+    ("web_mqtt.allow_origins.*", |d, _, v| mqtt::web(d, &["allow_origins"], v)),
+    ("web_mqtt.hsts.policy", |d, _, v| mqtt::web(d, &["hsts"], v)),
     ("session_max_per_connection", |d, _, v| {
         set(&mut d.settings.amqp10.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
     }),

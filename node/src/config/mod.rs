@@ -14,6 +14,7 @@ mod inert;
 pub mod keys;
 mod listener_list;
 pub mod management;
+pub mod mqtt;
 mod new_vhosts;
 mod node_name;
 mod passwords;
@@ -282,6 +283,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
         (Some("none"), _) => None,
         (user, pass) => Some((user.unwrap_or("guest").to_owned(), pass.unwrap_or_else(|| "guest".to_owned()))),
     };
+    draft.mqtt.finish(&mut settings, problems, warnings);
     let mut seen = Vec::new();
     for seed in &settings.cluster.seeds {
         if seen.contains(&&seed.node) {

@@ -32,6 +32,8 @@ pub struct Settings {
     pub stream: super::stream::StreamSettings,
     /// Shovels and federation.
     pub shovel: warren_shovel::Settings,
+    /// MQTT, also over WebSocket.
+    pub mqtt: super::mqtt::Mqtt,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -461,6 +463,7 @@ impl Default for Settings {
             amqp10: warren_amqp10::Tuning::default(),
             stream: Default::default(),
             shovel: warren_shovel::Settings::default(),
+            mqtt: Default::default(),
             amqp091: Amqp091 {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),

@@ -140,6 +140,6 @@ impl TlsDraft {
 impl Settings {
     /// Whether any protocol has a listener that takes its certificates from `ssl_options`.
     fn uses_ssl_options(&self) -> bool {
-        !self.listeners.ssl.is_empty() || !self.stream.ssl.addresses.is_empty()
+        !self.listeners.ssl.is_empty() || !self.stream.ssl.addresses.is_empty() || !self.mqtt.native.secure.is_empty()
     }
 }
