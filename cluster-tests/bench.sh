@@ -8,6 +8,8 @@
 # connections on single nodes; put it first, since memory that other cases have freed hides growth.
 # "stream-small stream-large" publish to a stream over AMQP 0-9-1. "native-small native-large" do so over the stream protocol, and
 # "native-replay" reads what the case before it left; for other brokers than Warren they need BENCH_STREAM_URL=stream://HOST:PORT.
+# "mqtt-qos0 mqtt-qos1 mqtt-pairs mqtt-fanout mqtt-connect mqtt-idle" use MQTT, 3000 below each AMQP port; run "mqtt-idle" alone.
+# BENCH_MQTT=HOST:PORT also runs them on a broker that is already running, whose processes are BENCH_MQTT_PIDS.
 # "tls" is "large" over TLS, and runs on Warren only.
 # BENCH_PEERS="rabbit1 rabbit3" also starts and measures one RabbitMQ node and three, with rabbitmq.sh or the script in PEERS_SH.
 # BENCH_URL=amqp://... also measures a broker that is already running; give a cluster's URLs with commas between them.
@@ -17,14 +19,14 @@ warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-amqp10-idle small large tls many classic-small classic-large amqp10-small amqp10-classic-small}
+cases=${BENCH_CASES:-amqp10-idle small large tls many classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 peers=${PEERS_SH:-$here/rabbitmq.sh}
 peer=
 export BENCH_RABBITMQ_DATA=$work
 # Idle connections need descriptors, here and in the brokers.
-[ "$(ulimit -Sn)" -ge 8192 ] || ulimit -Sn 8192
+[ "$(ulimit -Sn)" -ge 16384 ] || ulimit -Sn 16384
 
 clean() {
   [ -z "$peer" ] || "$peers" wipe "$peer"
@@ -71,6 +73,26 @@ while_counting() {
 counts_syncs=false
 perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1 && counts_syncs=true
 
+# measure_mqtt TARGET CASE ADDRESSES PIDS: the run with the median rate
+measure_mqtt() {
+  local runs=$rounds options
+  case $2 in
+    mqtt-qos[012]) options=(mqtt --qos "${2#mqtt-qos}" --duration "$seconds") ;;
+    mqtt-pairs) options=(mqtt --qos 1 --publishers 20 --duration "$seconds") ;;
+    mqtt-fanout) options=(mqtt --subscribers 100 --duration "$seconds") ;;
+    mqtt-connect) options=(mqtt-connections --subscribe 0) runs=1 ;;
+    mqtt-idle) options=(mqtt-connections) runs=1 ;;
+    *) echo "bench: unknown case $2" >&2; exit 64 ;;
+  esac
+  printf '%-10s %-20s ' "$1" "$2"
+  for _ in $(seq "$runs"); do "$warren" perf "${options[@]}" --address "$3" ${4:+--pids "$4"}; done | sort -n | sed -n "$((runs / 2 + 1))p"
+}
+
+# mqtt_addresses URIS
+mqtt_addresses() {
+  grep -oE '[^@/]+:[0-9]+/' <<<"$1" | awk -F: '{ print $1 ":" ($2 - 3000) }' | paste -sd,
+}
+
 # measure TARGET URIS PIDS [TLS_URIS [STREAM_URI]]: every case, the run with the median consumed rate as one line
 measure() {
   local target=$1 pids=$3 uris case round protocol
@@ -78,6 +100,10 @@ measure() {
     if [ "$case" = tls ]; then uris=${4:-}; else uris=$2; fi
     [[ $case = native-* ]] && uris=${5:-${BENCH_STREAM_URL:-}}
     [ -n "$uris" ] || continue
+    if [[ $case = mqtt-* ]]; then
+      [ "$target" = external ] || measure_mqtt "$target" "$case" "$(mqtt_addresses "$uris")" "$pids"
+      continue
+    fi
     [[ ($case = *classic-* || $case = amqp10-idle) && $uris = *,* ]] && continue
     if [ "$case" = amqp10-idle ]; then
       [ -n "$pids" ] || continue
@@ -137,6 +163,7 @@ warren_nodes() {
       echo "listeners.tcp.1 = 127.0.0.1:$((15680 + i))"
       echo "listeners.ssl.1 = 127.0.0.1:$((15700 + i))"
       echo "stream.listeners.tcp.1 = 127.0.0.1:$((15750 + i))"
+      echo "mqtt.listeners.tcp.1 = 127.0.0.1:$((12680 + i))"
       echo "ssl_options.certfile = $folder/cert.pem"
       echo "ssl_options.keyfile = $folder/key.pem"
       echo "peer.ip = 127.0.0.1"
@@ -177,3 +204,6 @@ for peer in ${BENCH_PEERS:-}; do
   clean
 done
 [ -z "${BENCH_URL:-}" ] || measure external "$BENCH_URL" ""
+for case in $cases; do
+  [[ -z ${BENCH_MQTT:-} || $case != mqtt-* ]] || measure_mqtt external "$case" "$BENCH_MQTT" "${BENCH_MQTT_PIDS:-}"
+done

@@ -25,8 +25,10 @@ install_rabbitmq() {
 start_node() {
   local home=$data/$1 port=$((amqp_base + $1))
   mkdir -p "$home"
+  echo '[rabbitmq_mqtt].' >"$home/plugins"
   cat >"$home/rabbitmq.conf" <<END
 listeners.tcp.1 = 127.0.0.1:$port
+mqtt.listeners.tcp.1 = 127.0.0.1:$((port - 3000))
 distribution.listener.interface = 127.0.0.1
 END
   if [ -n "${BENCH_RABBITMQ_PLUGINS:-}" ]; then

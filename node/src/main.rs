@@ -93,6 +93,10 @@ enum Perf {
     Amqp10(warren_perf::Options),
     /// The same over the stream protocol, with stream:// URIs; --prefetch is the credit in chunks
     Stream(warren_perf::Options),
+    /// Drives a broker over MQTT
+    Mqtt(warren_perf::mqtt::messages::Options),
+    /// Measures the rate and the memory of MQTT connections
+    MqttConnections(warren_perf::mqtt::connections::Options),
     /// Measures the memory of idle AMQP 1.0 connections
     Amqp10Idle(warren_perf::amqp10::idle::Options),
     /// Declares, binds and deletes queues over AMQP 0-9-1
@@ -142,6 +146,8 @@ fn run() -> Exit {
             Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(Protocol::Amqp091, options)),
             Command::Perf(Perf::Amqp10(options)) => print_report(warren_perf::run(Protocol::Amqp10, options)),
             Command::Perf(Perf::Stream(options)) => print_report(warren_perf::run(Protocol::Stream, options)),
+            Command::Perf(Perf::Mqtt(options)) => print_report(warren_perf::mqtt::messages::run(options)),
+            Command::Perf(Perf::MqttConnections(options)) => print_report(warren_perf::mqtt::connections::run(options)),
             Command::Perf(Perf::Amqp10Idle(options)) => print_report(warren_perf::amqp10::idle::run(options)),
             Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
             Command::Migrate(command) => cli::migrate::run(&command),

@@ -12,6 +12,7 @@ mod consumer;
 pub mod declarations;
 mod inbox;
 mod measure;
+pub mod mqtt;
 mod options;
 mod process;
 mod producer;
