@@ -25,6 +25,7 @@ pub mod members;
 pub mod messages;
 pub mod metrics;
 pub mod migration;
+pub mod mqtt;
 pub mod node;
 mod peers;
 mod pid;

@@ -149,6 +149,10 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
             let of_reason = dead.counts(kind).filter(|(other, ..)| *other == reason);
             samples.extend(of_reason.map(|(_, treatment, count)| (labels(kind, treatment), count)));
         }
+        if reason.name() == "maxlen" {
+            let labels = r#"{queue_type="rabbit_mqtt_qos0_queue",dead_letter_strategy="disabled"}"#;
+            samples.push((labels.to_owned(), broker.links().mailboxes().dropped()));
+        }
         page.family(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
     }
     page.family(

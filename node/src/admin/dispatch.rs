@@ -232,6 +232,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         // Clients.
         "list_connections" => listing(management::connections::list(broker, timeout).await, "nodes"),
         "list_channels" => listing(management::connections::channels(broker, timeout).await, "nodes"),
+        "list_mqtt_connections" => listing(management::mqtt::list(broker, "MQTT", timeout).await, "nodes"),
+        "list_web_mqtt_connections" => listing(management::mqtt::list(broker, "Web MQTT", timeout).await, "nodes"),
         "close_connection" => connections::close(broker, request).await,
         "close_all_connections" => connections::close_all(broker, request).await,
         "close_all_user_connections" => connections::close_all_of_user(broker, request).await,

@@ -2,6 +2,36 @@
 
 use super::{Command, DIAGNOSTICS, Kind, command};
 
+const MQTT_CONNECTIONS: Kind = Kind::Listing {
+    columns: &[
+        "pid",
+        "protocol",
+        "host",
+        "port",
+        "peer_host",
+        "peer_port",
+        "ssl",
+        "ssl_protocol",
+        "ssl_key_exchange",
+        "ssl_cipher",
+        "ssl_hash",
+        "vhost",
+        "user",
+        "client_id",
+        "conn_name",
+        "user_property",
+        "connection_state",
+        "recv_cnt",
+        "recv_oct",
+        "send_cnt",
+        "send_oct",
+        "send_pend",
+        "clean_sess",
+        "will_msg",
+    ],
+    default: &["client_id", "conn_name"],
+};
+
 pub const COMMANDS: &[Command] = &[
     command(
         "list_connections",
@@ -104,6 +134,12 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists consumers"),
+    command("list_mqtt_connections", &[], "Listing MQTT connections ...", MQTT_CONNECTIONS)
+        .within(60)
+        .about("Lists the MQTT connections of all nodes"),
+    command("list_web_mqtt_connections", &[], "Listing Web MQTT connections ...", MQTT_CONNECTIONS)
+        .within(60)
+        .about("Lists the MQTT connections over WebSocket of all nodes"),
     command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
         .about("Closes a connection"),
     command(
