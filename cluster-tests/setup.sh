@@ -63,6 +63,7 @@ missing_for() {
       missing_for venv
       have openssl || echo openssl
       have node || echo nodejs
+      have mosquitto_pub || echo mosquitto-clients
       # python-qpid-proton is built from source, with TLS only if it finds OpenSSL.
       have cc || echo gcc
       have pkg-config || echo pkg-config

@@ -37,6 +37,7 @@ mod metadata_deaths;
 mod metadata_tree;
 mod migrate;
 mod minority;
+mod mqtt;
 mod nesting;
 mod network;
 mod node_deaths;

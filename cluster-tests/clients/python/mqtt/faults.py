@@ -1,0 +1,57 @@
+"""Killed nodes. The cases use the default vhost, because the cluster is restarted between them."""
+
+import os
+import signal
+
+from mqtt.case import Case, becomes, equal
+
+
+def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> None:
+    case.vhost = "/"
+    subscriber, publisher = (case.paho(name, 0, 4, persistent=True) for name in ["s", "p"])
+    subscriber.subscribe("t/+", 2)
+    publisher.publish("retained", "kept", retain=True)
+    for name in ["returns", "vanishes"]:
+        case.raw(name, 0).subscribe("old", options=0)
+    for client in [subscriber, publisher]:
+        # As a load balancer would; paho's own setter refuses while connected.
+        client.client._port = case.mqtt_port(1)
+    sent = [str(number) for number in range(200)]
+    for payload in sent:
+        publisher.client.publish("t/1", payload, 1)
+        publisher.client.publish("t/2", payload, 2)
+    received = {"t/1": [], "t/2": []}
+    while any(set(payloads) != set(sent) for payloads in received.values()):
+        message = subscriber.get()
+        received[message.topic].append(message.payload.decode())
+        if sum(map(len, received.values())) == 30:
+            os.kill(case.nodes[0]["pid"], signal.SIGKILL)
+    equal(received["t/2"], sent)
+
+    returned = case.raw("returns")
+    returned.subscribe("new", "retained", options=0)
+    equal(returned.message().payload, b"kept")
+    returned.publish("old")
+    returned.publish("new")
+    equal(returned.message().topic, "new")
+    for client in [subscriber, publisher]:
+        client.close()
+    with_will = case.session("w", 2, will={"WillDelayInterval": 3})
+    with_will.send(b"\xe0\1\4")
+    with_will.closed()
+
+    os.kill(case.nodes[2]["pid"], signal.SIGKILL)
+    minority = case.paho()
+    minority.client.publish("t/1", "unconfirmed", 1)
+    case.session("s", reason=0x88)
+    assert minority.replies.empty() or minority.replies.get() >= 0x80
+
+
+def test_after_restart_sessions_wills_and_retained_messages_remain(case: Case) -> None:
+    case.vhost = "/"
+    becomes(case.queues, {"mqtt-subscription-sqos1": "quorum"})
+    equal(case.session("s", 0).present, True)
+    client = case.paho(node=0)
+    client.subscribe("retained")
+    client.subscribe("will/w")
+    equal(client.payloads(2), ["kept", "w"])

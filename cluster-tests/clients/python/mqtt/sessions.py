@@ -1,0 +1,118 @@
+"""Sessions, takeovers and wills."""
+
+import select
+
+from mqtt.case import Case, becomes, equal
+from mqtt.raw import PUBACK, PUBCOMP, PUBREC, PUBREL
+
+
+def test_offline_messages_wait_for_any_version_on_any_node(case: Case) -> None:
+    first, publisher = case.session("c", 0, version=4), case.paho()
+    equal([first.subscribe(str(qos), options=qos) for qos in range(3)], [[0], [1], [2]])
+    first.disconnect()
+    equal(case.queues(), {"mqtt-subscription-cqos0": "classic", "mqtt-subscription-cqos1": "classic"})
+    assert all("86400000" in str(arguments) for arguments in case.queues("arguments").values())
+    for qos in range(3):
+        publisher.publish(str(qos), qos=2)
+    second = case.paho("c", 2, persistent=True)
+    equal((second.present, sorted(second.get().qos for _ in range(3))), (True, [0, 1, 2]))
+    second.subscribe("own", noLocal=True)
+    equal(second.publish("own"), 0x10)
+    second.close()
+    third = case.paho("c", version=4, persistent=True)
+    third.publish("own")
+    becomes(lambda: third.get().topic, "own")
+    third.close()
+    equal((case.raw("c").present, case.queues()), (False, {}))
+
+
+def test_disconnect_changes_the_expiry(case: Case) -> None:
+    for client_id, before, after in [("longer", 1, 600), ("ended", 600, 0), ("shorter", 0xFFFFFFFF, 2)]:
+        raw = case.session(client_id, expiry=before)
+        equal(raw.granted["SessionExpiryInterval"], min(before, 86400))
+        raw.subscribe("t")
+        raw.disconnect(SessionExpiryInterval=after)
+    becomes(lambda: list(case.queues()), ["mqtt-subscription-longerqos1"])
+    equal([case.session(client_id).present for client_id in ["longer", "ended", "shorter"]], [True, False, False])
+
+
+def test_a_session_that_lost_its_queue_is_not_present(case: Case) -> None:
+    raw = case.session("c")
+    raw.subscribe("t")
+    case.channel.queue_delete("mqtt-subscription-cqos1")
+    raw.closed(0x98)
+    equal(case.session("c").present, False)
+
+
+def test_unfinished_deliveries_resume_with_their_identifiers(case: Case) -> None:
+    raw, publisher = case.session("c", 0), case.paho()
+    raw.subscribe("t", options=2)
+    for number, qos in enumerate([1, 2, 2, 1, 2]):
+        publisher.publish("t", str(number), qos)
+    done, refused, released, *held = [raw.message() for _ in range(5)]
+    raw.ack(PUBACK, done.id)
+    raw.ack(PUBREC, refused.id, b"\x80")
+    raw.ack(PUBREC, released.id)
+    pubrel = raw.expect(PUBREL)
+    resumed = case.session("c", 2)
+    raw.closed(0x8E)
+    publisher.publish("t", "new")
+    equal(resumed.expect(PUBREL), pubrel)
+    equal([resumed.message() for _ in held], [message._replace(dup=True) for message in held])
+    equal(resumed.message().payload, b"new")
+    resumed.ack(PUBACK, held[1].id)
+    resumed.closed(0x82)
+
+
+def test_a_repeated_qos_2_publish_is_routed_once(case: Case) -> None:
+    observer = case.paho()
+    observer.subscribe("t")
+    for node in range(3):
+        raw = case.session("c", node, version=4 + node % 2)
+        equal(raw.present, node > 0)
+        raw.publish("t", b"first", 2)
+        equal(raw.expect(PUBREC), b"\0\1")
+    raw.ack(PUBREL, 1)
+    raw.expect(PUBCOMP)
+    raw.publish("t", b"second", 2)
+    equal(observer.payloads(2), ["first", "second"])
+
+
+def test_one_of_simultaneous_connections_survives(case: Case) -> None:
+    case.session("c").subscribe("t")
+    for _ in range(5):
+        rivals = [case.socket(node) for node in range(6)]
+        for raw in rivals:
+            raw.input = raw.socket.makefile("rb", buffering=0)
+            raw.send(raw.connect_packet("c", f"{case.vhost}:guest", clean=False, SessionExpiryInterval=600))
+        rivals = [raw for raw in rivals if raw.connack() == 0]
+        while len(rivals) > 1:
+            ended = select.select([raw.socket for raw in rivals], [], [], 30)[0]
+            assert ended, "two connections have one client identifier"
+            rivals = [raw for raw in rivals if raw.socket not in ended]
+        rivals[0].ping()
+    case.paho().publish("t", "intact")
+    equal(rivals[0].message().payload, b"intact")
+
+
+def test_a_will_waits_for_its_delay_or_the_end_of_the_session(case: Case) -> None:
+    observer = case.paho(node=0)
+    observer.subscribe("will/+", 0)
+    case.raw("orderly", will={}).disconnect()
+    for client_id, delay, expiry in [("later", 600, 600), ("now", 600, 0), ("delay", 1, 600), ("expiry", 600, 1)]:
+        case.session(client_id, expiry=expiry, will={"WillDelayInterval": delay}).close()
+    equal(sorted(observer.payloads(3)), ["delay", "expiry", "now"])
+    case.session("later", 2).disconnect(SessionExpiryInterval=0)
+    observer.subscribe("will/delay", 0)
+    retained = observer.get()
+    equal((retained.topic, retained.retain), ("will/delay", True))
+
+
+def test_a_takeover_publishes_the_will_unless_the_successor_delays_its_own(case: Case) -> None:
+    observer = case.paho(node=0)
+    observer.subscribe("will/+", 0)
+    for client_id, clean, delay in [("a", True, 30), ("b", False, 30), ("c", True, 0), ("d", False, 0)]:
+        old = case.session(client_id, 0, will={"WillDelayInterval": 30})
+        case.raw(client_id, 2, clean=clean, will={"WillDelayInterval": delay})
+        old.closed(0x8E)
+    equal(observer.payloads(3), ["a", "c", "d"])

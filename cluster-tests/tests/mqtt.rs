@@ -1,0 +1,77 @@
+//! MQTT with paho-mqtt, MQTT.js, Mosquitto's clients and a packet-level client. The cases are in `clients/python/mqtt`.
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Claim, Cluster, Program, Setup, warren_binary};
+
+use crate::network::pki::Pki;
+
+/// Nodes with MQTT on the claim's AMQP ports, and WebSocket on its peer ports.
+struct Nodes {
+    cluster: Cluster,
+    ports: Claim,
+    count: usize,
+}
+
+impl Nodes {
+    fn start(count: usize, lines: &str) -> Nodes {
+        let (mut cluster, ports) = (Setup::new().line("auth_failure_delay = 10").lay_out(count), Claim::new());
+        for index in 0..count {
+            let (tcp, web) = (ports.amqp(index), ports.peer(index));
+            let listeners = format!("mqtt.listeners.tcp.1 = 127.0.0.1:{tcp}\nweb_mqtt.tcp.listener = 127.0.0.1:{web}");
+            cluster[index].configure(|text| format!("{text}{listeners}\n{lines}\n"));
+        }
+        cluster.start_all();
+        Nodes { cluster, ports, count }
+    }
+
+    fn pass(&self, modules: &str, tls: &Value) {
+        let describe = |index: usize| {
+            let node = &self.cluster[index];
+            let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+            let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
+            json!({
+                "ctl": ["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()], "binary": warren_binary(),
+                "pid": node.pid(), "mqtt": self.ports.amqp(index), "web": self.ports.peer(index), "tls": tls,
+            })
+        };
+        let nodes: Value = (0..self.count).map(describe).collect();
+        Program::python("mqtt_suite.py")
+            .arg("--ports", self.cluster.ports())
+            .arg("--nodes", nodes)
+            .arg("--modules", modules)
+            .arg("--limit", 400)
+            .pass();
+        for node in (0..self.count).map(|index| &self.cluster[index]) {
+            assert!(!node.log().contains("panicked"), "see {}", node.log_path().display());
+        }
+    }
+}
+
+#[test]
+fn clients_work_on_any_node() {
+    let nodes = Nodes::start(3, "");
+    nodes.pass("connections,sessions,messages,retained,interop,operations", &Value::Null);
+    Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
+}
+
+#[test]
+fn quorum_sessions_survive_the_loss_of_nodes() {
+    let mut nodes = Nodes::start(3, "mqtt.durable_queue_type = quorum\nmetadata_store.default_timeout = 6s");
+    nodes.pass("faults:before_restart", &Value::Null);
+    nodes.cluster.kill_all();
+    nodes.cluster.start_all();
+    nodes.pass("faults:after_restart", &Value::Null);
+}
+
+#[test]
+fn settings_take_effect() {
+    let (pki, secure) = (Pki::new(), Claim::new());
+    let (tcp, web) = (secure.amqp(0), secure.peer(0));
+    let lines = [
+        pki.options("ssl_options", "server"),
+        pki.options("web_mqtt.ssl", "server"),
+        format!("mqtt.listeners.ssl.1 = 127.0.0.1:{tcp}\nweb_mqtt.ssl.listener = 127.0.0.1:{web}\n"),
+        std::fs::read_to_string(warren_cluster_tests::clients_folder().join("python/mqtt/settings.conf")).unwrap(),
+    ];
+    Nodes::start(1, &lines.concat()).pass("settings", &json!({"pki": pki.path(""), "mqtt": tcp, "web": web}));
+}
