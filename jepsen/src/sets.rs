@@ -131,6 +131,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("queue-multi", "kill,pause", ""),
     ("amqp10", "kill,partition-leader", ""),
     ("shovel", "kill,partition-leader", ""),
+    ("mqtt", "kill,partition-leader", ""),
     ("dead-letter", "partition-leader", ""),
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),

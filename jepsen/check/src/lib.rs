@@ -39,6 +39,7 @@ pub mod history;
 pub mod linearizable;
 pub mod membership;
 pub mod migration;
+pub mod mqtt;
 pub mod order;
 pub mod outcome;
 pub mod ownership;

@@ -2,3 +2,4 @@
 
 pub mod amqp;
 pub mod meta_kv;
+pub mod mqtt;

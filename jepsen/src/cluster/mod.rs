@@ -151,7 +151,7 @@ fn configuration(index: NodeIndex, founders: &[String], network: &Arc<dyn Networ
         let _ = writeln!(text, "cluster_formation.classic_config.nodes.{} = {name}:{port}", number + 1);
     }
     for line in &settings.lines {
-        text.push_str(line);
+        text.push_str(&line.replace("{address}", &address.to_string()));
         text.push('\n');
     }
     text

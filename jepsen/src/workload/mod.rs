@@ -16,6 +16,7 @@ mod meta_append;
 mod meta_refs;
 mod meta_set;
 mod migrate;
+mod mqtt;
 mod publisher;
 mod queue;
 mod queue_multi;
@@ -72,7 +73,7 @@ pub trait Workload: Send + Sync {
     /// Declares what it needs, before any fault.
     async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken>;
 
-    /// Lines that it wants in the nodes' configuration files.
+    /// Lines that it wants in the nodes' configuration files. `{address}` stands for the node's own.
     fn settings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -116,6 +117,7 @@ const ALL: &[(&str, &str, Make)] = &[
     ("classic-fsync", "the same with classic_queue.fsync = true, for power loss", |options| {
         Arc::new(classic::Classic::fsync(options))
     }),
+    ("mqtt", "MQTT sessions with QoS 1 and 2 that move between nodes", |_| Arc::new(mqtt::Mqtt::default())),
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {
         Arc::new(dead_letter::DeadLetter::at_least_once(options))
     }),
