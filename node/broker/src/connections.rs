@@ -9,9 +9,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_net::TlsInfo;
 use warren_proto::ids::SessionRef;
-use warren_proto::table::{TableRef, ValueRef};
+use warren_proto::table::{FieldTable, TableRef, ValueRef};
 
 use crate::alarms::Resources;
+use crate::events::{ACTOR, EventKind, Events, table};
 use crate::metadata::now_ms;
 use crate::session_state::SessionState;
 use crate::stats::{Metric, Stats};
@@ -155,6 +156,7 @@ pub struct Connection {
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     hold: AtomicU8,
     stats: Arc<Stats>,
+    events: Arc<Events>,
 }
 
 impl Connection {
@@ -172,6 +174,7 @@ impl Connection {
     pub fn open_channel(&self, number: u16, session: SessionRef) -> Arc<Channel> {
         let channel = Arc::new(Channel { number, session, figures: Mutex::default(), session_state: Mutex::default() });
         self.stats.node().add(Metric::ChannelCreated, 1);
+        self.report_channel(EventKind::ChannelCreated, number);
         self.channels.lock().insert(number, Arc::clone(&channel));
         channel
     }
@@ -180,6 +183,7 @@ impl Connection {
     pub fn close_channel(&self, number: u16) {
         if self.channels.lock().remove(&number).is_some() {
             self.stats.node().add(Metric::ChannelClosed, 1);
+            self.report_channel(EventKind::ChannelClosed, number);
         }
     }
 
@@ -210,6 +214,34 @@ impl Connection {
     pub fn name(&self) -> String {
         format!("{} -> {}", self.info.peer, self.info.local)
     }
+
+    fn event_fields(&self, name: String) -> FieldTable {
+        let user = self.info.user.as_str();
+        FieldTable::new().with("name", name).with("vhost", &*self.info.vhost).with("user", user).with(ACTOR, user)
+    }
+
+    fn report(&self, kind: EventKind) {
+        let info = &self.info;
+        self.events.emit(kind, || {
+            self.event_fields(self.name())
+                .with("protocol", info.protocol)
+                .with("ssl", info.tls.is_some())
+                .with("peer_host", info.peer.ip().to_string())
+                .with("peer_port", i64::from(info.peer.port()))
+                .with("host", info.local.ip().to_string())
+                .with("port", i64::from(info.local.port()))
+                .with("auth_mechanism", &*info.auth_mechanism)
+                .with("connected_at", self.connected_at as i64)
+                .with("client_properties", table(&info.client_properties))
+        });
+    }
+
+    fn report_channel(&self, kind: EventKind, number: u16) {
+        self.events.emit(kind, || {
+            let name = self.name();
+            self.event_fields(format!("{name} ({number})")).with("number", i64::from(number)).with("connection", name)
+        });
+    }
 }
 
 /// See the module's head.
@@ -222,12 +254,13 @@ pub struct Connections {
     next: AtomicU64,
     stats: Arc<Stats>,
     internal: Mutex<std::collections::HashSet<u64>>,
+    events: Arc<Events>,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
 }
 
 impl Connections {
-    pub(crate) fn new(stats: Arc<Stats>) -> Self {
-        Connections { stats, ..Connections::default() }
+    pub(crate) fn new(stats: Arc<Stats>, events: Arc<Events>) -> Self {
+        Connections { stats, events, ..Connections::default() }
     }
 
     /// Adds a connection.
@@ -239,9 +272,11 @@ impl Connections {
             connected_at: now_ms(),
             channels: Mutex::default(),
             stats: Arc::clone(&self.stats),
+            events: Arc::clone(&self.events),
             hold: AtomicU8::new(Hold::Nothing as u8),
         });
         self.stats.node().add(Metric::ConnectionCreated, 1);
+        connection.report(EventKind::ConnectionCreated);
         self.open.lock().insert(id, Arc::clone(&connection));
         connection
     }
@@ -252,6 +287,8 @@ impl Connections {
         let channels = std::mem::take(&mut *connection.channels.lock());
         self.stats.node().add(Metric::ChannelClosed, channels.len() as u64);
         self.stats.node().add(Metric::ConnectionClosed, 1);
+        channels.keys().for_each(|number| connection.report_channel(EventKind::ChannelClosed, *number));
+        connection.report(EventKind::ConnectionClosed);
     }
 
     /// All connections, oldest first.

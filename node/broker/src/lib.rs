@@ -8,6 +8,7 @@
 mod abandon;
 pub mod access;
 pub mod alarms;
+mod announce;
 pub mod budget;
 mod capabilities;
 pub mod cluster;
@@ -19,6 +20,7 @@ mod definitions_document;
 pub mod direct_reply;
 pub mod error;
 pub mod extension;
+pub mod events;
 mod fault_injection;
 pub mod feature_flags;
 pub mod field_json;

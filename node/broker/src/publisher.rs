@@ -13,7 +13,7 @@ use crate::access::{Permission, Principal, Resource, check_topics};
 use crate::direct_reply::ReplyAddress;
 use crate::error::{BrokerError, no_exchange};
 use crate::node::Broker;
-use crate::route::Route;
+use crate::route::{Route, Traced};
 
 /// Exchanges in a publisher's permission cache. It is searched linearly.
 const CACHED_EXCHANGES: usize = 12;
@@ -66,6 +66,9 @@ impl Publisher {
                 )));
             }
             check_topics(vhost, &self.user, record, Permission::Write, keys)?;
+        }
+        if vhost.record().is_some_and(|vhost| vhost.tracing) {
+            route.traced = Some(Arc::new(Traced { vhost: Arc::clone(&self.vhost), user: Arc::clone(&self.user.name) }));
         }
         route.repeatable = vhost.route_on(self.broker.me(), exchange, keys, headers, &mut route.queues);
         Ok(route)

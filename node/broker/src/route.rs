@@ -1,5 +1,7 @@
 //! The result of routing a message.
 
+use std::sync::Arc;
+
 use warren_metastore::projections::Routed;
 
 use crate::direct_reply::ReplyAddress;
@@ -8,7 +10,9 @@ use crate::direct_reply::ReplyAddress;
 #[derive(Debug, Clone, Default)]
 pub struct Route {
     /// The exchange that it was published to, for statistics.
-    pub exchange: Option<std::sync::Arc<str>>,
+    pub exchange: Option<Arc<str>>,
+    /// Set while the virtual host is traced.
+    pub traced: Option<Arc<Traced>>,
     /// The queues, each once.
     pub queues: Routed,
     /// The direct reply addresses, each once.
@@ -17,6 +21,13 @@ pub struct Route {
     pub generation: u64,
     /// Whether equal keys and headers get the same route; not so through a random exchange.
     pub repeatable: bool,
+}
+
+/// Who publishes, for the firehose.
+#[derive(Debug)]
+pub struct Traced {
+    pub(crate) vhost: Arc<str>,
+    pub(crate) user: Arc<str>,
 }
 
 impl Route {

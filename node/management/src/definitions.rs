@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use warren_broker::Broker;
 use warren_broker::definitions::export::{self, ExportError, IMPORTED_HASH};
 use warren_broker::definitions::{Count, Document};
+use warren_broker::events::Attributed;
 use warren_metastore::records::GlobalParameter;
 
 use crate::progress::INTERVAL;
@@ -61,7 +62,7 @@ pub async fn import(
         }
     }
     let count = Count::default();
-    let importing = broker.import_definitions(document, &count);
+    let importing = broker.import_definitions(document, &count).by(actor.name());
     tokio::pin!(importing);
     let imported = loop {
         match tokio::time::timeout(INTERVAL, &mut importing).await {

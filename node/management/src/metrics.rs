@@ -101,6 +101,13 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     classic_store(&mut page, broker);
     streams(&mut page, broker);
     amqp10(&mut page, broker);
+    let [events, traces] = broker.metadata().events().dropped();
+    page.family("warren_events_dropped_total", "Events that missed a bound queue for lack of room.", one(events));
+    page.family(
+        "warren_traces_dropped_total",
+        "Traced messages that missed a bound queue for lack of room.",
+        one(traces),
+    );
     alarms(&mut page, broker);
     shovels(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();

@@ -79,6 +79,11 @@ pub async fn protect_vhost(broker: &Broker, request: &Request, protected: bool) 
     reply(broker.update_vhost(OPERATOR, request.text("name")?, &change).await)
 }
 
+pub async fn trace_vhost(broker: &Broker, request: &Request, tracing: bool) -> Outcome {
+    let change = VhostChange { tracing: Some(tracing), ..VhostChange::default() };
+    reply(broker.update_vhost(OPERATOR, &request.vhost, &change).await)
+}
+
 pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> Outcome {
     let Reconciled { nodes, vhosts } = vhosts::reconcile(broker, item_timeout(request)).await?;
     text(format!("{nodes} nodes serve all {vhosts} virtual hosts"))

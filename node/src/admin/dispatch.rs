@@ -147,6 +147,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
             reply(broker.update_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await)
         }
         "set_vhost_tags" => access::set_vhost_tags(broker, request).await,
+        "trace_on" => access::trace_vhost(broker, request, true).await,
+        "trace_off" => access::trace_vhost(broker, request, false).await,
         "enable_vhost_deletion_protection" => access::protect_vhost(broker, request, true).await,
         "disable_vhost_deletion_protection" => access::protect_vhost(broker, request, false).await,
         "delete_vhost" => reply(vhosts::delete(broker, OPERATOR, arg("name")?).await),

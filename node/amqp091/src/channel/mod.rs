@@ -88,9 +88,10 @@ pub struct Channel {
 
 impl Channel {
     /// Opens the channel of that number on a connection.
-    pub fn open(number: u16, context: &Context, events: EventSender, connection: &Connection) -> Self {
+    pub fn open(number: u16, context: &Context, events: EventSender, connection: &Arc<Connection>) -> Self {
         let Context { broker, caller, .. } = context;
         let mut session = Session::open(broker.router(), events);
+        session.report_as(connection, number);
         session.count_as(warren_broker::stats::Protocol::Amqp091, &caller.vhost);
         Channel {
             number,

@@ -116,6 +116,7 @@ impl Session {
     /// Replies to the client's `begin`.
     pub fn begin(cx: &Arc<Context>, channel: u16, begin: &Begin<'_>, alarm: bool, io: &mut Io) -> Self {
         let mut queues = warren_broker::Session::open(cx.broker.router(), cx.events.clone());
+        queues.report_as(&cx.connection, channel);
         queues.count_as(warren_broker::stats::Protocol::Amqp10, &cx.caller.vhost);
         let handle_max = begin.handle_max.unwrap_or(u32::MAX).min(cx.settings.tuning.max_links - 1);
         let windows = Windows::new(cx, channel, begin, alarm);

@@ -4,10 +4,17 @@ use std::sync::Arc;
 
 use warren_auth::{Authority, Client, Question};
 use warren_net::{Certificate, LoginFrom};
+use warren_proto::table::FieldTable;
 
 use super::{Principal, vhost_refused};
 use crate::error::BrokerError;
+use crate::events::EventKind;
 use crate::node::Broker;
+
+/// Bounds text that an unauthenticated client chose, so that an event's headers fit the smallest frame.
+fn clipped(text: &str) -> &str {
+    &text[..text.floor_char_boundary(1024)]
+}
 
 impl Broker {
     /// Checks a password or a token. The error is for the log, not for the client.
@@ -34,6 +41,23 @@ impl Broker {
     }
 
     async fn login(&self, name: &str, password: Option<&[u8]>, client: Client) -> Result<Arc<Principal>, BrokerError> {
+        let (events, ip) = (self.metadata.events(), client.ip);
+        let fields = |name: &str| FieldTable::new().with("name", clipped(name)).with("peer_host", ip.to_string());
+        let login = self.ask_backends(name, password, client).await;
+        match &login {
+            Ok(user) => events.emit(EventKind::UserAuthenticationSuccess, || fields(&user.name)),
+            Err(why) => events
+                .emit(EventKind::UserAuthenticationFailure, || fields(name).with("error", clipped(&why.to_string()))),
+        }
+        login
+    }
+
+    async fn ask_backends(
+        &self,
+        name: &str,
+        password: Option<&[u8]>,
+        client: Client,
+    ) -> Result<Arc<Principal>, BrokerError> {
         let users = |name: &str, password: Option<&[u8]>| self.internal_tags(name, password);
         // Boxed, so that a connection's task does not carry its size for life.
         let login = Box::pin(self.config.auth_backends.login(name, password, &client, &users)).await;
@@ -60,14 +84,17 @@ impl Broker {
     /// `NotAllowed`, and the caller then closes the connection.
     pub fn update_secret(&self, user: &Principal, secret: &[u8], vhost: &str) -> Result<(), BrokerError> {
         let Some(current) = user.token.load_full() else { return Ok(()) };
+        let (events, fields) = (self.metadata.events(), || FieldTable::new().with("name", &*user.name));
         let token = current.refresh(secret).map_err(|error| {
             tracing::warn!(user = &*user.name, %error, "token refresh refused");
+            events.emit(EventKind::UserAuthenticationFailure, || fields().with("error", error.to_string()));
             BrokerError::NotAllowed("New secret was refused by one of the backends".to_owned())
         })?;
         if matches!(user.authority, Authority::Scopes) && !token.allows(vhost, Question::Vhost) {
             return Err(vhost_refused(user, vhost));
         }
         user.replace_token(token);
+        events.emit(EventKind::UserAuthenticationSuccess, fields);
         Ok(())
     }
 }

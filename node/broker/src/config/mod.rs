@@ -151,6 +151,8 @@ pub struct NodeConfig {
     pub default_permissions: [String; 3],
     /// What new virtual hosts get.
     pub vhost_defaults: VhostDefaults,
+    /// The virtual host of the event exchange.
+    pub event_vhost: String,
     /// Who authenticates and authorises clients.
     pub auth_backends: warren_auth::Chain,
     /// Users who may log in from loopback addresses only.

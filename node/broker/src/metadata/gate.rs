@@ -98,6 +98,7 @@ impl Metadata {
         if self.is_legacy() {
             *shown = Some(digest);
             for (revision, outcome, tree) in committed.commands {
+                self.report_legacy(&outcome.changes);
                 self.shared.publish(revision, outcome.changes, tree);
                 replies.push(outcome.reply);
             }

@@ -100,6 +100,7 @@ impl StateMachine for MetaMachine {
             }
             let outcome = self.machine.apply(meta, &command);
             self.reclaimable += RECLAIMABLE_PER_COMMAND + command.len() as u64;
+            self.shared.report_own(&outcome);
             self.shared.publish(meta.reference, outcome.changes, self.machine.tree());
             if let Some(request) = outcome.request.filter(|r| r.origin == self.shared.origin) {
                 finished.push((request.seq, outcome.reply));

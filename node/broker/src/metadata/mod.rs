@@ -102,6 +102,7 @@ struct Shared {
     queue_defaults: Config,
     visibility: OnceLock<Visibility>,
     followed: Followed,
+    events: Arc<crate::events::Events>,
     gate: gate::Gate,
 }
 
@@ -173,6 +174,7 @@ impl Metadata {
         Metadata {
             shared: Arc::new(Shared {
                 node,
+                events: Arc::default(),
                 origin,
                 projections: Projections::new(),
                 pending: Mutex::default(),
@@ -282,6 +284,11 @@ impl Metadata {
     /// The node that leads the metadata group, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.host.get()?.leader(GroupId::METADATA)
+    }
+
+    /// Where this node reports what happens on it.
+    pub fn events(&self) -> &Arc<crate::events::Events> {
+        &self.shared.events
     }
 
     /// Applies a write and answers once this node has applied it and its projections show it.

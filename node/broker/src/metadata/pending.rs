@@ -1,11 +1,14 @@
 //! Writes of this node that are not answered yet.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use warren_metastore::machine::Reply;
 use warren_metastore::tree::MetaError;
+
+use crate::events::{INTERNAL_USER, acting_user};
 
 /// What a write is answered with.
 pub(crate) type Answer = Result<Reply, MetaError>;
@@ -24,14 +27,20 @@ struct Writing {
     done: Option<Answer>,
     /// It is answered as soon as it is done.
     hurries: bool,
+    user: Option<Arc<str>>,
 }
 
 impl Pending {
     /// A write that is about to be sent; where its answer will come.
     pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<Answer> {
         let (answer, answered) = oneshot::channel();
-        self.writes.insert(seq, Writing { answer, done: None, hurries: false });
+        self.writes.insert(seq, Writing { answer, done: None, hurries: false, user: acting_user() });
         answered
+    }
+
+    /// Who asked for a write; `None` once it has timed out.
+    pub fn user(&self, seq: u64) -> Option<Arc<str>> {
+        Some(self.writes.get(&seq)?.user.clone().unwrap_or_else(|| INTERNAL_USER.into()))
     }
 
     /// Nobody waits for it any longer.

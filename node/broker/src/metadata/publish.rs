@@ -1,10 +1,14 @@
 //! Shows applied changes to the rest of the node, whichever store they come from.
 
+use warren_metastore::machine::Outcome;
 use warren_metastore::records::{RecordChange, record_changes};
 use warren_metastore::tree::{Changes, Tree};
 use warren_proto::ids::Reference;
 
-use super::Shared;
+use super::{Metadata, Shared};
+
+/// The acting user of an event, if this node cannot tell.
+const UNKNOWN_USER: &str = "unknown";
 
 /// What it means that a new tree lacks a queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -15,7 +19,27 @@ pub(super) enum Absent {
     Unknown,
 }
 
+impl Metadata {
+    /// Legacy commands do not name their origin, so the first running node reports the events of all.
+    pub(super) fn report_legacy(&self, changes: &Changes) {
+        let Shared { events, node, .. } = &*self.shared;
+        if events.is_enabled() && !self.shared.others().iter().any(|other| other < node && self.is_up(*other)) {
+            events.metadata_changed(changes, UNKNOWN_USER);
+        }
+    }
+}
+
 impl Shared {
+    /// Reports the events of a command if this process proposed it: so only one node does, and a replay reports none.
+    pub(super) fn report_own(&self, outcome: &Outcome) {
+        if let Some(request) =
+            outcome.request.filter(|request| request.origin == self.origin && self.events.is_enabled())
+        {
+            let user = self.pending.lock().user(request.seq);
+            self.events.metadata_changed(&outcome.changes, user.as_deref().unwrap_or(UNKNOWN_USER));
+        }
+    }
+
     /// Publishes one command; `tree` is the tree after it.
     pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree) {
         self.project(&changes, tree, revision);

@@ -30,6 +30,14 @@ pub enum Denied {
 }
 
 impl Actor {
+    /// The name in events. That of operators is the one that RabbitMQ gives its command line.
+    pub fn name(&self) -> &str {
+        match self {
+            Actor::Operator => "rmq-cli",
+            Actor::User(user) => &user.name,
+        }
+    }
+
     /// Admits operators and administrators.
     pub fn require_administrator(&self) -> Result<(), Denied> {
         match self {

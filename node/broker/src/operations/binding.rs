@@ -13,6 +13,7 @@ use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource, check_topics};
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, no_exchange, no_queue};
+use crate::events::Attributed;
 use crate::field_json;
 use crate::metadata::{Metadata, WriteError};
 use crate::node::Broker;
@@ -46,7 +47,7 @@ impl Broker {
         field_json::check_depth(&spec.arguments)?;
         fits(&self.metadata, &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
-        match self.metadata.write(binding.put()).await {
+        match self.metadata.write(binding.put()).by(&cx.user.name).await {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code })) => Err(match code {
                 AbortCode::NoSuchDestination => missing_destination(cx, &spec),
@@ -60,7 +61,7 @@ impl Broker {
     pub async fn unbind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
         self.check_binding(cx, &spec)?;
-        match self.metadata.write(binding(&cx.vhost, &spec).delete()).await {
+        match self.metadata.write(binding(&cx.vhost, &spec).delete()).by(&cx.user.name).await {
             Ok(_) => Ok(()),
             Err(error) => Err(write_failed(error, "unbinding", &spec.destination)),
         }

@@ -10,6 +10,7 @@ use super::arguments::show;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, no_exchange};
+use crate::events::Attributed;
 use crate::field_json;
 use crate::metadata::WriteError;
 use crate::node::Broker;
@@ -94,7 +95,7 @@ impl Broker {
             self.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
         }
         self.check_exchange_limit(&name)?;
-        let reply = match self.metadata.write(wanted.create_or_get()).await {
+        let reply = match self.metadata.write(wanted.create_or_get()).by(&cx.user.name).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring exchange", &name)),
@@ -120,7 +121,7 @@ impl Broker {
         }
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
-        match self.metadata.write(Exchange::delete(&cx.vhost, &name, mode)).await {
+        match self.metadata.write(Exchange::delete(&cx.vhost, &name, mode)).by(&cx.user.name).await {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchExchange })) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse })) => {

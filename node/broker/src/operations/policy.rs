@@ -10,6 +10,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
+use crate::events::Attributed;
 use crate::feature_flags::Feature;
 use crate::field_json;
 use crate::metadata::WriteError;
@@ -101,7 +102,7 @@ impl Broker {
             Kind::Policy => policy.set(),
             Kind::Operator => OperatorPolicy(policy.clone()).set(),
         };
-        self.metadata.write(write).await.map_err(|error| SetError::of_write(error, &vhost))?;
+        self.metadata.write(write).by(actor.name()).await.map_err(|error| SetError::of_write(error, &vhost))?;
         tracing::info!(
             %actor, ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
@@ -131,7 +132,7 @@ impl Broker {
         if !there.unwrap_or(true) {
             return Err(SetError::NotFound);
         }
-        self.metadata.write(write).await?;
+        self.metadata.write(write).by(actor.name()).await?;
         tracing::info!(%actor, ?kind, policy = name, vhost, "a policy was cleared");
         Ok(())
     }
@@ -155,7 +156,7 @@ impl Broker {
             OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
             VHOST_LIMITS => {
                 let limits = vhost_limits(name, &value)?;
-                self.write_limits(vhost, Some(value), limits).await
+                self.write_limits(vhost, Some(value), limits).by(actor.name()).await
             }
             other => Err(SetError::Invalid(vec![format!("component {other} not found")])),
         }
@@ -181,9 +182,9 @@ impl Broker {
             return Err(SetError::NotFound);
         }
         if component == VHOST_LIMITS {
-            return self.write_limits(vhost, None, VhostLimits::default()).await;
+            return self.write_limits(vhost, None, VhostLimits::default()).by(actor.name()).await;
         }
-        self.metadata.write(Parameter::clear(vhost, component, name)).await?;
+        self.metadata.write(Parameter::clear(vhost, component, name)).by(actor.name()).await?;
         Ok(())
     }
 
@@ -196,6 +197,7 @@ impl Broker {
             user.max_connections = limit(MAX_CONNECTIONS, user.max_connections);
             user.max_channels = limit(MAX_CHANNELS, user.max_channels);
         })
+        .by(actor.name())
         .await
     }
 
@@ -216,6 +218,7 @@ impl Broker {
                 user.max_channels = None;
             }
         })
+        .by(actor.name())
         .await
     }
 
@@ -246,7 +249,7 @@ impl Broker {
         if !faults.is_empty() {
             return Err(SetError::Invalid(faults));
         }
-        self.metadata.write(GlobalParameter::set(name, value)).await?;
+        self.metadata.write(GlobalParameter::set(name, value)).by(actor.name()).await?;
         Ok(())
     }
 
@@ -256,7 +259,7 @@ impl Broker {
         if !GlobalParameter::get(&self.metadata.tree(), name).map(|p| p.is_some()).unwrap_or(true) {
             return Err(SetError::NotFound);
         }
-        self.metadata.write(GlobalParameter::clear(name)).await?;
+        self.metadata.write(GlobalParameter::clear(name)).by(actor.name()).await?;
         Ok(())
     }
 

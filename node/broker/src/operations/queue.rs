@@ -20,6 +20,7 @@ use crate::access::{Permission, Resource};
 use crate::capabilities::Capabilities;
 use crate::cluster::identity_file::random_u64;
 use crate::error::{BrokerError, no_queue};
+use crate::events::Attributed;
 use crate::feature_flags::Feature;
 use crate::field_json;
 use crate::metadata::batch::{FEW, Item, write_all};
@@ -168,7 +169,7 @@ impl Broker {
             None => self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner),
         };
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
-        let reply = match self.metadata.write(queue.create_or_get()).await {
+        let reply = match self.metadata.write(queue.create_or_get()).by(&cx.user.name).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring queue", &spec.name)),
@@ -430,7 +431,7 @@ impl Broker {
         if if_empty && stats.ready > 0 {
             return Err(BrokerError::PreconditionFailed(format!("queue '{name}' in vhost '{}' not empty", cx.vhost)));
         }
-        self.delete_queue(&queue).await?;
+        self.delete_queue(&queue).by(&cx.user.name).await?;
         Ok(stats.ready)
     }
 

@@ -22,6 +22,7 @@ impl Session {
         self.flush();
         self.transaction = None;
         self.by_tag.clear();
+        self.report_consumers();
         self.consumers.clear();
         let (done, closed) = tokio::sync::oneshot::channel();
         if self.clients.values().all(|c| c.gone) {

@@ -13,6 +13,7 @@ use super::consumer::{Resync, redeliver};
 use super::counting::count;
 use super::credit::CreditEvent;
 use super::queue_client::ConsumerHandle;
+use super::reporting::is_traced;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
 use crate::stats::Metric;
@@ -116,6 +117,7 @@ impl Session {
         if consumer.feed.is_none() {
             client.heard_from(leader);
         }
+        let traced = is_traced(self.broker.metadata(), &client.target);
         let mut settled = false;
         let mut sent = 0;
         let (mut unreadable, mut waits) = (false, false);
@@ -149,6 +151,14 @@ impl Session {
             };
             let metric = if consumer.no_ack { Metric::DeliverNoAck } else { Metric::Deliver };
             count(&mut self.recorder, &client.target, metric, message.acquired_count > 0);
+            if traced {
+                self.reporting.trace_delivery(
+                    self.broker.metadata(),
+                    &client.target,
+                    &container,
+                    message.acquired_count > 0,
+                );
+            }
             let delivery_tag = if consumer.no_ack {
                 client.settle(&consumer.handle, Settlement::Ack, message.msg_id);
                 settled = true;

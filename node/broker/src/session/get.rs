@@ -11,6 +11,7 @@ use super::consumer::SessionConsumer;
 use super::counting::count;
 use super::deliver::{Delivered, counted};
 use super::queue_client::ConsumerHandle;
+use super::reporting::is_traced;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
 use crate::error::{BrokerError, no_queue, not_for_streams};
@@ -86,6 +87,9 @@ impl Session {
         let metric = if no_ack { Metric::GetNoAck } else { Metric::Get };
         count(&mut self.recorder, target, metric, message.acquired_count > 0);
         self.flush_counts();
+        if is_traced(self.broker.metadata(), target) {
+            self.reporting.trace_delivery(self.broker.metadata(), target, &container, message.acquired_count > 0);
+        }
         let delivered = Delivered {
             tag: Bytes::new(),
             delivery_tag: self.unacked.deliver(delivery),

@@ -21,6 +21,7 @@ mod outstanding;
 mod prefetch;
 mod publish;
 pub mod queue_client;
+mod reporting;
 mod retry;
 mod settle;
 mod streams;
@@ -76,6 +77,7 @@ pub struct Session {
     consumers: Slab<SessionConsumer>,
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
+    reporting: reporting::Reporting,
     recorder: Option<Box<crate::stats::Recorder>>,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,
@@ -102,6 +104,7 @@ impl Session {
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
             recorder: None,
+            reporting: Default::default(),
             credit_due: Vec::new(),
             next_correlation: 1,
             outbox: Vec::new(),
@@ -169,6 +172,7 @@ impl Session {
         self.request_credit();
         self.flush_counts();
         self.mail.flush(self.broker.links());
+        self.report_consumers();
         if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
             return;
         }

@@ -60,6 +60,9 @@ impl Session {
 
     pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
         self.count_publish(route, message.body.len(), options);
+        if let Some(traced) = &route.traced {
+            self.trace_publish(traced, route, &message);
+        }
         if options.mandatory && route.is_empty() {
             let container = [message.head, message.body].concat().into();
             self.confirms.unroutable(Unroutable { token: options.token, container });

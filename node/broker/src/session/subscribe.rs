@@ -89,6 +89,7 @@ impl Session {
             QueueKind::Quorum | QueueKind::Stream => false,
         };
         self.flush();
+        self.note_consumer(target, &spec);
         self.next_correlation += 1;
         let tag = Bytes::from([&spec.tag, &b"\0"[..], self.next_correlation.to_string().as_bytes()].concat());
         let request = QueueRequest::Attach {

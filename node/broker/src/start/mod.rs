@@ -105,6 +105,7 @@ impl Broker {
         broker.compare_queues(false).await;
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
+        crate::announce::start(&broker).await;
         alarms::start(&broker.alarms, &broker.tasks).await;
         broker.metadata.show_to_others(broker.transport.clone(), broker.config.visibility_wait);
         progress("running");
@@ -193,7 +194,7 @@ impl Boot {
         let Boot { config, identity, flags, transport, calls, sessions, metadata, .. } = self;
         let me = sessions.node();
         let directories = vec![config.data.clone(), config.queues_data.clone()];
-        let connections = Arc::new(Connections::new(Arc::clone(&router.stats)));
+        let connections = Arc::new(Connections::new(Arc::clone(&router.stats), Arc::clone(metadata.events())));
         let broker = Arc::new(Broker {
             plugins: tokio::sync::watch::Sender::new(config.plugins),
             me,

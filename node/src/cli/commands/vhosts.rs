@@ -45,6 +45,20 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .about("Allows a virtual host to be deleted"),
+    command(
+        "trace_on",
+        &[],
+        "Starting tracing for vhost \"{vhost}\" ...",
+        Kind::Done("Trace enabled for vhost {vhost}"),
+    )
+    .about("Copies the virtual host's messages to `amq.rabbitmq.trace`, on all nodes"),
+    command(
+        "trace_off",
+        &[],
+        "Stopping tracing for vhost \"{vhost}\" ...",
+        Kind::Done("Trace disabled for vhost {vhost}"),
+    )
+    .about("Stops tracing the virtual host"),
     command("delete_vhost", &["name"], "Deleting vhost \"{name}\" ...", Kind::Done(""))
         .about("Deletes a virtual host with its contents and closes its connections"),
     command(

@@ -3,6 +3,7 @@
 use warren_metastore::records::{Permission, TopicPermission};
 
 use super::AdminError;
+use crate::events::Attributed;
 use crate::node::Broker;
 use crate::operations::{Actor, rules};
 
@@ -12,7 +13,7 @@ impl Broker {
         actor.require_administrator()?;
         rules::patterns(&[&grant.configure, &grant.write, &grant.read])?;
         self.check_grantee(&grant.vhost, &grant.user)?;
-        self.metadata().write(grant.set()).await?;
+        self.metadata().write(grant.set()).by(actor.name()).await?;
         tracing::info!(%actor, user = &*grant.user, vhost = &*grant.vhost, "permissions set");
         Ok(())
     }
@@ -21,7 +22,7 @@ impl Broker {
     pub async fn clear_permissions(&self, actor: &Actor, vhost: &str, user: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.check_grantee(vhost, user)?;
-        self.metadata().write(Permission::clear(vhost, user)).await?;
+        self.metadata().write(Permission::clear(vhost, user)).by(actor.name()).await?;
         tracing::info!(%actor, user, vhost, "permissions cleared");
         Ok(())
     }
@@ -31,7 +32,7 @@ impl Broker {
         actor.require_administrator()?;
         rules::patterns(&[&grant.write, &grant.read])?;
         self.check_grantee(&grant.vhost, &grant.user)?;
-        self.metadata().write(grant.set()).await?;
+        self.metadata().write(grant.set()).by(actor.name()).await?;
         tracing::info!(%actor, user = &*grant.user, vhost = &*grant.vhost, "topic permissions set");
         Ok(())
     }
@@ -55,7 +56,7 @@ impl Broker {
                 .reduce(|all, clear| all.and(clear)),
         };
         if let Some(write) = write {
-            self.metadata().write(write).await?;
+            self.metadata().write(write).by(actor.name()).await?;
             tracing::info!(%actor, user, vhost, exchange, "topic permissions cleared");
         }
         Ok(())

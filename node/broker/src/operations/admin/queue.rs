@@ -7,6 +7,7 @@ use warren_metastore::projections::QueueTarget;
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
+use crate::events::Attributed;
 use crate::node::Broker;
 use crate::operations::Actor;
 use crate::queue::protocol::QueueStats;
@@ -59,7 +60,7 @@ impl Broker {
         if conditions.if_unused && !stats.consumers.is_empty() {
             return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
         }
-        self.delete_queue(&queue.record()).await?;
+        self.delete_queue(&queue.record()).by(actor.name()).await?;
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)
     }

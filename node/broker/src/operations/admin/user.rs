@@ -9,6 +9,7 @@ use warren_metastore::tree::MetaError;
 
 use super::AdminError;
 use crate::PasswordPolicy;
+use crate::events::Attributed;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::operations::Actor;
@@ -55,7 +56,7 @@ impl Broker {
         }
         let mut user = User { name: name.into(), ..User::default() };
         password.apply(&mut user, &self.config.passwords)?;
-        match self.metadata().write(user.create()).await {
+        match self.metadata().write(user.create()).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, user = name, "user created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => return Err(exists()),
             Err(error) => return Err(error.into()),
@@ -81,7 +82,7 @@ impl Broker {
         if self.metadata().user(name).is_none() {
             let mut user = User { name: name.into(), ..User::default() };
             change(&mut user)?;
-            match self.metadata().write(user.create()).await {
+            match self.metadata().write(user.create()).by(actor.name()).await {
                 Ok(_) => {
                     tracing::info!(%actor, user = name, ?tags, "user created");
                     return Ok(false);
@@ -90,7 +91,7 @@ impl Broker {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.update_user(name, change).await?;
+        self.update_user(name, change).by(actor.name()).await?;
         tracing::info!(%actor, user = name, ?tags, "user updated");
         Ok(true)
     }
@@ -98,7 +99,7 @@ impl Broker {
     /// Replaces or clears a user's password. Open connections stay open.
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
-        self.update_user(name, |user| password.apply(user, &self.config.passwords)).await?;
+        self.update_user(name, |user| password.apply(user, &self.config.passwords)).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "password changed");
         Ok(())
     }
@@ -111,6 +112,7 @@ impl Broker {
             user.tags = tags.to_vec();
             Ok(())
         })
+        .by(actor.name())
         .await?;
         tracing::info!(%actor, user = name, ?tags, "user tags set");
         Ok(())
@@ -120,7 +122,7 @@ impl Broker {
     pub async fn delete_user(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.existing_user(name)?;
-        self.metadata().write(User::delete(name)).await?;
+        self.metadata().write(User::delete(name)).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "user deleted");
         Ok(())
     }

@@ -6,6 +6,7 @@ use warren_metastore::records::{QueueKind, Stored, Vhost};
 use warren_metastore::tree::MetaError;
 
 use super::AdminError;
+use crate::events::Attributed;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::operations::Actor;
@@ -53,7 +54,7 @@ impl Broker {
             return Ok(());
         }
         self.check_vhost_limit(name)?;
-        match self.metadata().write(self.new_vhost(settings.applied_to(Vhost::named(name)))).await {
+        match self.metadata().write(self.new_vhost(settings.applied_to(Vhost::named(name)))).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, vhost = name, "vhost created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
             Err(error) => return Err(error.into()),
@@ -76,7 +77,12 @@ impl Broker {
         actor.require_administrator()?;
         for _ in 0..ATTEMPTS {
             let stored = self.existing_vhost(name)?;
-            match self.metadata().write(change.applied_to(stored.record.clone()).update(stored.mod_revision)).await {
+            match self
+                .metadata()
+                .write(change.applied_to(stored.record.clone()).update(stored.mod_revision))
+                .by(actor.name())
+                .await
+            {
                 Ok(_) => {
                     tracing::info!(%actor, vhost = name, "vhost updated");
                     return Ok(());
@@ -100,7 +106,7 @@ impl Broker {
             if stored.protected_from_deletion {
                 return Err(AdminError::VhostProtected(name.to_owned()));
             }
-            if self.metadata().write(Vhost::delete(name, stored.mod_revision)).await?.changed() {
+            if self.metadata().write(Vhost::delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
                 tracing::info!(%actor, vhost = name, "vhost deleted");
                 return Ok(());
             }

@@ -1,0 +1,85 @@
+//! The event exchange: its existence, and the form of its messages.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use warren_metastore::records::{Exchange, ExchangeKind};
+use warren_proto::amqp091::Properties;
+use warren_proto::message::Message;
+use warren_proto::table::FieldTable;
+
+use crate::alarms::{Resource, Resources};
+use crate::events::{Event, EventKind, INTERNAL_USER, table};
+use crate::node::Broker;
+use crate::operations::Actor;
+use crate::operations::admin::VhostChange;
+use crate::plugins::Plugin;
+
+const EXCHANGE: &str = "amq.rabbitmq.event";
+/// Interval of the check that the exchange exists: its virtual host may have been deleted and created again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub fn message(event: &Event, node: &str) -> Message {
+    let mut headers = table(&event.fields).with("timestamp_in_ms", event.at_ms as i64);
+    if headers.get("node").is_none() {
+        headers.push("node", node);
+    }
+    let properties =
+        Properties { headers: Some(headers), timestamp: Some(event.at_ms / 1000), ..Properties::persistent() };
+    Message::new(
+        &mut BytesMut::new(),
+        EXCHANGE,
+        event.kind.routing_key().as_bytes(),
+        &properties.to_bytes(),
+        Bytes::new(),
+    )
+}
+
+/// Starts or stops the events. Disabling the plugin keeps the exchange and its bindings, which other nodes may use.
+pub async fn apply_plugin(broker: &Broker) -> bool {
+    let (events, vhost) = (broker.metadata.events(), broker.config.event_vhost.as_str());
+    let (was_enabled, enabled) = (events.is_enabled(), broker.plugins().is_enabled(Plugin::EventExchange));
+    events.set_enabled(enabled);
+    if !enabled || broker.metadata.exchange(vhost, EXCHANGE).is_some() {
+        return enabled;
+    }
+    if !was_enabled && let Err(error) = broker.add_vhost(&Actor::Operator, vhost, &VhostChange::default()).await {
+        tracing::warn!(vhost, %error, "failed to create the event exchange's vhost");
+    }
+    let topic = Exchange::named(vhost, EXCHANGE, ExchangeKind::Topic);
+    let exchange = Exchange { durable: true, internal: true, user: INTERNAL_USER.into(), ..topic };
+    if broker.metadata.vhost(vhost).is_some()
+        && let Err(error) = broker.metadata.write(exchange.create_if_absent()).await
+    {
+        tracing::warn!(vhost, %error, "failed to create the event exchange");
+    }
+    true
+}
+
+/// Follows the plugin and this node's alarms.
+pub async fn maintain(broker: Weak<Broker>) {
+    let Some((mut plugins, mut alarms)) = broker.upgrade().map(|b| (b.plugin_changes(), b.alarms.changes())) else {
+        return;
+    };
+    let mut reported = Resources::NONE;
+    while let Some(broker) = broker.upgrade() {
+        let enabled = apply_plugin(&broker).await;
+        reported = report_alarms(&broker, reported);
+        drop(broker);
+        tokio::select! {
+            _ = plugins.changed() => {}
+            _ = alarms.changed() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL), if enabled => {}
+        }
+    }
+}
+
+fn report_alarms(broker: &Broker, before: Resources) -> Resources {
+    let now = broker.alarms.own();
+    for resource in [Resource::Memory, Resource::Disk].into_iter().filter(|r| now.contains(*r) != before.contains(*r)) {
+        let kind = if now.contains(resource) { EventKind::AlarmSet } else { EventKind::AlarmCleared };
+        broker.metadata.events().emit(kind, || FieldTable::new().with("source", resource.name()));
+    }
+    now
+}

@@ -1,0 +1,23 @@
+//! Carries the acting user from an operation to the metadata writes below it.
+
+use std::sync::Arc;
+
+use tokio::task::futures::TaskLocalFuture;
+
+tokio::task_local! {
+    static ACTING_USER: Arc<str>;
+}
+
+/// Attributes an operation to a user.
+pub trait Attributed: Future + Sized {
+    /// Names `user` in the events of this future's metadata writes.
+    fn by(self, user: &str) -> TaskLocalFuture<Arc<str>, Self> {
+        ACTING_USER.scope(user.into(), self)
+    }
+}
+
+impl<F: Future> Attributed for F {}
+
+pub(crate) fn acting_user() -> Option<Arc<str>> {
+    ACTING_USER.try_with(Arc::clone).ok()
+}

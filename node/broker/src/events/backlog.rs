@@ -1,0 +1,74 @@
+//! A queue with many writers and one reader, bounded in bytes.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Bytes at which further items are dropped: some 50,000 events. One item of any size fits below it.
+const MAX_BYTES: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Backlog<T> {
+    items: Mutex<VecDeque<(usize, T)>>,
+    bytes: AtomicUsize,
+    dropped: AtomicU64,
+    added: Notify,
+}
+
+impl<T> Default for Backlog<T> {
+    fn default() -> Self {
+        Backlog { items: Mutex::default(), bytes: 0.into(), dropped: 0.into(), added: Notify::new() }
+    }
+}
+
+impl<T> Backlog<T> {
+    /// `make` returns an item after its size on the heap. It does not run if the backlog is full.
+    pub fn push(&self, make: impl FnOnce() -> (usize, T)) {
+        if self.bytes.load(Relaxed) >= MAX_BYTES {
+            return self.count_dropped();
+        }
+        let (heap, item) = make();
+        let bytes = heap + size_of::<(usize, T)>();
+        self.bytes.fetch_add(bytes, Relaxed);
+        self.items.lock().push_back((bytes, item));
+        self.added.notify_one();
+    }
+
+    pub fn pop(&self) -> Option<T> {
+        let (bytes, item) = self.items.lock().pop_front()?;
+        self.bytes.fetch_sub(bytes, Relaxed);
+        Some(item)
+    }
+
+    /// Waits until there is an item.
+    pub async fn ready(&self) {
+        while self.items.lock().is_empty() {
+            self.added.notified().await;
+        }
+    }
+
+    pub fn count_dropped(&self) {
+        self.dropped.fetch_add(1, Relaxed);
+    }
+
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_backlog_drops_new_items_until_it_is_read() {
+        let backlog = Backlog::default();
+        (1..=3).for_each(|item| backlog.push(|| (MAX_BYTES / 2, item)));
+        assert_eq!((backlog.dropped(), backlog.pop()), (1, Some(1)));
+        backlog.push(|| (0, 4));
+        assert_eq!([backlog.pop(), backlog.pop(), backlog.pop()], [Some(2), Some(4), None]);
+    }
+}

@@ -1,0 +1,94 @@
+//! What has happened on this node: [`Event`]s for the event exchange, and traced messages for the firehose.
+//!
+//! Reporting never waits. Each kind has a bounded backlog, which drops and counts what does not fit.
+
+mod attribution;
+mod backlog;
+mod kind;
+mod records;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use warren_proto::table::{FieldTable, FieldValue};
+
+pub use attribution::Attributed;
+pub(crate) use attribution::acting_user;
+pub(crate) use backlog::Backlog;
+pub use kind::EventKind;
+
+/// The field that names who caused an event.
+pub(crate) const ACTOR: &str = "user_who_performed_action";
+/// Its value for the node's own actions.
+pub(crate) const INTERNAL_USER: &str = "rmq-internal";
+
+/// One change of state.
+#[derive(Debug)]
+pub struct Event {
+    /// What happened.
+    pub kind: EventKind,
+    /// When, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Its properties, as an encoded table.
+    pub fields: Bytes,
+}
+
+/// A message that a client published or received in a traced virtual host.
+#[derive(Debug)]
+pub(crate) struct Trace {
+    pub vhost: Arc<str>,
+    /// The queue that delivered it; `None` for a publish.
+    pub queue: Option<Arc<str>>,
+    /// What the message itself does not tell, as an encoded table.
+    pub fields: Bytes,
+    pub container: Bytes,
+}
+
+/// A node's backlogs.
+#[derive(Debug, Default)]
+pub struct Events {
+    enabled: AtomicBool,
+    pub(crate) backlog: Backlog<Event>,
+    pub(crate) traces: Backlog<Trace>,
+}
+
+impl Events {
+    /// Whether anything takes events.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.load(Relaxed)
+    }
+
+    pub(crate) fn set_enabled(&self, enabled: bool) {
+        self.enabled.store(enabled, Relaxed);
+    }
+
+    /// Reports an event. `fields` runs only if the event is kept.
+    pub fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
+        if self.is_enabled() {
+            self.backlog.push(|| {
+                let at_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+                let fields = fields().to_bytes();
+                (fields.len(), Event { kind, at_ms, fields })
+            });
+        }
+    }
+
+    /// Events and traced messages that were dropped since the node started.
+    pub fn dropped(&self) -> [u64; 2] {
+        [self.backlog.dropped(), self.traces.dropped()]
+    }
+}
+
+/// An encoded table as a field.
+pub(crate) fn table(encoded: &[u8]) -> FieldTable {
+    FieldTable::decode_bare(encoded).unwrap_or_default()
+}
+
+/// A list of names as a field.
+pub(crate) fn texts(items: impl IntoIterator<Item = impl AsRef<str>>) -> FieldValue {
+    FieldValue::Array(items.into_iter().map(|item| item.as_ref().into()).collect())
+}

@@ -1,0 +1,196 @@
+//! Derives events from changes of the metadata, so that cascades and imports have them too.
+
+use std::sync::Arc;
+
+use warren_metastore::records::{
+    BindingNode, Delta, DestinationKind, Exchange, MaintenanceStatus, Parameter, Permission, Policy, Queue,
+    RecordChange, TopicPermission, User, Vhost, record_changes,
+};
+use warren_metastore::tree::Changes;
+use warren_proto::table::FieldTable;
+
+use super::EventKind::{self, *};
+use super::{ACTOR, Events, table, texts};
+use crate::field_json;
+
+impl Events {
+    /// Reports what one command of `user` did.
+    pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str) {
+        let command = Command { events: self, user };
+        record_changes(changes).for_each(|change| command.report(&change));
+    }
+}
+
+struct Command<'a> {
+    events: &'a Events,
+    user: &'a str,
+}
+
+impl Command<'_> {
+    fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
+        self.events.emit(kind, || fields().with(ACTOR, self.user));
+    }
+
+    fn report(&self, change: &RecordChange) {
+        match change {
+            RecordChange::Vhost(delta) => self.vhost(delta),
+            RecordChange::User(delta) => self.user(delta),
+            RecordChange::Queue(delta) => self.object(delta, [QueueCreated, QueueDeleted], queue),
+            RecordChange::Exchange(delta) => self.object(delta, [ExchangeCreated, ExchangeDeleted], exchange),
+            RecordChange::Node(delta) => self.object(delta, [NodeAdded, NodeDeleted], |record| node(&record.name)),
+            RecordChange::Permission(delta) => self.setting(delta, [PermissionCreated, PermissionDeleted], permission),
+            RecordChange::TopicPermission(delta) => {
+                self.setting(delta, [TopicPermissionCreated, TopicPermissionDeleted], topic_permission);
+            }
+            RecordChange::Policy(delta) => self.setting(delta, [PolicySet, PolicyCleared], |p| policy(p, "policy")),
+            RecordChange::OperatorPolicy(delta) => {
+                self.setting(delta, [PolicySet, PolicyCleared], |p| policy(&p.0, "operator_policy"));
+            }
+            RecordChange::Parameter(delta) => self.setting(delta, [ParameterSet, ParameterCleared], parameter),
+            RecordChange::Bindings { of, old, new } => {
+                self.bindings(BindingDeleted, of, old, new);
+                self.bindings(BindingCreated, of, new, old);
+            }
+            RecordChange::Maintenance(delta) => {
+                if delta.new.as_ref().is_none_or(|new| new.status != MaintenanceStatus::Regular) {
+                    self.object(delta, [MaintenanceDraining, MaintenanceRevived], |record| node(&record.node));
+                }
+            }
+            RecordChange::FeatureFlags(_) => {}
+        }
+    }
+
+    fn object<T>(&self, delta: &Delta<T>, [created, deleted]: [EventKind; 2], fields: fn(&T) -> FieldTable) {
+        for (kind, stored) in [(deleted, delta.removed()), (created, delta.created())] {
+            if let Some(stored) = stored {
+                self.emit(kind, || fields(&stored.record));
+            }
+        }
+    }
+
+    /// Like an object, but a change counts as setting it anew.
+    fn setting<T>(&self, delta: &Delta<T>, kinds: [EventKind; 2], fields: fn(&T) -> FieldTable) {
+        match delta.changed() {
+            Some(new) => self.emit(kinds[0], || fields(&new.record)),
+            None => self.object(delta, kinds, fields),
+        }
+    }
+
+    fn bindings(&self, kind: EventKind, of: &BindingNode, these: &[Arc<[u8]>], except: &[Arc<[u8]>]) {
+        for arguments in these.iter().filter(|arguments| !except.contains(arguments)) {
+            self.emit(kind, || binding(of).with("arguments", table(arguments)));
+        }
+    }
+
+    fn vhost(&self, delta: &Delta<Vhost>) {
+        let Some((old, new)) = delta.old.as_ref().zip(delta.changed()) else {
+            return self.object(delta, [VhostCreated, VhostDeleted], vhost);
+        };
+        let limits = |vhost: &Vhost| [("max-connections", vhost.max_connections), ("max-queues", vhost.max_queues)];
+        if limits(old) == limits(new) {
+            self.emit(VhostUpdated, || vhost(new));
+        } else {
+            self.limits([VhostLimitsSet, VhostLimitsCleared], named(&new.name, "limits"), limits(new));
+        }
+    }
+
+    fn user(&self, delta: &Delta<User>) {
+        let Some((old, new)) = delta.old.as_ref().zip(delta.changed()) else {
+            return self.object(delta, [UserCreated, UserDeleted], user);
+        };
+        if old.password_hash != new.password_hash {
+            self.emit(if new.password_hash.is_empty() { UserPasswordCleared } else { UserPasswordChanged }, || {
+                user(new)
+            });
+        }
+        if old.tags != new.tags {
+            self.emit(UserTagsSet, || user(new));
+        }
+        let limits = |user: &User| [("max-connections", user.max_connections), ("max-channels", user.max_channels)];
+        if limits(old) != limits(new) {
+            self.limits([UserLimitsSet, UserLimitsCleared], user(new), limits(new));
+        }
+    }
+
+    fn limits(&self, [set, cleared]: [EventKind; 2], owner: FieldTable, limits: [(&str, Option<i64>); 2]) {
+        let mut limits = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?))).peekable();
+        let kind = if limits.peek().is_some() { set } else { cleared };
+        self.emit(kind, || limits.fold(owner, |fields, (name, limit)| fields.with(name, limit)));
+    }
+}
+
+fn named(vhost: &str, name: &str) -> FieldTable {
+    FieldTable::new().with("vhost", vhost).with("name", name)
+}
+
+fn node(name: &str) -> FieldTable {
+    FieldTable::new().with("node", name)
+}
+
+fn user(user: &User) -> FieldTable {
+    FieldTable::new().with("name", &*user.name).with("tags", texts(&user.tags))
+}
+
+fn vhost(vhost: &Vhost) -> FieldTable {
+    FieldTable::new()
+        .with("name", &*vhost.name)
+        .with("description", &*vhost.description)
+        .with("tags", texts(&vhost.tags))
+        .with("tracing", vhost.tracing)
+}
+
+fn queue(queue: &Queue) -> FieldTable {
+    named(&queue.vhost, &queue.name)
+        .with("type", format!("rabbit_{}_queue", queue.kind.name()))
+        .with("durable", queue.durable)
+        .with("auto_delete", queue.auto_delete)
+        .with("exclusive", queue.exclusive_owner.is_some())
+        .with("arguments", table(&queue.arguments))
+}
+
+fn exchange(exchange: &Exchange) -> FieldTable {
+    named(&exchange.vhost, &exchange.name)
+        .with("type", exchange.kind.name())
+        .with("durable", exchange.durable)
+        .with("auto_delete", exchange.auto_delete)
+        .with("internal", exchange.internal)
+        .with("arguments", table(&exchange.arguments))
+}
+
+fn binding(binding: &BindingNode) -> FieldTable {
+    let kind = match binding.destination_kind {
+        DestinationKind::Queue => "queue",
+        DestinationKind::Exchange => "exchange",
+    };
+    FieldTable::new()
+        .with("vhost", &*binding.vhost)
+        .with("source_name", &*binding.source)
+        .with("source_kind", "exchange")
+        .with("destination_name", &*binding.destination)
+        .with("destination_kind", kind)
+        .with("routing_key", &*String::from_utf8_lossy(&binding.key))
+}
+
+fn permission(grant: &Permission) -> FieldTable {
+    let fields = FieldTable::new().with("user", &*grant.user).with("vhost", &*grant.vhost);
+    fields.with("configure", &*grant.configure).with("write", &*grant.write).with("read", &*grant.read)
+}
+
+fn topic_permission(grant: &TopicPermission) -> FieldTable {
+    let fields = FieldTable::new().with("user", &*grant.user).with("vhost", &*grant.vhost);
+    fields.with("exchange", &*grant.exchange).with("write", &*grant.write).with("read", &*grant.read)
+}
+
+fn policy(policy: &Policy, component: &str) -> FieldTable {
+    named(&policy.vhost, &policy.name)
+        .with("component", component)
+        .with("pattern", &*policy.pattern)
+        .with("apply-to", policy.apply_to.name())
+        .with("priority", policy.priority)
+        .with("definition", field_json::table(&policy.definition.clone().into()).unwrap_or_default())
+}
+
+/// Without the value: those of shovels and upstreams hold passwords.
+fn parameter(parameter: &Parameter) -> FieldTable {
+    named(&parameter.vhost, &parameter.name).with("component", &*parameter.component)
+}

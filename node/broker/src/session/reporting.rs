@@ -1,0 +1,117 @@
+//! What a client's session reports: its consumers as events, and its messages to the firehose.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+use warren_proto::table::FieldTable;
+
+use super::{ConsumerSpec, Session};
+use crate::connections::Connection;
+use crate::events::{ACTOR, EventKind, Events, Trace, table, texts};
+use crate::metadata::Metadata;
+use crate::queue_rpc::protocol::QueuedMessage;
+use crate::route::{Route, Traced};
+
+#[derive(Default)]
+pub(super) struct Reporting {
+    channel: Option<(Arc<Connection>, u16)>,
+    consumers: Vec<ReportedConsumer>,
+    /// The session's number of consumers when they were last compared.
+    compared: usize,
+}
+
+/// Reports the consumer's end when it is dropped, if its start was reported.
+struct ReportedConsumer {
+    tag: Bytes,
+    fields: FieldTable,
+    reported_to: Option<Arc<Events>>,
+}
+
+impl Drop for ReportedConsumer {
+    fn drop(&mut self) {
+        if let Some(events) = &self.reported_to {
+            events.emit(EventKind::ConsumerDeleted, || std::mem::take(&mut self.fields));
+        }
+    }
+}
+
+impl Reporting {
+    fn fields(&self, vhost: &str) -> FieldTable {
+        let fields = FieldTable::new().with("vhost", vhost);
+        let Some((connection, number)) = &self.channel else { return fields };
+        fields
+            .with("connection", connection.name())
+            .with("channel", i64::from(*number))
+            .with("user", &*connection.info.user)
+    }
+
+    pub fn trace_delivery(&self, metadata: &Metadata, queue: &QueueTarget, container: &[u8], redelivered: bool) {
+        metadata.events().traces.push(|| {
+            let fields = self.fields(&queue.vhost).with("redelivered", i64::from(redelivered)).to_bytes();
+            // A copy, or the backlog would pin the whole buffer that the message is part of.
+            let (vhost, container) = (Arc::clone(&queue.vhost), Bytes::copy_from_slice(container));
+            (fields.len() + container.len(), Trace { vhost, queue: Some(Arc::clone(&queue.name)), fields, container })
+        });
+    }
+}
+
+/// Whether the queue's virtual host is traced.
+pub(super) fn is_traced(metadata: &Metadata, queue: &QueueTarget) -> bool {
+    metadata.projections().peek().vhost(&queue.vhost).and_then(|view| view.record()).is_some_and(|vhost| vhost.tracing)
+}
+
+impl Session {
+    /// Names the session's connection and channel in events and traces.
+    pub fn report_as(&mut self, connection: &Arc<Connection>, channel: u16) {
+        self.reporting.channel = Some((Arc::clone(connection), channel));
+    }
+
+    /// Whether one queue has not answered enough publishes.
+    pub(crate) fn is_blocked_at(&self, queue: GroupId) -> bool {
+        self.clients.get(&queue).is_some_and(|client| client.is_blocked())
+    }
+
+    #[cold]
+    pub(super) fn trace_publish(&self, traced: &Traced, route: &Route, message: &QueuedMessage) {
+        self.broker.metadata().events().traces.push(|| {
+            let mut fields = self.reporting.fields(&traced.vhost);
+            fields.set("user", &*traced.user);
+            let fields = fields.with("routed_queues", texts(route.queues.iter().map(|queue| &queue.name))).to_bytes();
+            let container = Bytes::from([&message.head[..], &message.body[..]].concat());
+            (fields.len() + container.len(), Trace { vhost: Arc::clone(&traced.vhost), queue: None, fields, container })
+        });
+    }
+
+    /// The next flush reports the consumer, unless its queue has refused it by then.
+    pub(super) fn note_consumer(&mut self, queue: &QueueTarget, spec: &ConsumerSpec) {
+        if self.broker.metadata().events().is_enabled() {
+            let fields = self
+                .reporting
+                .fields(&queue.vhost)
+                .with("queue", &*queue.name)
+                .with("consumer_tag", &*String::from_utf8_lossy(&spec.tag))
+                .with("exclusive", spec.exclusive)
+                .with("ack_required", !spec.no_ack)
+                .with("prefetch_count", i64::from(spec.prefetch))
+                .with("arguments", table(&spec.arguments))
+                .with(ACTOR, &*spec.user);
+            self.reporting.consumers.push(ReportedConsumer { tag: spec.tag.clone(), fields, reported_to: None });
+        }
+    }
+
+    /// Reports the consumers that have started or ended since the last flush.
+    pub(super) fn report_consumers(&mut self) {
+        let Reporting { consumers, compared, .. } = &mut self.reporting;
+        if consumers.last().is_none_or(|last| last.reported_to.is_some() && *compared == self.by_tag.len()) {
+            return;
+        }
+        *compared = self.by_tag.len();
+        consumers.retain(|consumer| self.by_tag.contains_key(&consumer.tag));
+        for consumer in consumers.iter_mut().filter(|consumer| consumer.reported_to.is_none()) {
+            let events = consumer.reported_to.insert(Arc::clone(self.broker.metadata().events()));
+            events.emit(EventKind::ConsumerCreated, || consumer.fields.clone());
+        }
+    }
+}
