@@ -16,7 +16,8 @@ pub struct Pid {
 }
 
 impl Pid {
-    pub(crate) fn new(node: impl Into<String>, incarnation: u64, number: u64) -> Self {
+    /// The identifier of object `number` in one run of a node.
+    pub fn new(node: impl Into<String>, incarnation: u64, number: u64) -> Self {
         Pid { node: node.into(), incarnation, number }
     }
 }

@@ -1,1 +1,16 @@
-//! Metrics in the Prometheus format.
+//! Metrics in Prometheus' text format, under RabbitMQ's names.
+//!
+//! [`router`] serves the endpoints. A node reports its own clients and the queues that it leads, so a cluster's figure is
+//! the sum over its nodes. A scrape asks no other node and wakes no hibernating queue.
+
+mod clients;
+mod endpoint;
+mod node;
+mod page;
+mod queues;
+mod raft;
+mod selection;
+mod topology;
+mod traffic;
+
+pub use endpoint::{Settings, router};

@@ -1,0 +1,53 @@
+//! Connections and channels.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use warren_broker::stats::Subject;
+use warren_broker::{Broker, ChannelFigures, Connection};
+use warren_management::Pid;
+
+use crate::page::{Column, Page};
+use crate::selection::Selection;
+use crate::traffic::{self, CONFIRMS, DELIVERIES, PUBLISHES};
+
+const BYTES: &[Column<Arc<Connection>>] = &[
+    ("connection_incoming_bytes_total", "Bytes read by open connections.", |c| c.info.traffic.received.load(Relaxed)),
+    ("connection_outgoing_bytes_total", "Bytes written by open connections.", |c| c.info.traffic.sent.load(Relaxed)),
+];
+const CONNECTIONS: &[Column<Arc<Connection>>] = &[
+    ("connection_incoming_packets_total", "Reads by open connections.", |c| c.info.traffic.reads.load(Relaxed)),
+    ("connection_outgoing_packets_total", "Writes by open connections.", |c| c.info.traffic.writes.load(Relaxed)),
+    ("connection_pending_packets", "Bytes that wait to be written.", |c| c.info.traffic.pending.load(Relaxed)),
+    ("connection_channels", "Open channels.", |c| c.channel_count() as u64),
+];
+const CHANNELS: &[Column<ChannelFigures>] = &[
+    ("channel_consumers", "Consumers.", |c| c.consumers.into()),
+    ("channel_messages_unacked", "Deliveries not yet acknowledged.", |c| c.unacknowledged.into()),
+    ("channel_messages_unconfirmed", "Publishes not yet confirmed.", |c| c.unconfirmed.into()),
+    ("channel_messages_uncommitted", "Publishes in an open transaction.", |c| c.messages_uncommitted.into()),
+    ("channel_acks_uncommitted", "Acknowledgements in an open transaction.", |c| c.acks_uncommitted.into()),
+    ("consumer_prefetch", "Prefetch limit of new consumers.", |c| c.prefetch.into()),
+];
+
+pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
+    let pid = |id| Pid::new(broker.name(), broker.sessions().incarnation(), id).to_string();
+    let label = |name, id| selection.labels(&[(name, &pid(id))]);
+    let open = broker.connections().list().into_iter().filter(|c| selection.has_vhost(&c.info.vhost));
+    let connections: Vec<_> = open.map(|connection| (label("connection", connection.id), connection)).collect();
+    selection.write(page, "connection_coarse_metrics", BYTES, &connections);
+    selection.write(page, "connection_metrics", CONNECTIONS, &connections);
+
+    let channels: Vec<_> = connections.iter().flat_map(|(_, connection)| connection.channels()).collect();
+    let rows: Vec<_> =
+        channels.iter().map(|channel| (label("channel", channel.session.id), channel.figures())).collect();
+    selection.write(page, "channel_metrics", CHANNELS, &rows);
+    let meter = |id| Some((label("channel", id), broker.stats().find(&Subject::Session(id))?));
+    let meters = traffic::meters(selection, broker.stats(), channels.iter().filter_map(|c| meter(c.session.id)));
+    if selection.has_family("channel_exchange_metrics") {
+        page.meters("channel_", &[PUBLISHES, CONFIRMS].concat(), &meters);
+    }
+    if selection.has_family("channel_queue_metrics") {
+        page.meters("channel_", DELIVERIES, &meters);
+    }
+}

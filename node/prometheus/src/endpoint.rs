@@ -1,0 +1,128 @@
+//! The HTTP endpoints.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tokio::sync::Semaphore;
+use warren_broker::access::Client;
+use warren_http::Peer;
+use warren_management::{Code, Error, Process, Result};
+
+use crate::page::Page;
+use crate::selection::{Registry, Selection};
+use crate::{clients, node, queues, raft, topology, traffic};
+
+/// Pages that are built at a time. One with every object can have tens of megabytes.
+static SCRAPES: Semaphore = Semaphore::const_new(2);
+
+/// The `prometheus.*` keys that are not about listeners.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The path of the default endpoint, without a trailing slash.
+    pub path: String,
+    /// Whether that endpoint lists every object.
+    pub per_object: bool,
+    /// Whether a scrape needs a user with the `monitoring` or `administrator` tag.
+    pub authentication: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings { path: "/metrics".to_owned(), per_object: false, authentication: false }
+    }
+}
+
+impl Settings {
+    fn registry(&self, path: &str) -> Option<Registry> {
+        match path.strip_prefix(&self.path)?.trim_end_matches('/') {
+            "" if !self.per_object => Some(Registry::Aggregated),
+            "" | "/per-object" => Some(Registry::PerObject),
+            "/detailed" => Some(Registry::Detailed),
+            "/memory-breakdown" => Some(Registry::Memory),
+            _ => None,
+        }
+    }
+}
+
+/// The routes, to be served by [`warren_http::serve`].
+pub fn router(process: Arc<dyn Process>, settings: Settings) -> Router {
+    Router::new().fallback_service(axum::routing::get(scrape).with_state((process, settings)))
+}
+
+async fn scrape(
+    State((process, settings)): State<(Arc<dyn Process>, Settings)>,
+    Extension(peer): Extension<Peer>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    if settings.authentication && !may_scrape(&*process, &peer, &headers).await {
+        let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"Warren metrics\"")];
+        return (StatusCode::UNAUTHORIZED, challenge, "a user with the monitoring tag is required").into_response();
+    }
+    let Some(registry) = settings.registry(uri.path()) else {
+        return (StatusCode::NOT_FOUND, "Unknown Registry").into_response();
+    };
+    let selection = match Selection::parse(registry, uri.query().unwrap_or_default()) {
+        Ok(selection) => selection,
+        Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    };
+    match render(process, selection).await {
+        Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
+    }
+}
+
+async fn may_scrape(process: &dyn Process, peer: &Peer, headers: &HeaderMap) -> bool {
+    let (Ok(broker), Some((name, password))) = (process.broker(), credentials(headers)) else { return false };
+    let user = broker.authenticate(&name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
+    user.inspect_err(|error| tracing::warn!(peer = %peer.address, error = error.to_string(), "login refused"))
+        .is_ok_and(|user| user.has_tag("monitoring") || user.has_tag("administrator"))
+}
+
+fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some((String::new(), value.to_owned())),
+        "basic" => {
+            let pair = String::from_utf8(STANDARD.decode(value).ok()?).ok()?;
+            pair.split_once(':').map(|(name, password)| (name.to_owned(), password.to_owned()))
+        }
+        _ => None,
+    }
+}
+
+async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<String> {
+    let permit = SCRAPES.acquire().await;
+    let (broker, mut page) = (Arc::clone(process.broker()?), Page::new("rabbitmq_"));
+    node::write_identity(&mut page, &broker, selection.registry);
+    if selection.registry == Registry::Memory {
+        node::write_memory(&mut page, &warren_management::node::memory_breakdown(&*process).await?);
+        return Ok(page.text);
+    }
+    let led = broker.local_queue_stats(None).await;
+    if selection.registry != Registry::Detailed {
+        node::write_totals(&mut page, &broker, led.len());
+        traffic::write(&mut page, broker.stats());
+        page.merge(&warren_management::metrics::render(&*process).await?);
+    }
+    let write_objects = move || {
+        let _permit = permit;
+        if selection.registry == Registry::Detailed {
+            page.prefix = "rabbitmq_cluster_";
+            topology::write_cluster(&mut page, &selection, &broker);
+            page.prefix = "rabbitmq_detailed_";
+        }
+        node::write(&mut page, &selection, &*process, &broker);
+        clients::write(&mut page, &selection, &broker);
+        queues::write(&mut page, &selection, &broker, led);
+        topology::write_traffic(&mut page, &selection, &broker);
+        raft::write(&mut page, &selection, &broker);
+        page.text
+    };
+    tokio::task::spawn_blocking(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))
+}

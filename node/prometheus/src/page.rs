@@ -1,0 +1,93 @@
+//! Writes version 0.0.4 of the text format. Client libraries for OpenMetrics would rename some of RabbitMQ's metrics.
+
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write as _};
+
+use warren_broker::stats::{Meter, Metric};
+
+/// A metric of an object: name, help and value.
+pub type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
+/// The same for a value of a meter.
+pub type Counter = (&'static str, &'static str, Metric);
+/// An object with its labels.
+pub type Row<T> = (String, T);
+
+/// Formats labels, with their braces.
+pub fn labels(pairs: &[(&str, &str)]) -> String {
+    let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
+    format!("{{{}}}", pairs.join(","))
+}
+
+pub struct Page {
+    /// Goes before the names of the metrics that follow.
+    pub prefix: &'static str,
+    pub text: String,
+    names: BTreeSet<String>,
+}
+
+impl Page {
+    pub fn new(prefix: &'static str) -> Self {
+        Page { prefix, text: String::new(), names: BTreeSet::new() }
+    }
+
+    /// Starts a metric. Returns false if the page has it already.
+    pub fn header(&mut self, name: &str, kind: &str, help: &str) -> bool {
+        let name = format!("{}{name}", self.prefix);
+        if !self.names.contains(&name) {
+            let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        }
+        self.names.insert(name)
+    }
+
+    pub fn sample(&mut self, name: &str, labels: impl Display, value: u64) {
+        let _ = writeln!(self.text, "{}{name}{labels} {value}", self.prefix);
+    }
+
+    pub fn metric<L: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (L, u64)>) {
+        if self.header(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help) {
+            samples.into_iter().for_each(|(labels, value)| self.sample(name, labels, value));
+        }
+    }
+
+    /// A metric without labels. An unknown value has no sample.
+    pub fn single(&mut self, name: &str, help: &str, value: impl Into<Option<u64>>) {
+        self.metric(name, help, value.into().map(|value| ("", value)));
+    }
+
+    pub fn table<T>(&mut self, columns: &[Column<T>], rows: &[Row<T>]) {
+        for (name, help, value) in columns {
+            self.metric(name, help, rows.iter().map(|(labels, object)| (labels, value(object))));
+        }
+    }
+
+    pub fn sums<T>(&mut self, columns: &[Column<T>], rows: &[Row<T>]) {
+        for (name, help, value) in columns {
+            self.single(name, help, rows.iter().map(|(_, object)| value(object)).sum::<u64>());
+        }
+    }
+
+    /// Counters whose names start with `stem`.
+    pub fn meters<M: std::ops::Deref<Target = Meter>>(&mut self, stem: &str, counters: &[Counter], rows: &[Row<M>]) {
+        for (name, help, metric) in counters {
+            self.metric(
+                &format!("{stem}{name}"),
+                help,
+                rows.iter().map(|(labels, meter)| (labels, meter.get(*metric))),
+            );
+        }
+    }
+
+    /// Appends the metrics of another page that this one lacks.
+    pub fn merge(&mut self, other: &str) {
+        let mut is_new = false;
+        for line in other.split_inclusive('\n') {
+            if let Some((name, _)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+                is_new = self.names.insert(name.to_owned());
+            }
+            if is_new {
+                self.text.push_str(line);
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Queues: the depth of those led here, and what this node's clients did with any.
+
+use warren_broker::Broker;
+use warren_broker::queue::protocol::QueueStats;
+use warren_broker::stats::{Metric, Subject};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+
+use crate::page::{Column, Page, labels};
+use crate::selection::Selection;
+use crate::traffic::{self, DELIVERIES, queue_type};
+
+const DEPTHS: &[Column<QueueStats>] = &[
+    ("queue_messages", "Messages in the queue.", messages),
+    ("queue_messages_ready", "Messages ready for delivery.", |q| q.ready),
+    ("queue_messages_unacked", "Messages delivered and not yet acknowledged.", |q| q.unacknowledged),
+];
+const CONSUMERS: &[Column<QueueStats>] = &[("queue_consumers", "Consumers.", |q| q.consumers.len() as u64)];
+const SIZES: &[Column<QueueStats>] = &[
+    ("queue_messages_bytes", "Size of all bodies.", bytes),
+    ("queue_messages_ready_bytes", "Size of ready bodies.", |q| q.ready_bytes),
+    ("queue_messages_unacked_bytes", "Size of unacknowledged bodies.", |q| q.unacknowledged_bytes),
+    ("queue_messages_persistent", "Messages that survive a restart.", |q| messages(q).saturating_sub(q.transient)),
+    ("queue_messages_persistent_bytes", "Size of persistent bodies.", |q| bytes(q).saturating_sub(q.transient_bytes)),
+    ("queue_messages_ram", "Messages in memory.", |q| q.in_memory),
+    ("queue_messages_ram_bytes", "Size of the messages in memory.", |q| q.memory_bytes),
+];
+
+fn messages(queue: &QueueStats) -> u64 {
+    queue.ready + queue.unacknowledged + queue.delayed + queue.dead
+}
+
+fn bytes(queue: &QueueStats) -> u64 {
+    queue.ready_bytes + queue.unacknowledged_bytes + queue.delayed_bytes + queue.dead_bytes
+}
+
+/// `None` if the queue is not selected.
+pub fn labels_of(selection: &Selection, queue: &QueueTarget) -> Option<String> {
+    let pairs = [("vhost", &*queue.vhost), ("queue", &*queue.name)];
+    selection.has_queue(&queue.vhost, &queue.name).then(|| selection.labels(&pairs))
+}
+
+pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(GroupId, QueueStats)>) {
+    let view = broker.metadata().projections().load();
+    let row = |(group, stats)| Some((labels_of(selection, view.queue_of_group(group)?)?, stats));
+    let rows: Vec<_> = led.into_iter().filter_map(row).collect();
+    let all = [CONSUMERS, SIZES].concat();
+    let families = [("queue_coarse_metrics", DEPTHS), ("queue_consumer_count", CONSUMERS), ("queue_metrics", &all[..])];
+    families.iter().for_each(|(family, columns)| selection.write(page, family, columns, &rows));
+    if !selection.is_aggregated() && families.iter().any(|(family, _)| selection.has_family(family)) {
+        let selected = view.queues().filter(|queue| selection.has_queue(&queue.vhost, &queue.name));
+        page.metric("queue_info", "Queues with a member here.", selected.filter_map(|q| Some((info(broker, q)?, 1))));
+    }
+
+    let meters = view.queues().filter_map(|queue| {
+        let meter = broker.stats().find(&Subject::Queue(queue.group))?;
+        Some((labels_of(selection, queue)?, meter))
+    });
+    let meters = traffic::meters(selection, broker.stats(), meters);
+    if selection.has_family("queue_delivery_metrics") {
+        page.meters("queue_", DELIVERIES, &meters);
+    }
+    let routed = if selection.is_aggregated() { Metric::Routed } else { Metric::Publish };
+    for (family, stem) in [("queue_exchange_metrics", "queue_exchange_"), ("channel_queue_exchange_metrics", "queue_")]
+    {
+        if selection.has_family(family) {
+            page.meters(stem, &[("messages_published_total", "Messages routed to the queue.", routed)], &meters);
+        }
+    }
+}
+
+fn info(broker: &Broker, queue: &QueueTarget) -> Option<String> {
+    let leads = broker.leader_of(queue) == Some(broker.me());
+    let membership = if leads { "leader" } else { broker.queues().has_group(queue.group).then_some("follower")? };
+    let kind = queue_type(queue.kind);
+    Some(labels(&[("vhost", &queue.vhost), ("queue", &queue.name), ("queue_type", &kind), ("membership", membership)]))
+}

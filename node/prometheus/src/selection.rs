@@ -1,0 +1,90 @@
+//! What a scrape asks for.
+
+use regex::{Regex, RegexBuilder};
+
+use crate::page::{Column, Page, Row, labels};
+
+/// Bytes of a `queue` pattern, and of its compiled form.
+const MAX_PATTERN: usize = 2000;
+const MAX_COMPILED: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BadQuery {
+    #[error("queue: give one pattern of at most {MAX_PATTERN} bytes")]
+    TooMuch,
+    #[error("queue: {0}")]
+    Pattern(#[from] regex::Error),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Registry {
+    Aggregated,
+    PerObject,
+    Detailed,
+    Memory,
+}
+
+impl Registry {
+    pub fn name(self) -> &'static str {
+        match self {
+            Registry::Aggregated => "aggregated",
+            Registry::PerObject => "per-object",
+            Registry::Detailed => "detailed",
+            Registry::Memory => "memory-breakdown",
+        }
+    }
+}
+
+pub struct Selection {
+    pub registry: Registry,
+    families: Vec<String>,
+    vhosts: Vec<String>,
+    queues: Option<Regex>,
+}
+
+impl Selection {
+    /// Only the detailed endpoint has parameters.
+    pub fn parse(registry: Registry, query: &str) -> Result<Self, BadQuery> {
+        let mut selection = Selection { registry, families: Vec::new(), vhosts: Vec::new(), queues: None };
+        for (name, value) in url::form_urlencoded::parse(query.as_bytes()).filter(|_| registry == Registry::Detailed) {
+            match &*name {
+                "family" => selection.families.push(value.into_owned()),
+                "vhost" => selection.vhosts.push(value.into_owned()),
+                "queue" if selection.queues.is_some() || value.len() > MAX_PATTERN => return Err(BadQuery::TooMuch),
+                "queue" => selection.queues = Some(RegexBuilder::new(&value).size_limit(MAX_COMPILED).build()?),
+                _ => {}
+            }
+        }
+        Ok(selection)
+    }
+
+    pub fn is_aggregated(&self) -> bool {
+        self.registry == Registry::Aggregated
+    }
+
+    pub fn has_family(&self, family: &str) -> bool {
+        self.registry != Registry::Detailed || self.families.iter().any(|name| name == family)
+    }
+
+    pub fn has_vhost(&self, vhost: &str) -> bool {
+        self.vhosts.is_empty() || self.vhosts.iter().any(|name| name == vhost)
+    }
+
+    pub fn has_queue(&self, vhost: &str, name: &str) -> bool {
+        self.has_vhost(vhost) && self.queues.as_ref().is_none_or(|pattern| pattern.is_match(name))
+    }
+
+    /// An object's labels. Sums have none, which saves formatting them.
+    pub fn labels(&self, pairs: &[(&str, &str)]) -> String {
+        if self.is_aggregated() { String::new() } else { labels(pairs) }
+    }
+
+    /// Writes a family if it is selected: as sums, or by object.
+    pub fn write<T>(&self, page: &mut Page, family: &str, columns: &[Column<T>], rows: &[Row<T>]) {
+        if self.is_aggregated() {
+            page.sums(columns, rows);
+        } else if self.has_family(family) {
+            page.table(columns, rows);
+        }
+    }
+}
