@@ -39,6 +39,33 @@ pub fn add_listeners(
     if !management.names_http_port() {
         listeners.make_optional("http");
     }
+    add_metrics_listeners(listeners, state, &plain);
+}
+
+fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>, plain: &ListenerOptions) {
+    let settings = &state.configuration.settings;
+    let metrics = &settings.prometheus;
+    // Sockets of its own, so that a busy API leaves no gap in the metrics.
+    let limit = ConnectionLimit::new(reserved_descriptors() / 8);
+    for (protocol, purpose, address, binding, tls) in [
+        (
+            "http/prometheus",
+            "Prometheus exporter API over HTTP",
+            metrics.http(default_ip(settings)),
+            &metrics.tcp,
+            None,
+        ),
+        ("https/prometheus", "Prometheus exporter API over TLS", metrics.https(), &metrics.ssl, metrics.tls.clone()),
+    ] {
+        let Some(address) = address else { continue };
+        let handler =
+            warren_http::serve(warren_prometheus::router(state.clone(), metrics.endpoint.clone()), binding.options);
+        let options = ListenerOptions { tls, limit: limit.clone(), ..plain.clone() };
+        listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
+        if binding.port.is_none() {
+            listeners.make_optional(protocol);
+        }
+    }
 }
 
 /// A node that serves AMQP only on loopback opens no wider port unasked.

@@ -546,6 +546,7 @@ impl Server {
             default_user_tags: settings.defaults.tags.clone(),
             default_permissions: settings.defaults.permissions.clone(),
             vhost_defaults: settings.defaults.new_vhosts.clone(),
+            event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
             auth_backends: settings.auth.backends.clone(),
             loopback_users: settings.auth.loopback_users.clone(),
             shards: 0,

@@ -31,9 +31,6 @@ fn size(text: &str) -> Result<(), String> {
 fn time(text: &str) -> Result<(), String> {
     value::milliseconds(text).map(drop)
 }
-fn port(text: &str) -> Result<(), String> {
-    value::port(text).map(drop)
-}
 fn fraction(text: &str) -> Result<(), String> {
     value::number(text, f64::MAX).map(drop)
 }
@@ -87,7 +84,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("collect_statistics_interval", time, Why::NotYet),
     ("management.**", any, Why::NotYet),
     ("management_agent.**", any, Why::NotYet),
-    ("prometheus.tcp.port", port, Why::NotYet),
     ("prometheus.**", any, Why::NotYet),
     ("http_dispatch.**", any, Why::NotYet),
     ("mqtt.tcp_listen_options|retained_message_store_dets_sync_interval", any, Why::NoMeaning),

@@ -7,6 +7,7 @@ use super::listener_list::ListenerList;
 use super::management::{self, ManagementDraft};
 use super::mqtt::{self, MqttDraft};
 use super::new_vhosts::NewVhosts;
+use super::prometheus;
 use super::settings::{
     DefinitionsHash, LeaderLocator, LogFormat, LogLevel, LogOutput, Mechanism, MemoryStrategy, NodeName, QueueType,
     Seed, Settings,
@@ -378,6 +379,18 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("auth_backends.*.authn", super::auth::deferred),
     ("auth_backends.*.authz", super::auth::deferred),
     ("auth_oauth2|auth_http|auth_cache.**", super::auth::deferred),
+    ("prometheus.tcp|ssl.port|ip|compress|idle_timeout", prometheus::binding),
+    ("prometheus.tcp.listener", prometheus::no_listener),
+    ("prometheus.ssl.*", prometheus::tls_option),
+    ("prometheus.ssl.*.*", prometheus::tls_option),
+    ("prometheus.path", prometheus::path),
+    ("prometheus.return_per_object_metrics", |d, _, v| {
+        set(&mut d.settings.prometheus.endpoint.per_object, value::boolean(v))
+    }),
+    ("prometheus.authentication.enabled", |d, _, v| {
+        set(&mut d.settings.prometheus.endpoint.authentication, value::boolean(v))
+    }),
+    ("event_exchange.vhost", |d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v)),
     ("cluster_name", |d, _, v| {
         d.settings.cluster.name = Some(v.to_owned());
         Ok(())

@@ -21,6 +21,7 @@ mod passwords;
 mod pattern;
 pub mod plugins;
 pub mod problem;
+mod prometheus;
 mod protective;
 pub mod settings;
 pub mod stream;
@@ -213,6 +214,7 @@ fn ordered<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
 /// Turns what the lines said into settings.
 fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
     let mut settings = draft.settings;
+    settings.prometheus.finish(problems);
     draft.management.finish(&mut settings.management, problems, warnings);
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
     let stream_listeners = draft.stream_listeners.finish("stream.listeners.tcp", warnings);

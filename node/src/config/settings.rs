@@ -24,6 +24,10 @@ pub struct Settings {
     pub tls: Tls,
     /// The HTTP API and the web UI.
     pub management: Management,
+    /// The metrics endpoint.
+    pub prometheus: super::prometheus::Prometheus,
+    /// `event_exchange.vhost`.
+    pub event_vhost: Option<String>,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
     /// What only AMQP 1.0 has.
@@ -448,6 +452,8 @@ impl Default for Settings {
         Settings {
             tls: Tls::default(),
             management: Management::default(),
+            prometheus: Default::default(),
+            event_vhost: None,
             listeners: Listeners {
                 tcp: None,
                 ssl: Vec::new(),
