@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, wait_for, warren_binary};
 
-fn describe(node: &Node) -> Value {
+pub fn describe(node: &Node) -> Value {
     let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
     let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
     let ctl = json!(["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()]);

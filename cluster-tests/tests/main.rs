@@ -38,6 +38,7 @@ mod metadata_tree;
 mod migrate;
 mod minority;
 mod mqtt;
+mod monitoring;
 mod nesting;
 mod network;
 mod node_deaths;

@@ -10,13 +10,14 @@ from scenario import run
 def arguments(parser):
     parser.add_argument("--modules", required=True, help="comma-separated; MODULE or MODULE:PART_OF_A_TEST_NAME")
     parser.add_argument("--nodes", required=True, help="JSON: the name, pid and ctl command of each node")
+    parser.add_argument("--package", default="amqp10", help="the directory of the modules")
 
 
 def body(scenario):
     failed = []
     for selection in scenario.options.modules.split(","):
         module, _, part = selection.partition(":")
-        for name, test in vars(importlib.import_module(f"amqp10.{module}")).items():
+        for name, test in vars(importlib.import_module(f"{scenario.options.package}.{module}")).copy().items():
             if not name.startswith("test_") or part not in name:
                 continue
             for kind in getattr(test, "kinds", ["classic"]):

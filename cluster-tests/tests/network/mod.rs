@@ -4,6 +4,7 @@ mod auth_backends;
 mod client_tls;
 mod https;
 mod listeners;
+mod metrics_tls;
 mod peer_tls;
 pub mod pki;
 mod stream_tls;

@@ -1,0 +1,1 @@
+"""Cases for the metrics endpoints, the event exchange and the firehose."""

@@ -1,0 +1,98 @@
+"""The Prometheus endpoints. With PROMTOOL set to its path, `promtool` checks every page too."""
+
+import os
+import re
+import subprocess
+from contextlib import closing
+from http.client import HTTPConnection
+
+from amqp10.case import Case, becomes, both_types, equal
+
+SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+)')
+LINT_ONLY = 3
+
+
+def get(case: Case, path: str, node: int = 0, method: str = "GET") -> tuple[int, str]:
+    with closing(HTTPConnection("127.0.0.1", case.nodes[node]["metrics"], timeout=60)) as connection:
+        connection.request(method, f"/metrics{path}")
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+
+
+def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, int]:
+    """The samples of a page, which must be well-formed and have nothing twice."""
+    status, text = get(case, path, node)
+    equal(status, 200)
+    samples, families = {}, []
+    for line in text.splitlines():
+        if line.startswith("# TYPE"):
+            families.append(line.split()[2])
+        elif not line.startswith("# HELP"):
+            match = SAMPLE.fullmatch(line)
+            assert match and match[1] not in samples and line.startswith(families[-1]), line
+            samples[match[1]] = int(match[2])
+    equal(len(families), len(set(families)))
+    if tool := os.environ.get("PROMTOOL"):
+        checked = subprocess.run([tool, "check", "metrics"], input=text.encode(), capture_output=True, check=False)
+        assert checked.returncode in (0, LINT_ONLY), checked.stderr
+    return samples
+
+
+def totals(case: Case, names: list[str]) -> list[int]:
+    pages = [scrape(case, node=node) for node in range(len(case.nodes))]
+    return [sum(page[f"rabbitmq_{name}"] for page in pages) for name in names]
+
+
+@both_types
+def test_the_sum_over_nodes_counts_everything_once(case: Case) -> None:
+    expected = {
+        "queues": 1,
+        "queues_created_total": 1,
+        "queue_messages_ready": 3,
+        "connections_opened_total": 2,
+        "channel_get_total": 2,
+        'auth_attempts_succeeded_total{protocol="amqp091"}': 2,
+        'global_messages_confirmed_total{protocol="amqp091"}': 5,
+        f'global_messages_delivered_total{{protocol="amqp091",queue_type="rabbit_{case.kind}_queue"}}': 2,
+        'message_size_bytes_bucket{protocol="amqp091",le="+Inf"}': 5,
+    }
+    after = [old + more for old, more in zip(totals(case, list(expected)), expected.values(), strict=True)]
+    case.queue(messages=5)
+    other = case.pika(1)
+    for _ in range(2):
+        other.basic_get("q", auto_ack=True)
+    becomes(lambda: totals(case, list(expected)), after)
+
+
+def test_all_that_the_command_line_prints_is_served(case: Case) -> None:
+    page = get(case, "")[1]
+    types = [line for line in case.ctl("metrics").splitlines() if line.startswith("# TYPE")]
+    assert types and all(line in page for line in types)
+
+
+def test_names_are_escaped_and_every_endpoint_names_its_node(case: Case) -> None:
+    case.vhost = 'v"x'
+    case.ctl("add_vhost", case.vhost)
+    case.permit("guest")
+    case.queue('a"b\\c', messages=1, queue_type="quorum")
+    page, labels = scrape(case, "/per-object"), r'{vhost="v\"x",queue="a\"b\\c"}'
+    equal(page[f"rabbitmq_queue_messages{labels}"], 1)
+    assert page[f"rabbitmq_raft_term{labels}"] >= 1
+    for path in ["", "/per-object", "/detailed", "/memory-breakdown"]:
+        assert any(f'rabbitmq_identity_info{{rabbitmq_node="{case.nodes[0]["name"]}"' in s for s in scrape(case, path))
+    assert scrape(case, "/memory-breakdown")["rabbitmq_memory_other_erlang_process_bytes"] > 0
+
+
+def test_the_detailed_endpoint_has_only_what_is_asked_for(case: Case) -> None:
+    case.queue("q", messages=2)
+    case.queue("other")
+    case.channel.queue_bind("q", "amq.direct")
+    equal(len(scrape(case, "/detailed?family=unknown")), 2)
+    families = "family=queue_coarse_metrics&family=queue_metrics&family=queue_consumer_count&family=exchange_bindings"
+    page, vhost = scrape(case, f"/detailed?{families}&vhost={case.vhost}&queue=%5Eq"), f'vhost="{case.vhost}"'
+    equal(page[f'rabbitmq_detailed_queue_messages_ready{{{vhost},queue="q"}}'], 2)
+    equal(page[f'rabbitmq_cluster_exchange_bindings{{{vhost},exchange="amq.direct",type="direct"}}'], 1)
+    assert all(f'{vhost},queue="q"' in name for name in page if name.startswith("rabbitmq_detailed_"))
+    for query in ["queue=(", "queue=a&queue=b", "queue=" + "a" * 2001]:
+        equal(get(case, f"/detailed?{query}")[0], 400)
+    equal((get(case, "/other"), get(case, "", method="POST")[0]), ((404, "Unknown Registry"), 405))

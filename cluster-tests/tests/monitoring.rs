@@ -1,0 +1,34 @@
+//! The metrics endpoints, the event exchange and the firehose. The cases are in `clients/python/monitoring`.
+
+use serde_json::Value;
+use warren_cluster_tests::{Claim, Program, Setup};
+
+use crate::amqp10::describe;
+
+fn suite(setup: Setup, count: usize, modules: &str) {
+    let ports = Claim::new();
+    let mut cluster = setup.line("event_exchange.vhost = audit\nprometheus.tcp.ip = 127.0.0.1").lay_out(count);
+    for index in 0..count {
+        cluster[index].configure(|text| format!("{text}\nprometheus.tcp.port = {}\n", ports.amqp(index)));
+    }
+    cluster.start_all();
+    let mut nodes: Value = (0..count).map(|index| describe(&cluster[index])).collect();
+    (0..count).for_each(|index| nodes[index]["metrics"] = ports.amqp(index).into());
+    Program::python("amqp10_suite.py")
+        .arg("--package", "monitoring")
+        .arg("--ports", cluster.ports())
+        .arg("--nodes", nodes)
+        .arg("--modules", modules)
+        .pass();
+    assert!((0..count).all(|index| !cluster[index].log().contains("panicked")));
+}
+
+#[test]
+fn metrics_events_and_traces_tell_what_clients_did() {
+    suite(Setup::new(), 3, "metrics,events,firehose");
+}
+
+#[test]
+fn the_legacy_store_reports_each_change_once() {
+    suite(Setup::new().line("feature_flags.forced_on_init = -khepri_db"), 2, "legacy_events");
+}
