@@ -25,6 +25,7 @@ const SIZES: &[Column<QueueStats>] = &[
     ("queue_messages_ram", "Messages in memory.", |q| q.in_memory),
     ("queue_messages_ram_bytes", "Size of the messages in memory.", |q| q.memory_bytes),
 ];
+const SEGMENTS: &[Column<u64>] = &[("stream_segments", "Segments of the replica here.", |segments| *segments)];
 
 fn messages(queue: &QueueStats) -> u64 {
     queue.ready + queue.unacknowledged + queue.delayed + queue.dead
@@ -51,6 +52,10 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
         let selected = view.queues().filter(|queue| selection.has_queue(&queue.vhost, &queue.name));
         page.metric("queue_info", "Queues with a member here.", selected.filter_map(|q| Some((info(broker, q)?, 1))));
     }
+    let streams = broker.router().streams();
+    let replica =
+        |group| Some((labels_of(selection, view.queue_of_group(group)?)?, streams.local_status(group)?.segments));
+    selection.write(page, "queue_metrics", SEGMENTS, &Vec::from_iter(streams.groups().into_iter().filter_map(replica)));
 
     let meters = view.queues().filter_map(|queue| {
         let meter = broker.stats().find(&Subject::Queue(queue.group))?;

@@ -96,3 +96,8 @@ def test_the_detailed_endpoint_has_only_what_is_asked_for(case: Case) -> None:
     for query in ["queue=(", "queue=a&queue=b", "queue=" + "a" * 2001]:
         equal(get(case, f"/detailed?{query}")[0], 400)
     equal((get(case, "/other"), get(case, "", method="POST")[0]), ((404, "Unknown Registry"), 405))
+
+
+def test_a_stream_has_segments(case: Case) -> None:
+    case.queue(messages=1, queue_type="stream")
+    becomes(lambda: scrape(case, "/per-object").get(f'rabbitmq_stream_segments{{vhost="{case.vhost}",queue="q"}}'), 1)
