@@ -22,6 +22,11 @@ async function body(scenario) {
   for (const [name, password] of Object.entries(bad)) {
     scenario.check(`refuses ${name}`, await connect(password).then(() => false, (error) => /403/.test(error.message)));
   }
+  for (const [scope, status] of [['tag:management', 200], ['read:*/*', 401]]) {
+    const headers = { authorization: `Bearer ${token(key, 600, scope)}` };
+    const response = await fetch(`http://127.0.0.1:${scenario.options.http}/api/whoami`, { headers });
+    scenario.check(`the HTTP API answers ${scope} with ${status}`, response.status === status);
+  }
   const connection = await connect(token(key, 600));
   await connection.updateSecret(Buffer.from(token(key, 600, 'configure:*/*')), 'more scopes');
   await (await connection.createChannel()).assertQueue('oauth2', QUORUM);
@@ -30,4 +35,4 @@ async function body(scenario) {
   scenario.check('closes at expiry', /credential expired/.test((await closed)[0].message));
 }
 
-run('oauth2.js', body, { pki: { type: 'string' } });
+run('oauth2.js', body, { http: { type: 'string' }, pki: { type: 'string' } });

@@ -40,8 +40,13 @@ fn amqplib_logs_in_with_a_token_signed_by_a_configured_key() {
         .line("auth_oauth2.resource_servers.1.id = mq\nauth_oauth2.resource_servers.1.oauth_provider_id = own")
         .line(&format!("auth_oauth2.oauth_providers.own.signing_keys.k = {}", pki.path("client.pem")))
         .line("auth_oauth2.oauth_providers.own.default_key = k")
+        .http()
         .start(1);
-    Program::node("oauth2.js").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+    Program::node("oauth2.js")
+        .arg("--http", cluster.http_port(0))
+        .arg("--ports", cluster.ports())
+        .arg("--pki", pki.path(""))
+        .pass();
 }
 
 #[test]

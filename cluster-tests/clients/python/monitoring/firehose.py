@@ -1,7 +1,7 @@
 """Tracing a virtual host."""
 
 import pika
-from amqp10.case import Case, both_types, equal
+from amqp10.case import Case, becomes, both_types, equal
 
 from monitoring.tap import Tap
 
@@ -24,3 +24,13 @@ def test_publishes_and_deliveries_are_copied_while_tracing_is_on(case: Case) -> 
     raw.message(raw.receiver(address, credit=1))
     tap.expect("deliver.q", body=b"body", node=case.nodes[1]["name"])
     equal([copy["body"] for copy in tap.seen], [b"1", b"1", b"3", b"3", b"body", b"body"])
+
+
+def test_a_burst_is_traced_completely(case: Case) -> None:
+    case.queue(queue_type="quorum")
+    case.channel.queue_bind("q", "amq.rabbitmq.trace", "#")
+    case.ctl("trace_on", "-p", case.vhost, node=0)
+    unconfirmed = case.channel.connection.channel()
+    for _ in range(5000):
+        unconfirmed.basic_publish("amq.direct", "k", b"")
+    becomes(case.depth, 5000)
