@@ -1,5 +1,7 @@
 //! What clients and operators are told about this product (spec: README.md, section 6).
 
+use warren_metastore::records::QueueKind;
+
 /// The product that clients see: official client libraries check it.
 pub const CLIENT_PRODUCT: &str = "RabbitMQ";
 /// The version whose protocol behaviour clients may expect.
@@ -8,3 +10,13 @@ pub const CLIENT_VERSION: &str = "4.3.0";
 pub const PRODUCT: &str = "Warren";
 /// Warren's own version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// A queue type's name in events and metrics.
+pub fn queue_type(kind: QueueKind) -> &'static str {
+    match kind {
+        QueueKind::Classic => "rabbit_classic_queue",
+        QueueKind::Quorum => "rabbit_quorum_queue",
+        QueueKind::Stream => "rabbit_stream_queue",
+        QueueKind::MqttQos0 => "rabbit_mqtt_qos0_queue",
+    }
+}

@@ -1,6 +1,7 @@
 //! Queues: the depth of those led here, and what this node's clients did with any.
 
 use warren_broker::Broker;
+use warren_broker::identity::queue_type;
 use warren_broker::queue::protocol::QueueStats;
 use warren_broker::stats::{Metric, Subject};
 use warren_metastore::projections::QueueTarget;
@@ -8,7 +9,7 @@ use warren_proto::ids::GroupId;
 
 use crate::page::{Column, Page, labels};
 use crate::selection::Selection;
-use crate::traffic::{self, DELIVERIES, queue_type};
+use crate::traffic::{self, DELIVERIES};
 
 const DEPTHS: &[Column<QueueStats>] = &[
     ("queue_messages", "Messages in the queue.", messages),
@@ -78,5 +79,5 @@ fn info(broker: &Broker, queue: &QueueTarget) -> Option<String> {
     let leads = broker.leader_of(queue) == Some(broker.me());
     let membership = if leads { "leader" } else { broker.queues().has_group(queue.group).then_some("follower")? };
     let kind = queue_type(queue.kind);
-    Some(labels(&[("vhost", &queue.vhost), ("queue", &queue.name), ("queue_type", &kind), ("membership", membership)]))
+    Some(labels(&[("vhost", &queue.vhost), ("queue", &queue.name), ("queue_type", kind), ("membership", membership)]))
 }

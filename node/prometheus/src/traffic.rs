@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use warren_broker::identity::queue_type;
 use warren_broker::stats::{Meter, Metric, Protocol, ProtocolStats, SIZE_BUCKETS, Stats};
 use warren_metastore::records::QueueKind;
 
 use crate::page::{Column, Counter, Page, Row, labels};
 use crate::selection::Selection;
 
-const QUEUE_KINDS: &[QueueKind] = &[QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream];
+const QUEUE_KINDS: &[QueueKind] = &[QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream, QueueKind::MqttQos0];
 
 /// Of a channel or an exchange.
 pub const PUBLISHES: &[Counter] = &[
@@ -46,10 +47,6 @@ const GLOBAL_DELIVERIES: &[Counter] = &[
     ("acknowledged_total", "Messages acknowledged.", Metric::Ack),
 ];
 
-pub fn queue_type(kind: QueueKind) -> String {
-    format!("rabbit_{}_queue", kind.name())
-}
-
 pub fn protocols(stats: &Stats) -> [Row<&ProtocolStats>; Protocol::ALL.len()] {
     Protocol::ALL.map(|protocol| (labels(&[("protocol", protocol.name())]), stats.protocol(protocol)))
 }
@@ -64,7 +61,7 @@ pub fn write(page: &mut Page, stats: &Stats) {
     let mut rows = Vec::new();
     for protocol in Protocol::ALL {
         for &kind in QUEUE_KINDS {
-            let labels = labels(&[("protocol", protocol.name()), ("queue_type", &queue_type(kind))]);
+            let labels = labels(&[("protocol", protocol.name()), ("queue_type", queue_type(kind))]);
             rows.push((labels, stats.protocol(protocol).deliveries(kind)));
         }
     }

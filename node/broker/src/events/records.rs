@@ -12,6 +12,7 @@ use warren_proto::table::FieldTable;
 use super::EventKind::{self, *};
 use super::{ACTOR, Events, table, texts};
 use crate::field_json;
+use crate::identity::queue_type;
 
 impl Events {
     /// Reports what one command of `user` did.
@@ -141,7 +142,7 @@ fn vhost(vhost: &Vhost) -> FieldTable {
 
 fn queue(queue: &Queue) -> FieldTable {
     named(&queue.vhost, &queue.name)
-        .with("type", format!("rabbit_{}_queue", queue.kind.name()))
+        .with("type", queue_type(queue.kind))
         .with("durable", queue.durable)
         .with("auto_delete", queue.auto_delete)
         .with("exclusive", queue.exclusive_owner.is_some())

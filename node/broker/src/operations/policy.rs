@@ -9,8 +9,8 @@ use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
-use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::events::Attributed;
+use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::feature_flags::Feature;
 use crate::field_json;
 use crate::metadata::WriteError;

@@ -197,6 +197,7 @@ impl Connection {
         let (sender, events) = Sessions::channel(broker.entry_reader());
         broker.sessions().connect(connection.id, sender.clone());
         let mut session = Session::open(broker.router(), sender);
+        session.report_as(&connection, 0);
         session.count_as(protocol(connect.version), &login.vhost);
         let short = |id| connect.properties.number(id).map(|number| number as u16);
         let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
