@@ -417,7 +417,7 @@ impl Server {
         state.set_ready(true);
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
-        let mut maintenance = Box::pin(warren_management::maintenance::follow(state));
+        let mut maintenance = Box::pin(warren_management::maintenance::follow(&**state));
         let transition = loop {
             tokio::select! {
                 never = &mut maintenance => match never {},
