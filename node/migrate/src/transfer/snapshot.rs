@@ -13,8 +13,8 @@ use crate::error::Result;
 
 const SET: &str = "federation-upstream-set";
 const PATTERN: &str = "federation-upstream-pattern";
-/// The consumer argument that marks a shovel as this command's.
-const MARKER: &str = "x-warren-transfer";
+/// Marks a shovel as this command's. It has no effect in a URI without a host, and RabbitMQ 3 accepts no custom key.
+const MARKER: &str = "?hostname=warren-transfer";
 /// Bytes of a queue's name that fit in its shovel's.
 const MAX_NAME: usize = 180;
 
@@ -25,9 +25,8 @@ pub fn shovel_name((vhost, queue): &Name) -> Name {
 
 pub fn shovel_definition((vhost, queue): &Name, target_uri: &str, target_queue: &str) -> Value {
     json!({
-        "src-uri": format!("amqp:///{}", path(&[vhost])),
+        "src-uri": format!("amqp:///{}{MARKER}", path(&[vhost])),
         "src-queue": queue,
-        "src-consumer-args": {MARKER: true},
         "src-prefetch-count": 1000,
         "dest-uri": target_uri,
         "dest-queue": target_queue,
@@ -133,7 +132,7 @@ impl Snapshot {
         for parameter in parameters.iter().filter(|parameter| parameter["component"] == SHOVEL) {
             let (name, definition) = (name_of(parameter), parameter["value"].clone());
             let queue = (name.0.clone(), text(&definition, "src-queue").to_owned());
-            if definition["src-consumer-args"][MARKER] == true && name == shovel_name(&queue) {
+            if text(&definition, "src-uri").ends_with(MARKER) && name == shovel_name(&queue) {
                 self.shovels.insert(queue, Shovel { definition, status: statuses.remove(&name).unwrap_or_default() });
             } else {
                 foreign.insert(name);
