@@ -152,7 +152,12 @@ impl Cutover<'_, '_> {
     fn await_check(&mut self, step: Step) -> Result<Vec<String>> {
         let deadline = Instant::now() + self.options.wait;
         loop {
-            let problems = self.check(step)?;
+            let mut problems = self.check(step)?;
+            if problems.is_empty() && matches!(step, Step::Consumers | Step::Publishers) {
+                // RabbitMQ lists a new client only after seconds.
+                pause(self.stop, self.options.pace.settle)?;
+                problems = self.check(step)?;
+            }
             if problems.is_empty() || Instant::now() >= deadline || self.options.accept.contains(&step) {
                 return Ok(problems);
             }
