@@ -51,6 +51,7 @@ pub struct Pump {
     acks: Vec<u64>,
     retry_at: Option<Instant>,
     forwarded: u64,
+    destination_failed: bool,
 }
 
 impl Pump {
@@ -68,6 +69,7 @@ impl Pump {
             acks: Vec::new(),
             retry_at: None,
             forwarded: 0,
+            destination_failed: false,
         }
     }
 
@@ -94,16 +96,16 @@ impl Pump {
         }
     }
 
-    /// Waits for either end, and handles one batch. Cancel safe. After an error only [`close`](Self::close) is left.
+    /// Waits for either end, and handles one batch. Cancel safe.
     pub async fn turn(&mut self) -> Result {
         self.source.pause(self.held_bytes > MAX_HELD_BYTES);
         self.source.flush()?;
-        self.destination.flush()?;
+        self.destination.flush().inspect_err(|_| self.destination_failed = true)?;
         tokio::task::coop::consume_budget().await;
         let (mut deliveries, mut outcomes) = (Vec::new(), Vec::new());
         let waited = tokio::select! {
             waited = self.source.wait(&mut deliveries) => waited,
-            waited = self.destination.wait(&mut outcomes) => waited,
+            waited = self.destination.wait(&mut outcomes) => waited.inspect_err(|_| self.destination_failed = true),
             () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
                 self.retry_at = None;
                 self.pending.make_contiguous().sort_by_key(|held| held.tag);
@@ -111,11 +113,35 @@ impl Pump {
             }
         };
         let handled = outcomes.into_iter().chain(deliveries).try_for_each(|event| self.handle(event));
-        let outcome = waited.and(handled).and_then(|()| self.publish());
+        let outcome = waited.and(handled).and_then(|()| self.publish().inspect_err(|_| self.destination_failed = true));
         self.acks.sort_unstable();
         self.source.acknowledge(&self.acks, self.unacknowledged.first().copied().unwrap_or(u64::MAX));
         self.acks.clear();
         outcome
+    }
+
+    /// Whether the last error was the destination's. The pump can then go on with another one.
+    pub fn destination_failed(&self) -> bool {
+        self.destination_failed
+    }
+
+    /// Keeps the source's connection alive, and returns only its error. Cancel safe.
+    pub async fn hold(&mut self) -> Result {
+        loop {
+            self.source.pause(self.held_bytes > MAX_HELD_BYTES);
+            self.source.flush()?;
+            let mut deliveries = Vec::new();
+            self.source.wait(&mut deliveries).await?;
+            deliveries.into_iter().try_for_each(|event| self.handle(event))?;
+        }
+    }
+
+    /// Goes on with another destination, which gets all that is unconfirmed.
+    pub async fn resume(&mut self, destination: Box<dyn End>, transform: Transform) {
+        let failed = std::mem::replace(&mut self.destination, destination);
+        self.pending.extend(std::mem::take(&mut self.unconfirmed).into_values());
+        (self.transform, self.destination_failed, self.retry_at) = (transform, false, Some(Instant::now()));
+        let _ = timeout(STOP_TIMEOUT, failed.close()).await;
     }
 
     fn handle(&mut self, event: Event) -> Result {
@@ -180,6 +206,9 @@ impl Pump {
 
     /// Takes no more deliveries and awaits outstanding confirms, so that an orderly stop duplicates nothing.
     pub async fn drain(&mut self) {
+        if self.destination_failed {
+            return;
+        }
         self.quota = Some(0);
         let _ =
             timeout(STOP_TIMEOUT, async { while !self.unconfirmed.is_empty() && self.turn().await.is_ok() {} }).await;

@@ -161,6 +161,13 @@ impl Report {
         self.0.lock().progress = progress;
     }
 
+    /// Records the last counts of a pump.
+    pub fn closed(&self, progress: Progress) {
+        let mut status = self.0.lock();
+        status.forwarded_earlier += progress.forwarded;
+        status.progress = Progress { forwarded: 0, ..progress };
+    }
+
     pub fn describe(&self, details: impl IntoIterator<Item = (String, String)>) {
         self.0.lock().details.extend(details);
     }
@@ -168,7 +175,6 @@ impl Report {
     /// Returns whether this is a change.
     pub fn set(&self, state: State, reason: Option<String>) -> bool {
         let status = &mut *self.0.lock();
-        status.forwarded_earlier += std::mem::take(&mut status.progress.forwarded);
         let changed = status.state != state || status.reason != reason;
         if changed {
             (status.state, status.reason, status.changed_ms) = (state, reason, now_ms());

@@ -58,7 +58,7 @@ impl Worker {
     }
 
     /// An error is logged once, however often it repeats.
-    fn failed(&self, state: State, error: &Error) {
+    pub fn failed(&self, state: State, error: &Error) {
         if self.report.set(state, Some(error.to_string())) {
             tracing::warn!(worker = %self.key, error = error.to_string(), "forwarding failed");
         }
@@ -135,7 +135,7 @@ impl Worker {
             if outcome.is_ok() {
                 pump.drain().await;
             }
-            self.report.progress(pump.progress());
+            self.report.closed(pump.progress());
             pump.close().await;
         }
         outcome

@@ -123,6 +123,19 @@ def test_a_missing_destination_loses_nothing(home: Site, peer: Site) -> None:
         site.expect("b", range(3))
 
 
+def test_a_failing_destination_leaves_the_source_connected(home: Site, peer: Site) -> None:
+    peer.queue("b")
+    home.shovel(src_exchange="amq.fanout", dest_uri=peer.uri, dest_queue="b", dest_predeclared=True)
+    home.shovel_status(state="running")
+    peer.channel.queue_delete("b")
+    home.publish("", range(3), "amq.fanout")
+    home.shovel_status(state="terminated")
+    home.publish("", range(3, 6), "amq.fanout")
+    peer.queue("b")
+    peer.expect("b", range(6))
+    home.shovel_status(state="running", forwarded=6)
+
+
 def test_an_update_takes_effect(home: Site, _peer: Site) -> None:
     for queue, mode in [("b", "on-publish"), ("c", "no-ack")]:
         home.shovel(src_queue="a", dest_queue=queue, ack_mode=mode)

@@ -3,42 +3,31 @@
 mod definition;
 mod transform;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, QueueDeclare};
 
 use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, ensure_queue};
 use crate::end::{self, End, Sink, Subscription};
 use crate::error::Result;
-use crate::pump::Pump;
+use crate::pump::{self, Pump};
+use crate::status::State;
 use crate::worker::Worker;
 pub use definition::Shovel;
 use definition::{DeleteAfter, Side, Terminus};
 use transform::Transform;
 
-/// Runs one pair of connections. Returns `Ok` once the shovel has finished.
+/// Runs for as long as the source stays connected. Returns `Ok` once the shovel has finished.
 pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> Result {
     let remaining = worker.report.remaining();
     if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {
         return Ok(());
     }
     // The destination first: nothing is taken from the source unless it has somewhere to go.
-    let (mut destination, to, terminus) = open(worker, &shovel.destination).await?;
-    let sink = match &terminus {
-        Terminus::Queue(_) => Sink::Queue,
-        Terminus::Exchange { .. } => Sink::Exchange,
-        Terminus::Address(address) => Sink::Address(address),
-    };
-    destination.start_publishing(sink).await?;
+    let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
     let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
-    let mut transform = Transform::new(worker, shovel, &from, &to);
-    let pump = slot.insert(Pump::new(
-        source,
-        destination,
-        shovel.ack_mode,
-        Box::new(move |delivery| transform.apply(delivery.message).map(Some)),
-    ));
+    let pump = slot.insert(Pump::new(source, destination, shovel.ack_mode, transform(worker, shovel, &from, &to)));
     pump.quota = match shovel.delete_after {
         _ if remaining.is_some() => remaining,
         DeleteAfter::Never => None,
@@ -53,22 +42,65 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     pump.source
         .subscribe(&Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments })
         .await?;
-    let mut details = describe(shovel, &from, &to);
-    details.push(("src-protocol".into(), shovel.source.protocol.name().into()));
-    details.push(("dest-protocol".into(), shovel.destination.protocol.name().into()));
-    worker.started(details.into_iter().map(|(name, value)| (name.replace('-', "_"), value)));
+    report_started(worker, shovel, &from, &to);
+    let forward = forward(worker, shovel, &from, pump);
     match shovel.lifetime {
-        Some(lifetime) => timeout(lifetime, forward(worker, pump)).await.unwrap_or(Ok(())),
-        None => forward(worker, pump).await,
+        Some(lifetime) => timeout(lifetime, forward).await.unwrap_or(Ok(())),
+        None => forward.await,
     }
 }
 
-async fn forward(worker: &Worker, pump: &mut Pump) -> Result {
+/// A destination that fails is replaced while the source stays connected. Each reconnect there would count towards a
+/// delivery limit, and lose an exclusive queue.
+async fn forward(worker: &Worker, shovel: &Shovel, from: &Uri, pump: &mut Pump) -> Result {
     while !pump.is_finished() {
         worker.report.progress(pump.progress());
-        pump.turn().await?;
+        let Err(error) = pump.turn().await else { continue };
+        if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
+            return Err(error);
+        }
+        worker.failed(State::Failed, &error);
+        let (destination, to) = tokio::select! {
+            failed = pump.hold() => return failed,
+            opened = reopen_destination(worker, shovel) => opened,
+        };
+        pump.resume(destination, transform(worker, shovel, from, &to)).await;
+        report_started(worker, shovel, from, &to);
     }
     Ok(())
+}
+
+fn transform(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) -> pump::Transform {
+    let mut transform = Transform::new(worker, shovel, from, to);
+    Box::new(move |delivery| transform.apply(delivery.message).map(Some))
+}
+
+fn report_started(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) {
+    let mut details = describe(shovel, from, to);
+    details.push(("src-protocol".into(), shovel.source.protocol.name().into()));
+    details.push(("dest-protocol".into(), shovel.destination.protocol.name().into()));
+    worker.started(details.into_iter().map(|(name, value)| (name.replace('-', "_"), value)));
+}
+
+async fn reopen_destination(worker: &Worker, shovel: &Shovel) -> (Box<dyn End>, Uri) {
+    loop {
+        sleep(shovel.reconnect_delay).await;
+        match open_destination(worker, shovel).await {
+            Ok(opened) => return opened,
+            Err(error) => worker.failed(State::Failed, &error),
+        }
+    }
+}
+
+async fn open_destination(worker: &Worker, shovel: &Shovel) -> Result<(Box<dyn End>, Uri)> {
+    let (mut destination, uri, terminus) = open(worker, &shovel.destination).await?;
+    let sink = match &terminus {
+        Terminus::Queue(_) => Sink::Queue,
+        Terminus::Exchange { .. } => Sink::Exchange,
+        Terminus::Address(address) => Sink::Address(address),
+    };
+    destination.start_publishing(sink).await?;
+    Ok((destination, uri))
 }
 
 /// Connects, and declares or checks the terminus. Returns it in the form that the end understands.
