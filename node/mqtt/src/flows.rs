@@ -60,6 +60,26 @@ struct Outbound {
     delivery_tag: Option<u64>,
 }
 
+/// The messages of one origin that were sent. One that its queue first rejected can arrive behind later ones.
+#[derive(Debug, Clone, Copy)]
+struct Seen {
+    newest: Identity,
+    /// Bit n stands for the sequence number n below the newest. Anything older counts as sent.
+    window: u128,
+}
+
+impl Seen {
+    /// Returns whether it was there already.
+    fn insert(&mut self, sequence: u64) -> bool {
+        let shifted = |bits: u128, by: u64| bits.unbounded_shl(u32::try_from(by).unwrap_or(u32::MAX));
+        self.window = shifted(self.window, sequence.saturating_sub(self.newest.sequence));
+        self.newest.sequence = self.newest.sequence.max(sequence);
+        let before = self.window;
+        self.window |= shifted(1, self.newest.sequence - sequence);
+        self.window == before
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Flows {
     /// A change must be saved before its effects are visible.
@@ -71,8 +91,8 @@ pub struct Flows {
     outbound: VecDeque<Outbound>,
     /// Begun on an earlier connection, and waiting for their messages to be redelivered.
     suspended: VecDeque<Outbound>,
-    /// The newest message of each origin that was sent, least recent origin first.
-    seen: VecDeque<Identity>,
+    /// Least recent origin first.
+    seen: VecDeque<Seen>,
 }
 
 impl Flows {
@@ -149,15 +169,16 @@ impl Flows {
         }
     }
 
-    /// Notes that a QoS 2 message is being sent. Returns whether it, or a later one of its origin, was sent before.
+    /// Notes that a QoS 2 message is being sent. Returns whether it was sent before.
     pub fn note_sent(&mut self, identity: Identity) -> bool {
-        let at = self.seen.iter().rposition(|seen| seen.origin == identity.origin);
-        let newer = at.and_then(|at| self.seen.remove(at)).filter(|seen| seen.sequence >= identity.sequence);
+        let at = self.seen.iter().rposition(|seen| seen.newest.origin == identity.origin);
+        let mut seen = at.and_then(|at| self.seen.remove(at)).unwrap_or(Seen { newest: identity, window: 0 });
+        let repeated = seen.insert(identity.sequence);
         if self.seen.len() == REMEMBERED_ORIGINS {
             self.seen.pop_front();
         }
-        self.seen.push_back(newer.unwrap_or(identity));
-        newer.is_some()
+        self.seen.push_back(seen);
+        repeated
     }
 
     /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `None` for an unknown identifier, and otherwise the delivery tag to
@@ -212,7 +233,10 @@ impl Flows {
             out.put_u64(fingerprint);
         }
         out.put_u16(self.seen.len() as u16);
-        self.seen.iter().for_each(|identity| put_identity(&mut out, identity));
+        for seen in &self.seen {
+            put_identity(&mut out, &seen.newest);
+            out.put_u128(seen.window);
+        }
         out
     }
 
@@ -239,7 +263,7 @@ impl Flows {
             });
         }
         for _ in 0..bytes.try_get_u16().ok()? {
-            flows.seen.push_back(identity(&mut bytes)?);
+            flows.seen.push_back(Seen { newest: identity(&mut bytes)?, window: bytes.try_get_u128().ok()? });
         }
         Some(flows)
     }
@@ -267,6 +291,16 @@ mod tests {
         // Some clients send new messages before they resend old ones.
         let duplicates = [3, 1, 2].map(|packet_id| subscriber.note_sent(identity_of(&mut publisher, packet_id)));
         assert_eq!(duplicates, [false, true, false]);
+    }
+
+    #[test]
+    fn a_message_that_was_overtaken_is_sent_once() {
+        let mut flows = Flows::default();
+        let duplicates = [2, 1, 1, 2, 500, 2].map(|sequence| {
+            flows = reconnected(&flows);
+            flows.note_sent(Identity { origin: 7, sequence })
+        });
+        assert_eq!(duplicates, [false, false, true, true, false, true]);
     }
 
     #[test]
