@@ -61,7 +61,7 @@ impl Connection {
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
-        let staged = std::mem::take(&mut self.staged);
+        let mut staged = std::mem::take(&mut self.staged);
         if self.has_unsaved_flows() {
             let writes = self.save_record().into_iter().collect();
             if let Err(fault) = self.mqtt.write(writes).await {
@@ -73,6 +73,9 @@ impl Connection {
         }
         if let Err(error) = self.mqtt.retain(&self.caller.vhost, staged.retained).await {
             tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
+            // The client will send these again.
+            let failed = |token: Token| staged.retaining.binary_search(&token).is_ok();
+            staged.publishes.retain(|(.., options)| !options.token.is_some_and(failed));
             staged
                 .retaining
                 .into_iter()
