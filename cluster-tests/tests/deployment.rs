@@ -1,12 +1,13 @@
 //! What a deployment relies on: protective settings, peer discovery, plugins and packages.
 
 use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Setup, Stop, amqp, runtime, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Node, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -134,6 +135,46 @@ fn a_node_with_a_long_name_has_an_admin_socket() {
     server.kill().unwrap();
     server.wait().unwrap();
     expect(started.unwrap(), 0, "");
+}
+
+fn plugins(node: &Node, words: &str) -> Output {
+    let mut command = node.command();
+    command.env("WARREN_CONFIG_FILE", "warren.conf").args(["plugins", "-n", node.name()]);
+    command.args(words.split(' ')).output().unwrap()
+}
+
+#[test]
+fn plugins_open_and_close_their_listeners() {
+    let claim = Claim::new();
+    let address = ("127.0.0.1", claim.amqp(0));
+    let is_open = || TcpStream::connect(address).is_ok();
+    let mut cluster = Setup::new().line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{}", address.1)).lay_out(1);
+    expect(plugins(&cluster[0], "set --offline rabbitmq_shovel"), 0, "Offline change");
+    cluster.start_all();
+    let node = &cluster[0];
+    node.ctl_ok(&["await_startup"]);
+    let file = || fs::read_to_string(cluster.folder().join("w1/enabled_plugins")).unwrap();
+    assert!(!is_open());
+
+    let taken = TcpListener::bind(address).unwrap();
+    expect(plugins(node, "enable rabbitmq_stream"), 69, "cannot listen");
+    expect(plugins(node, "enable rabbitmq_stream rabbitmq_nothing"), 70, "rabbitmq_nothing");
+    expect(plugins(node, "is_enabled rabbitmq_stream"), 69, "not enabled");
+    assert_eq!(file(), "[rabbitmq_shovel].\n");
+    drop(taken);
+
+    node.ctl_ok(&["suspend_listeners"]);
+    expect(plugins(node, "enable rabbitmq_stream"), 0, "enabled:\n  rabbitmq_stream");
+    assert!(!is_open());
+    node.ctl_ok(&["resume_listeners"]);
+    assert!(is_open());
+    expect(plugins(node, "enable rabbitmq_stream"), 0, "Plugin configuration unchanged");
+    expect(plugins(node, "list -e"), 0, "[E*] rabbitmq_stream ");
+    assert_eq!(plugins(node, "list -q -E -m").stdout, b"rabbitmq_shovel\nrabbitmq_stream\n");
+    expect(plugins(node, "disable --all"), 0, "disabled:\n  rabbitmq_shovel\n  rabbitmq_stream");
+    assert!(!is_open() && file() == "[].\n");
+    expect(plugins(node, "set rabbitmq_stream"), 0, "");
+    assert!(is_open());
 }
 
 #[test]
