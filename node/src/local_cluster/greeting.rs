@@ -1,5 +1,6 @@
 //! What a newcomer reads once the cluster is up.
 
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 
 use comfy_table::Table;
@@ -16,10 +17,10 @@ pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
         table.add_row([
             format!("{name}@localhost"),
             format!("amqp://127.0.0.1:{amqp}"),
-            format!("http://127.0.0.1:{http}"),
-            format!(":{metrics}/metrics"),
-            format!(":{mqtt}"),
-            format!(":{stream}"),
+            if_open(*http, format!("http://127.0.0.1:{http}")),
+            if_open(*metrics, format!(":{metrics}/metrics")),
+            if_open(*mqtt, format!(":{mqtt}")),
+            if_open(*stream, format!(":{stream}")),
         ]);
     }
     let (port, data, program) = (first.layout.amqp, quoted(&directory.join("data")), quoted(program));
@@ -43,6 +44,11 @@ Look at it:      WARREN_DATA_DIR={data} {program} ctl -n w1@localhost cluster_st
         say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.process.id());
     }
     say!("Logs and data:   {}\nStop:            Ctrl-C\n", directory.display());
+}
+
+/// A plugin may have been disabled in an earlier run.
+fn if_open(port: u16, address: String) -> String {
+    if TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok() { address } else { "off".to_owned() }
 }
 
 /// A path as one word for a shell.

@@ -4,7 +4,7 @@ mod greeting;
 mod layout;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -179,8 +179,12 @@ impl Node {
         matches!(self.process.try_wait(), Ok(None))
     }
 
+    /// A node replies on its AMQP port once all its listeners are bound. Closing the connection is a reply too.
     fn is_ready(&self) -> bool {
-        TcpStream::connect((Ipv4Addr::LOCALHOST, self.layout.amqp)).is_ok()
+        let Ok(mut socket) = TcpStream::connect((Ipv4Addr::LOCALHOST, self.layout.amqp)) else { return false };
+        let sent =
+            socket.set_read_timeout(Some(Duration::from_secs(1))).and_then(|()| socket.write_all(b"AMQP\0\0\x09\x01"));
+        !sent.and_then(|()| socket.read_exact(&mut [0])).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 }
 
