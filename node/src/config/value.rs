@@ -10,7 +10,7 @@ pub const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// `true`/`false`, or `on`/`off` for flags.
 pub fn boolean(text: &str) -> Result<bool, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "true" | "on" => Ok(true),
         "false" | "off" => Ok(false),
         _ => Err(format!("`{text}` is not a boolean (true, false)")),
