@@ -44,7 +44,7 @@ pub async fn read(mut body: Body, limit: usize) -> Result<Bytes> {
 }
 
 /// Checks nesting and the number of values before anything is allocated for them.
-pub fn check_shape(text: &[u8], max_values: usize) -> Result<()> {
+fn check_shape(text: &[u8]) -> Result<()> {
     let (mut depth, mut values, mut in_string, mut escaped) = (0_usize, 0, false, false);
     for byte in text {
         match byte {
@@ -61,8 +61,8 @@ pub fn check_shape(text: &[u8], max_values: usize) -> Result<()> {
             return Err(ApiError::bad_request(format!("the body is nested deeper than {MAX_DEPTH}")));
         }
     }
-    if values > max_values {
-        return Err(ApiError::bad_request(format!("the body has more than {max_values} values")));
+    if values > MAX_VALUES {
+        return Err(ApiError::bad_request(format!("the body has more than {MAX_VALUES} values")));
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ impl Json {
         if matches!(text.trim_ascii(), b"" | b"null" | b"undefined" | b"[]") {
             return Ok(Json::default());
         }
-        check_shape(text, MAX_VALUES)?;
+        check_shape(text)?;
         match serde_json::from_slice(text) {
             Ok(Value::Object(fields)) => Ok(Json(fields)),
             Ok(Value::String(_)) => Err(ApiError::bad_request("the body is a JSON string: is it doubly encoded?")),

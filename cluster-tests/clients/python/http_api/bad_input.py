@@ -49,6 +49,7 @@ INVALID = [
     ("PUT feature-flags/absent/enable", {}, "absent"),
     ("POST definitions", {"users": [{"name": "half", "password": "p"}], "queues": [{"name": "n"}]}, "virtual host"),
     ("POST definitions/$", [], "definitions"),
+    ("POST definitions", b'{"parameters": [{"value":' + b"[" * 100_000, "recursion"),
 ]
 
 

@@ -17,6 +17,7 @@ def fill(case: Case) -> None:
 
 def test_a_deleted_vhost_comes_back_from_an_export(case: Case) -> None:
     fill(case)
+    case.expect(201, "PUT global-parameters/$", b'{"value":' + b"[" * 31 + b"]" * 31 + b"}")
     export = case.send("GET", "definitions?download=all.json")
     equal(export.headers["content-disposition"], "attachment; filename=all.json")
     case.expect(204, "DELETE vhosts/$")

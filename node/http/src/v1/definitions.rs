@@ -12,7 +12,7 @@ use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::{Error, Progress, definitions, prune, vhost_definitions};
 
 use crate::Role::Administrator;
-use crate::body::{check_shape, missing};
+use crate::body::missing;
 use crate::reply::with_header;
 use crate::{ApiError, Call, Result, Route, no_content, ok};
 
@@ -82,12 +82,9 @@ async fn document(call: &Call) -> Result<Body> {
 async fn import(call: Call) -> Result {
     let (text, vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
     let with_summary = call.flag("summary")?;
-    let parse = move || {
-        check_shape(&text, usize::MAX)?;
-        match vhost {
-            Some(vhost) => vhost_definitions::parse(&text, &vhost).map_err(ApiError::from),
-            None => Document::parse(&text).map_err(ApiError::bad_request),
-        }
+    let parse = move || match vhost {
+        Some(vhost) => vhost_definitions::parse(&text, &vhost).map_err(ApiError::from),
+        None => Document::parse(&text).map_err(ApiError::bad_request),
     };
     let document = tokio::task::spawn_blocking(parse).await.map_err(Error::internal)??;
     let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
