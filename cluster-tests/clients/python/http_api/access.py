@@ -10,7 +10,8 @@ TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
 RULES = [
     (r"GET /(auth|openapi.json)$|\w+ /login$|GET /health/checks/(is-in-|below-|ready-|reached-)", "anyone"),
     (r"GET /(nodes|cluster$|cluster/|raft|auth/attempts|shovels|federation-links)", "monitoring"),
-    (r"\w+ /(policies|parameters|shovels|federation-links)|GET /(operator-policies|global-parameters)", "policymaker"),
+    (r"GET /(policies|operator-policies)", "management"),
+    (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),
     (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),
     (r"DELETE /connections/username/", "administrator"),  # Of another user.
     (r"GET |\w+ /(queues|exchanges|bindings|connections|v2|stream)/", "management"),

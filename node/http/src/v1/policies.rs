@@ -5,15 +5,15 @@ use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
 use warren_management::policies;
 
-use crate::Role::{Administrator, Policymaker};
+use crate::Role::{Administrator, Management, Policymaker};
 use crate::reply::stored;
 use crate::{ApiError, Call, Result, Route, no_content};
 
 const BODY: &[&str] = &["pattern:string", "definition:object", "priority:integer?", "apply-to:string?"];
 
 pub fn routes() -> Vec<Route> {
-    let list = |pattern, kind| Route::new(pattern, Policymaker, "List policies", move |call| list(call, kind)).paged();
-    let get = |pattern, kind| Route::new(pattern, Policymaker, "Get a policy", move |call| get(call, kind));
+    let list = |pattern, kind| Route::new(pattern, Management, "List policies", move |call| list(call, kind)).paged();
+    let get = |pattern, kind| Route::new(pattern, Management, "Get a policy", move |call| get(call, kind));
     let put = |pattern, role, kind| Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).body(BODY);
     let delete = |pattern, role, kind| Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind));
     vec![
