@@ -78,7 +78,7 @@ class Api:
         return [item["name"] for item in (found["items"] if isinstance(found, dict) else found)]
 
     def queue(self, name: str, kind: str = "classic", **body: object) -> None:
-        self.expect(201, f"PUT queues/$/{name}", {"arguments": {"x-queue-type": kind}, **body})
+        self.expect(201, f"PUT queues/$/{name}", {"durable": True, "arguments": {"x-queue-type": kind}, **body})
 
     def publish(self, key: str, payload: str = "m", status: int = 200, **properties: object) -> Any:
         body = {"routing_key": key, "payload": payload, "payload_encoding": "string", "properties": properties}

@@ -6,9 +6,10 @@ from .case import Case, equal, has
 def test_queues(case: Case) -> None:
     path = "queues/$/a%2Fb+c"
     case.expect(201, f"PUT {path}", {"durable": "true", "arguments": []}, content_type="text/plain")
-    case.expect(204, f"PUT {path}")
-    assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}", {"durable": False})["reason"]
+    case.expect(204, f"PUT {path}", {"durable": True})
+    assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}")["reason"]
     case.expect(404, "PUT queues/absent/q")
+    case.expect(201, "PUT queues/$/replicated", {"arguments": {"x-queue-type": "quorum"}})
     has(
         case.on(1).get(path), name="a/b+c", type="classic", exclusive=False, state="running", node=case.nodes[0]["name"]
     )
@@ -23,6 +24,7 @@ def test_queues(case: Case) -> None:
 def test_exchanges(case: Case) -> None:
     for status, kind in [(201, "topic"), (204, "topic"), (400, "fanout")]:
         case.expect(status, "PUT exchanges/$/x", {"type": kind})
+    has(case.get("exchanges/$/x"), durable=False)
     case.expect(201, "POST bindings/$/e/x/e/amq.fanout")
     (binding,) = case.get("exchanges/$/x/bindings/source")
     has(binding, destination="amq.fanout", destination_type="exchange", properties_key="~")

@@ -81,7 +81,7 @@ async fn put(call: Call) -> Result {
         name: call.param("exchange").to_owned(),
         kind: body.optional_text("type")?.unwrap_or("direct").to_owned(),
         passive: false,
-        durable: body.flag("durable", true)?,
+        durable: body.flag("durable", false)?,
         auto_delete: body.flag("auto_delete", false)?,
         internal: body.flag("internal", false)?,
         arguments: body.table("arguments")?,

@@ -130,14 +130,18 @@ async fn put(call: Call) -> Result {
     if name.contains(['\r', '\n']) {
         return Err(ApiError::bad_request("queue in the path has a line break"));
     }
+    let arguments = body.table("arguments")?;
+    // Transient by default, as in RabbitMQ, unless the type cannot be.
+    let always_durable =
+        matches!(arguments.get("x-queue-type").and_then(|kind| kind.as_str()), Some("quorum" | "stream"));
     let spec = QueueSpec {
         name: name.to_owned(),
         passive: false,
-        durable: body.flag("durable", true)?,
+        durable: body.flag("durable", always_durable)?,
         exclusive: false,
         auto_delete: body.flag("auto_delete", false)?,
         nowait: false,
-        arguments: body.table("arguments")?,
+        arguments,
     };
     if body.flag("exclusive", false)? {
         return Err(ApiError::bad_request("exclusive must be false: no connection would own the queue"));
