@@ -48,7 +48,9 @@ impl<'a> Listing<'a> {
         let name = given("name").filter(|_| page.is_some());
         Ok(Listing {
             page,
-            page_size: number(call, "page_size", MAX_PAGE_SIZE)?.unwrap_or(DEFAULT_PAGE_SIZE),
+            page_size: page
+                .map_or(Ok(None), |_| number(call, "page_size", MAX_PAGE_SIZE))?
+                .unwrap_or(DEFAULT_PAGE_SIZE),
             filter: name.map(|name| filter(name, call.flag("use_regex")?)).transpose()?,
             sort: given("sort"),
             reverse: call.flag("sort_reverse")?,

@@ -57,6 +57,7 @@ def test_amqp10_links(case: Case) -> None:
         receiver.receive()
         path = f"connections/{quote(case.names('vhosts/$/connections')[0])}/sessions"
         becomes(lambda: [session["outgoing_unsettled_deliveries"] for session in case.get(path)], [1])
+        has(case.get("vhosts/$/connections")[0], protocol="AMQP 1-0")
         (session,) = case.get(path)
         has(session["incoming_links"][0], link_name="in", target_address="/queues/q", delivery_count=1)
         has(session["outgoing_links"][0], link_name="out", queue_name="q")

@@ -32,6 +32,7 @@ def test_exchanges(case: Case) -> None:
     case.expect(400, "DELETE exchanges/$/x?if-unused=true")
     case.expect(204, "DELETE exchanges/$/x")
     case.expect(404, "DELETE exchanges/$/x")
+    equal(case.get("exchanges/$/x/bindings/source?page_size=1000"), [])
 
 
 def test_a_bindings_location_names_it_on_every_node(case: Case) -> None:

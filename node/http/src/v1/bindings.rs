@@ -12,7 +12,6 @@ use warren_metastore::projections::{QueueTarget, View};
 use warren_metastore::records::{Binding, DestinationKind};
 use warren_proto::table::FieldTable;
 
-use super::{exchanges, queues};
 use crate::Role::Management;
 use crate::listing::Listing;
 use crate::reply::with_header;
@@ -107,11 +106,6 @@ fn view(binding: &Binding) -> Value {
 }
 
 async fn list(call: Call) -> Result {
-    match (call.optional_param("source"), destination(&call)) {
-        (None, Some((DestinationKind::Queue, _))) => drop(queues::existing(&call).await?),
-        (None, Some((DestinationKind::Exchange, name))) | (Some(name), None) => exchanges::require(&call, name).await?,
-        (None, None) | (Some(_), Some(_)) => {}
-    }
     let (mut listing, metadata) = (Listing::parse(&call)?, call.broker.metadata().projections().load());
     let mut all = Vec::new();
     for vhost in call.vhosts() {

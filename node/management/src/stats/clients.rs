@@ -15,6 +15,7 @@ fn connection(broker: &Broker, query: &Query, connection: &Connection) -> Option
     let key = Some(pid(broker, connection).to_string()).filter(|key| query.wants(key))?;
     let mut view = json!(connection_info(broker, connection));
     view["node"] = broker.name().into();
+    view["protocol"] = protocol(connection).into();
     view["type"] = "network".into();
     view["user_who_performed_action"] = connection.info.user.as_str().into();
     if let Some(name) = &connection.info.client_name {
@@ -25,6 +26,11 @@ fn connection(broker: &Broker, query: &Query, connection: &Connection) -> Option
         query.read(broker, &meter, TRAFFIC, &mut row);
     }
     Some(row)
+}
+
+/// The HTTP API writes versions with dashes.
+fn protocol(connection: &Connection) -> String {
+    connection.info.protocol.replace('.', "-")
 }
 
 pub fn channels(broker: &Broker, query: &Query) -> Vec<Row> {
@@ -41,7 +47,7 @@ fn channel(broker: &Broker, query: &Query, connection: &Connection, channel: &Ch
     let mut view = json!(info);
     view["node"] = broker.name().into();
     view["state"] = if connection.state(broker.alarms().now()) == "flow" { "flow" } else { "running" }.into();
-    view["protocol"] = connection.info.protocol.into();
+    view["protocol"] = protocol(connection).into();
     view["connection_details"] =
         json!({"name": connection.name(), "peer_host": peer.ip().to_canonical(), "peer_port": peer.port()});
     let mut row = query.row(key, view);
