@@ -74,6 +74,7 @@ def test_nodes_and_flags(case: Case) -> None:
     equal(case.names("nodes"), [node["name"] for node in case.nodes])
     node = case.get(f"nodes/{case.nodes[1]['name']}?memory=true")
     has(node, running=True, being_drained=False, os_pid=str(case.nodes[1]["pid"]), mem_alarm=False, partitions=[])
+    assert all(0 < node[f"{resource}_used"] < node[f"{resource}_total"] for resource in ["fd", "sockets", "proc"])
     assert "rabbitmq_management" in node["enabled_plugins"]
     assert min(node["memory"]["total"].values()) > 0
     has(case.get(f"nodes/{node['name']}/memory/relative")["memory"], total=100)

@@ -46,12 +46,12 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "auth_attempts": logins(broker),
     });
     let mut row = query.row(broker.name().to_owned(), identity);
-    row.merge(query.row(String::new(), usage(broker)));
+    row.merge(query.row(String::new(), usage(process, broker)));
     query.read(broker, broker.stats().node(), &[CHURN, RESOURCES].concat(), &mut row);
     row
 }
 
-fn usage(broker: &Broker) -> Value {
+fn usage(process: &dyn Process, broker: &Broker) -> Value {
     let (limits, sockets) = (broker.alarms().figures(), ConnectionLimit::clients());
     let alarm = |wanted| broker.alarms().own().iter().any(|resource| resource == wanted);
     let runtime = tokio::runtime::Handle::current().metrics();
@@ -63,7 +63,7 @@ fn usage(broker: &Broker) -> Value {
         "disk_free_alarm": alarm(Resource::Disk),
         "fd_used": std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count),
         "fd_total": sockets.max() + reserved_descriptors(),
-        "sockets_used": sockets.used(),
+        "sockets_used": sockets.used() + process.listeners().len(),
         "sockets_total": sockets.max(),
         "proc_used": runtime.num_alive_tasks(),
         "proc_total": PROCESS_LIMIT,
