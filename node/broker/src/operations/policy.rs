@@ -150,7 +150,7 @@ impl Broker {
         self.check_parameter_limits(&[(vhost, component, name)])?;
         match component {
             SHOVEL | UPSTREAM | UPSTREAM_SET => {
-                self.set_extension_parameter(actor, vhost, component, name, value).await
+                self.set_extension_parameter(actor, vhost, component, name, value).by(actor.name()).await
             }
             POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
             OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
