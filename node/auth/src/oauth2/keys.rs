@@ -1,6 +1,7 @@
 //! A provider's published signing keys (RFC 7517), downloaded on demand.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use jsonwebtoken::jwk::Jwk;
@@ -57,11 +58,19 @@ pub struct KeySet {
     keys: RwLock<(Instant, Vec<Arc<SigningKey>>)>,
     /// Locked during a download.
     last_download: Mutex<Option<(Instant, Result<(), AuthError>)>>,
+    /// Whether the last download failed.
+    failing: AtomicBool,
 }
 
 impl KeySet {
     pub fn new(location: Location, fetcher: Fetcher) -> Self {
-        KeySet { location, fetcher, keys: RwLock::new((Instant::now(), Vec::new())), last_download: Mutex::new(None) }
+        KeySet {
+            location,
+            fetcher,
+            keys: RwLock::new((Instant::now(), Vec::new())),
+            last_download: Mutex::new(None),
+            failing: false.into(),
+        }
     }
 
     pub fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
@@ -81,11 +90,17 @@ impl KeySet {
     }
 
     fn refresh(&self) -> Result<(), AuthError> {
-        let mut last = self.last_download.lock();
+        let mut last = match self.last_download.try_lock() {
+            Some(last) => last,
+            // Waiting for a provider that hangs would fill the login pool, and hold up tokens whose key is known.
+            None if self.failing.load(Ordering::Relaxed) => return Err(UNKNOWN_KEY),
+            None => self.last_download.lock(),
+        };
         if let Some((_, outcome)) = last.as_ref().filter(|(at, _)| at.elapsed() < MIN_INTERVAL) {
             return outcome.clone();
         }
         let outcome = self.download().map(|keys| *self.keys.write() = (Instant::now(), keys));
+        self.failing.store(outcome.is_err(), Ordering::Relaxed);
         *last = Some((Instant::now(), outcome.clone()));
         outcome.inspect_err(|error| tracing::warn!(%error, "failed to download signing keys"))
     }
@@ -107,5 +122,21 @@ impl KeySet {
 
     fn json(&self, url: &Url) -> Result<Value, AuthError> {
         serde_json::from_str(&self.fetcher.fetch(url, None)?).map_err(|error| unavailable(url, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_queues_behind_a_download_from_a_failing_provider() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = value::url(&format!("http://{}", silent.local_addr().unwrap())).unwrap();
+        let timeout = Duration::from_millis(20);
+        let keys = KeySet::new(Location::Jwks(url), Fetcher::new(None, timeout, timeout).unwrap());
+        assert!(matches!(keys.key(Some("k")), Err(AuthError::Unavailable { .. })));
+        let _downloading = keys.last_download.lock();
+        assert_eq!(keys.key(Some("k")).err(), Some(UNKNOWN_KEY));
     }
 }
