@@ -22,8 +22,8 @@ export const loginPage = (expired) =>
     <form class="card" @submit=${submit}>
       <h1 class="brand"><img src="favicon.svg" alt="" width="32" />Warren</h1>
       ${failure ? notice("bad", failure) : when(expired, notice("warn", "Your session has ended. Log in again."))}
-      ${input("username", "Username", { required: true, autocomplete: "username" })}
-      ${input("password", "Password", { type: "password", autocomplete: "current-password" })}
+      ${input("username", "Username", { autocomplete: "username" })}
+      ${input("password", "Password", { type: "password", autocomplete: "current-password", hint: "Or an OAuth 2.0 token, without a username." })}
       <button class="primary">Log in</button>
     </form>
   </main>`;
