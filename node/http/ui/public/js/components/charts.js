@@ -8,6 +8,10 @@ import { card, empty } from "./display.js";
 import { picker } from "./fields.js";
 import "./time-chart.js";
 
+/** @typedef {import("./time-chart.js").Chart} Chart */
+
+/** Seconds of history that nodes keep. */
+const RETENTION = { cluster: 86400, vhost: 86400, queue: 3600, exchange: 3600, channel: 600, connection: 600 };
 /** In seconds. The steps are those at which nodes keep samples. */
 const RANGES = [
   { label: "Last minute", age: 60, step: 5 },
@@ -18,6 +22,8 @@ const RANGES = [
 ];
 const COLORS = ["#14a38b", "#4c86f0", "#e0941b", "#a56be8", "#e5566a", "#7d8b99", "#7fa821", "#d660b4"];
 
+const DEPTHS = { messages_ready: "Ready", messages_unacknowledged: "Unacked" };
+const BYTE_COUNTERS = { recv_oct: "From client", send_oct: "To client" };
 const MESSAGE_COUNTERS = {
   publish: "Publish",
   deliver_get: "Deliver",
@@ -39,19 +45,6 @@ const CHURN_COUNTERS = {
   queue_deleted: "Queues deleted",
 };
 
-const range = () => RANGES.find(({ label }) => label === stored("range")) ?? RANGES[0];
-
-/** The query that requests samples for the chosen range. @param {("lengths" | "msg_rates" | "data_rates")[]} kinds */
-export function samplesOf(...kinds) {
-  const { age, step } = range();
-  return Object.fromEntries(
-    kinds.flatMap((kind) => [
-      [`${kind}_age`, age],
-      [`${kind}_incr`, step],
-    ]),
-  );
-}
-
 /** A counter's increase per second. A counter that was reset gives zero. @param {Api.Sample[]} samples */
 function perSecond(samples) {
   if (samples.every(({ sample }) => sample === 0)) return [];
@@ -61,17 +54,21 @@ function perSecond(samples) {
   }));
 }
 
-/**
- * @param {string} title
- * @param {Record<string, string>} labels By field name.
- * @param {(value: unknown) => string} format
- * @param {(samples: Api.Sample[]) => Api.Sample[]} transform
- * @returns {(source: object | undefined) => View}
- */
-const chartCard = (title, labels, format, transform) => (source) => {
-  const lines = Object.entries(labels).flatMap(([field, label], index) => {
-    const newestFirst = /** @type {Api.Sample[]} */ (valueAt(source, `${field}_details.samples`) ?? []);
-    const points = transform(newestFirst.toReversed());
+/** @typedef {{title: string, labels: Record<string, string>, format: (value: unknown) => string, counters: boolean}} Kind */
+
+/** @satisfies {Record<string, Kind>} */
+const KINDS = {
+  depth: { title: "Queued messages", labels: DEPTHS, format: count, counters: false },
+  rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
+  churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },
+  traffic: { title: "Network traffic", labels: BYTE_COUNTERS, format: byteRate, counters: true },
+};
+
+/** @type {(kind: Kind, source: unknown) => Chart["lines"]} */
+const linesOf = ({ labels, counters }, source) =>
+  Object.entries(labels).flatMap(([field, label], index) => {
+    const samples = /** @type {Api.Sample[]} */ (valueAt(source, `${field}_details.samples`) ?? []).toReversed();
+    const points = counters ? perSecond(samples) : samples;
     if (!points.length) return [];
     return {
       label,
@@ -80,27 +77,51 @@ const chartCard = (title, labels, format, transform) => (source) => {
       values: points.map((point) => point.sample),
     };
   });
-  /** @type {import("./time-chart.js").Chart} */
-  const chart = { lines, format, tick: compact, spanMs: (range().age - range().step) * 1000 };
-  const choices = RANGES.map(({ label }) => label);
-  return card(
-    title,
-    lines.length ? html`<time-chart .chart=${chart}></time-chart>` : empty("No activity in this period."),
-    picker("Chart range", choices, range().label, (label) => setPreference("range", label)),
-  );
-};
 
-export const depthChart = chartCard(
-  "Queued messages",
-  { messages_ready: "Ready", messages_unacknowledged: "Unacked" },
-  count,
-  (samples) => samples,
-);
-export const rateChart = chartCard("Message rates", MESSAGE_COUNTERS, rate, perSecond);
-export const churnChart = chartCard("Churn", CHURN_COUNTERS, rate, perSecond);
-export const trafficChart = chartCard(
-  "Network traffic",
-  { recv_oct: "From client", send_oct: "To client" },
-  byteRate,
-  perSecond,
-);
+/** The charts of one object, over the chosen range or as much of it as nodes keep. */
+export class Charts {
+  #ranges;
+  #range;
+
+  /** @param {keyof typeof RETENTION} subject */
+  constructor(subject) {
+    this.#ranges = RANGES.filter(({ age }) => age <= RETENTION[subject]);
+    const chosen = Number(stored("range"));
+    this.#range = this.#ranges.findLast(({ age }) => age <= chosen) ?? RANGES[0];
+  }
+
+  /** The query that requests the samples. */
+  get query() {
+    const { age, step } = this.#range;
+    return {
+      lengths_age: age,
+      lengths_incr: step,
+      msg_rates_age: age,
+      msg_rates_incr: step,
+      data_rates_age: age,
+      data_rates_incr: step,
+    };
+  }
+
+  /**
+   * @param {keyof typeof KINDS} kind
+   * @param {object | undefined} source The object with the `*_details` fields.
+   */
+  card(kind, source) {
+    const { title, format } = KINDS[kind];
+    const { age, step } = this.#range;
+    /** @type {Chart} */
+    const chart = { lines: linesOf(KINDS[kind], source), format, tick: compact, spanMs: (age - step) * 1000 };
+    const choices = picker(
+      "Chart range",
+      this.#ranges.map((range) => [String(range.age), range.label]),
+      String(age),
+      (chosen) => setPreference("range", chosen),
+    );
+    return card(
+      title,
+      chart.lines.length ? html`<time-chart .chart=${chart}></time-chart>` : empty("No activity in this period."),
+      choices,
+    );
+  }
+}

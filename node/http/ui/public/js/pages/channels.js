@@ -1,7 +1,7 @@
 // AMQP 0-9-1 channels and their consumers.
 
 import { get, path, scoped } from "../api.js";
-import { rateChart, samplesOf } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import {
   NODE,
   numberColumn,
@@ -77,8 +77,9 @@ export const channelsPage = async () => [
 
 /** @type {Page} */
 export const channelPage = async (name) => {
+  const charts = new Charts("channel");
   /** @type {Api.Channel} */
-  const channel = await get(path`channels/${name}`, samplesOf("msg_rates"));
+  const channel = await get(path`channels/${name}`, charts.query);
   const connection = channel.connection_details.name;
   const details = facts({
     Connection: link(connection, "connections", connection),
@@ -95,7 +96,7 @@ export const channelPage = async (name) => {
       Unconfirmed: count(channel.messages_unconfirmed),
       Uncommitted: count(channel.messages_uncommitted),
     }),
-    sideBySide(rateChart(channel.message_stats), card("Details", details)),
+    sideBySide(charts.card("rates", channel.message_stats), card("Details", details)),
     consumersCard(channel.consumer_details),
   ];
 };

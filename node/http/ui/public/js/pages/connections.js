@@ -1,7 +1,7 @@
 // Client connections of all protocols.
 
 import { get, path, request, scoped } from "../api.js";
-import { samplesOf, trafficChart } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import { NODE, numberColumn, optional, stateColumn, textColumn, VHOST } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import {
@@ -129,8 +129,9 @@ async function protocolCards({ name, protocol }) {
 
 /** @type {Page} */
 export const connectionPage = async (name) => {
+  const charts = new Charts("connection");
   /** @type {Api.Connection} */
-  const connection = await get(path`connections/${name}`, samplesOf("data_rates"));
+  const connection = await get(path`connections/${name}`, charts.query);
   const mayClose = hasRole("administrator") || connection.user === session.user?.name;
   const details = facts({
     Client: clientName(connection),
@@ -152,7 +153,7 @@ export const connectionPage = async (name) => {
         button("Close connection", () => closeConnection(name), "danger"),
       ),
     ),
-    sideBySide(trafficChart(connection), card("Details", details)),
+    sideBySide(charts.card("traffic", connection), card("Details", details)),
     await protocolCards(connection),
     card("Client properties", pairs(connection.client_properties) ?? empty("The client sent none.")),
   ];

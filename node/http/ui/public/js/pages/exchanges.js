@@ -1,7 +1,7 @@
 // Exchanges.
 
 import { get, path, put, scoped } from "../api.js";
-import { rateChart, samplesOf } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import { optional, rateColumn, textColumn, VHOST } from "../components/columns.js";
 import { deleteButton, openForm } from "../components/dialog.js";
 import {
@@ -87,9 +87,10 @@ const bindings = async (vhost, name) => {
 
 /** @type {Page} */
 export const exchangePage = async (vhost, name) => {
+  const charts = new Charts("exchange");
   const resource = path`exchanges/${vhost}/${name}`;
   /** @type {[Api.Exchange, View]} */
-  const [exchange, bindingCards] = await Promise.all([get(resource, samplesOf("msg_rates")), bindings(vhost, name)]);
+  const [exchange, bindingCards] = await Promise.all([get(resource, charts.query), bindings(vhost, name)]);
   const details = facts({
     Type: exchange.type,
     Features: features(exchange),
@@ -106,7 +107,7 @@ export const exchangePage = async (vhost, name) => {
       ),
       when(!name.startsWith("amq."), deleteButton(name, "Its bindings are deleted too.", resource, "exchanges")),
     ),
-    sideBySide(rateChart(exchange.message_stats), card("Details", details)),
+    sideBySide(charts.card("rates", exchange.message_stats), card("Details", details)),
     bindingCards,
   ];
 };

@@ -1,7 +1,7 @@
 // The whole cluster at a glance.
 
 import { get, put } from "../api.js";
-import { churnChart, depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import { textColumn } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import { button, card, heading, link, note, sideBySide, stats, when } from "../components/display.js";
@@ -38,9 +38,10 @@ function listenersCard(listeners) {
 
 /** @type {Page} */
 export const overviewPage = async () => {
+  const charts = new Charts("cluster");
   /** @type {[Api.Overview, Api.Node[]]} */
   const [overview, nodes] = await Promise.all([
-    get("overview", samplesOf("lengths", "msg_rates")),
+    get("overview", charts.query),
     hasRole("monitoring") ? get("nodes") : [],
   ]);
   const totals = overview.object_totals;
@@ -63,10 +64,10 @@ export const overviewPage = async () => {
       Channels: link(count(totals.channels), "channels"),
       Consumers: count(totals.consumers),
     }),
-    sideBySide(depthChart(overview.queue_totals), rateChart(overview.message_stats)),
+    sideBySide(charts.card("depth", overview.queue_totals), charts.card("rates", overview.message_stats)),
     when(hasRole("monitoring"), [
       card("Nodes", table("nodes", nodes, NODE_COLUMNS)),
-      sideBySide(churnChart(overview.churn_rates), listenersCard(overview.listeners ?? [])),
+      sideBySide(charts.card("churn", overview.churn_rates), listenersCard(overview.listeners ?? [])),
     ]),
   ];
 };

@@ -1,7 +1,7 @@
 // One queue or stream.
 
 import { get, path, remove } from "../api.js";
-import { depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import { confirmButton, deleteButton } from "../components/dialog.js";
 import {
   bars,
@@ -88,12 +88,10 @@ function actions(queue) {
 
 /** @type {Page} */
 export const queuePage = async (vhost, name) => {
+  const charts = new Charts("queue");
   const resource = path`queues/${vhost}/${name}`;
   /** @type {[Api.Queue, Api.Binding[]]} */
-  const [queue, bindings] = await Promise.all([
-    get(resource, samplesOf("lengths", "msg_rates")),
-    get(`${resource}/bindings`),
-  ]);
+  const [queue, bindings] = await Promise.all([get(resource, charts.query), get(`${resource}/bindings`)]);
   return [
     heading(
       name,
@@ -112,7 +110,7 @@ export const queuePage = async (vhost, name) => {
       Size: bytes(queue.message_bytes),
       Memory: bytes(queue.memory),
     }),
-    sideBySide(depthChart(queue), rateChart(queue.message_stats)),
+    sideBySide(charts.card("depth", queue), charts.card("rates", queue.message_stats)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
     consumersCard(queue.consumer_details),
     bindingsCard("Bindings", bindings, { vhost, destination: name, destination_type: "queue" }),

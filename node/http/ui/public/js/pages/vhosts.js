@@ -1,7 +1,7 @@
 // Virtual hosts.
 
 import { create, get, path, post, put, remove } from "../api.js";
-import { depthChart, rateChart, samplesOf } from "../components/charts.js";
+import { Charts } from "../components/charts.js";
 import { numberColumn, rateColumn, textColumn } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, note, notice, sideBySide, when } from "../components/display.js";
@@ -99,10 +99,11 @@ export const vhostsPage = async () => [
 
 /** @type {Page} */
 export const vhostPage = async (name) => {
+  const charts = new Charts("vhost");
   const resource = path`vhosts/${name}`;
   /** @type {[Api.Vhost, View]} */
   const [vhost, permissions] = await Promise.all([
-    get(resource, samplesOf("lengths", "msg_rates")),
+    get(resource, charts.query),
     permissionCards(resource, { vhost: name }),
   ]);
   return [
@@ -112,7 +113,7 @@ export const vhostPage = async (name) => {
       button("Edit virtual host", () => editVhost(vhost)),
       deletionButtons(vhost),
     ),
-    sideBySide(depthChart(vhost), rateChart(vhost.message_stats)),
+    sideBySide(charts.card("depth", vhost), charts.card("rates", vhost.message_stats)),
     permissions,
   ];
 };
