@@ -33,9 +33,8 @@ const MESSAGE_COUNTERS = {
   get: "Get",
   return_unroutable: "Unroutable (returned)",
   drop_unroutable: "Unroutable (dropped)",
-  publish_in: "In",
-  publish_out: "Out",
 };
+const ROUTING_COUNTERS = { publish_in: "In", publish_out: "Out" };
 const CHURN_COUNTERS = {
   connection_created: "Connections opened",
   connection_closed: "Connections closed",
@@ -60,6 +59,7 @@ function perSecond(samples) {
 const KINDS = {
   depth: { title: "Queued messages", labels: DEPTHS, format: count, counters: false },
   rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
+  routing: { title: "Message rates", labels: ROUTING_COUNTERS, format: rate, counters: true },
   churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },
   traffic: { title: "Network traffic", labels: BYTE_COUNTERS, format: byteRate, counters: true },
 };
@@ -72,7 +72,7 @@ const linesOf = ({ labels, counters }, source) =>
     if (!points.length) return [];
     return {
       label,
-      color: COLORS[index % COLORS.length],
+      color: COLORS[index],
       times: points.map((point) => point.timestamp),
       values: points.map((point) => point.sample),
     };

@@ -107,7 +107,7 @@ export const exchangePage = async (vhost, name) => {
       ),
       when(!name.startsWith("amq."), deleteButton(name, "Its bindings are deleted too.", resource, "exchanges")),
     ),
-    sideBySide(charts.card("rates", exchange.message_stats), card("Details", details)),
+    sideBySide(charts.card("routing", exchange.message_stats), card("Details", details)),
     bindingCards,
   ];
 };

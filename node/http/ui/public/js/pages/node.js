@@ -23,6 +23,15 @@ import { hasRole } from "../session.js";
 
 const MEMORY_WARNING_RATIO = 0.8;
 
+/** What RabbitMQ's memory categories hold in Warren. @type {Record<string, string>} */
+const MEMORY_LABELS = {
+  other_proc: "Heap",
+  quorum_ets: "Queue log store",
+  metadata_store_ets: "Metadata log store",
+  allocated_unused: "Held by the allocator",
+  other_system: "Code and stacks",
+};
+
 /** @param {Api.Node | Api.ClusterNode} node */
 export function nodeState(node) {
   if (!node.running) return stateBadge("down");
@@ -73,7 +82,10 @@ export function maintenanceButton({ name, running, being_drained }) {
 /** @param {Api.Node} node */
 function memoryCard(node) {
   /** @type {[string, number][]} */
-  const categories = Object.entries(node.memory ?? {}).map(([name, size]) => [words(name), Number(size)]);
+  const categories = Object.entries(node.memory ?? {}).map(([name, size]) => [
+    MEMORY_LABELS[name] ?? words(name),
+    Number(size),
+  ]);
   const used = categories.filter(([, size]) => size > 0).sort(([, a], [, b]) => b - a);
   return card("Memory", bars(used, bytes));
 }

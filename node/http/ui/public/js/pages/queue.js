@@ -108,7 +108,7 @@ export const queuePage = async (vhost, name) => {
       Total: count(queue.messages),
       Consumers: count(queue.consumers),
       Size: bytes(queue.message_bytes),
-      Memory: bytes(queue.memory),
+      Memory: when(queue.memory, bytes(queue.memory)),
     }),
     sideBySide(charts.card("depth", queue), charts.card("rates", queue.message_stats)),
     sideBySide(detailsCard(queue), lanesCard(queue)),

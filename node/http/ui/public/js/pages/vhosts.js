@@ -2,7 +2,7 @@
 
 import { create, get, path, post, put, remove } from "../api.js";
 import { Charts } from "../components/charts.js";
-import { numberColumn, rateColumn, textColumn } from "../components/columns.js";
+import { numberColumn, rateColumn } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, note, notice, sideBySide, when } from "../components/display.js";
 import { checkbox, inline, input, nameField, select } from "../components/fields.js";
@@ -28,7 +28,11 @@ const COLUMNS = [
     cell: ({ name, description }) => [link(name, "vhosts", name), note(description)],
   },
   { title: "Tags", needs: ["tags", "protected_from_deletion", "tracing"], cell: badges },
-  textColumn("Default queue type", "default_queue_type"),
+  {
+    title: "Default queue type",
+    key: "default_queue_type",
+    cell: ({ default_queue_type: type }) => (type === "undefined" ? "as configured" : type),
+  },
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
   rateColumn("Publish", "publish"),
