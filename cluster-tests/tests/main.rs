@@ -57,3 +57,4 @@ mod tested_node;
 mod versions;
 mod visibility;
 mod voters;
+mod web_ui;

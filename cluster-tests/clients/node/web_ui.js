@@ -1,0 +1,36 @@
+'use strict';
+// Drives the web UI in headless Chromium. Needs three new nodes on the legacy store, and kills the third.
+
+const { run } = require('./scenario');
+const { Ui } = require('./web_ui/driver');
+
+// Each case builds on those before it.
+const CASES = {
+  ...require('./web_ui/setup'),
+  ...require('./web_ui/messaging'),
+  ...require('./web_ui/clients'),
+  ...require('./web_ui/navigation'),
+  ...require('./web_ui/operations'),
+};
+
+const OPTIONS = { url: { type: 'string' }, 'third-pid': { type: 'string' } };
+
+run(
+  'web_ui',
+  async (scenario) => {
+    const ui = await Ui.launch(scenario);
+    try {
+      for (const [name, body] of Object.entries(CASES)) {
+        console.error(name);
+        await body(ui);
+        scenario.equal(`${name}: script errors, CSP violations and foreign requests`, ui.problems, []);
+      }
+    } catch (error) {
+      console.error(ui.problems, await ui.page.locator('body').innerText());
+      throw error;
+    } finally {
+      await ui.page.context().browser().close();
+    }
+  },
+  OPTIONS,
+);

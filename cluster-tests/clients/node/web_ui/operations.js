@@ -1,0 +1,97 @@
+'use strict';
+// Definitions, users and the cluster view.
+
+const assert = require('node:assert/strict');
+const { buffer } = require('node:stream/consumers');
+const { VHOST, QUEUE } = require('./driver');
+
+/** @type {import('./driver').Cases} */
+module.exports = {
+  async 'exported definitions restore a deleted queue'(ui) {
+    await ui.open('');
+    const [download] = await Promise.all([ui.page.waitForEvent('download'), ui.act('Export definitions')]);
+    const file = {
+      name: download.suggestedFilename(),
+      mimeType: 'application/json',
+      buffer: await buffer(await download.createReadStream()),
+    };
+    await ui.open('queues', VHOST, QUEUE);
+    await ui.act('Delete');
+    await ui.open('queues', VHOST, QUEUE);
+    await ui.sees('Not found');
+    await ui.open('');
+    await ui.click('Import definitions');
+    await ui.dialog.getByLabel('File').setInputFiles(file);
+    await ui.submit();
+    assert.equal((await ui.api('GET', ['queues', VHOST, QUEUE])).type, 'quorum');
+  },
+
+  async 'adding a user does not overwrite one'(ui) {
+    await ui.open('users');
+    await ui.click('Add user');
+    await ui.fill({ Name: 'guest', Password: 'monitor', 'Repeat password': 'monitor' });
+    await ui.submit('This name is taken');
+    await ui.fill({ Name: 'monitor' });
+    await ui.submit();
+    await ui.act('Edit user', { Tags: 'monitoring' });
+  },
+
+  async 'tags decide what a user sees, and a new password ends the session'(ui) {
+    await ui.open('');
+    await ui.click('Log out', ui.page);
+    await ui.logIn('monitor');
+    await ui.card('Nodes').waitFor();
+    assert.doesNotMatch(await ui.main.innerText(), /Export definitions/);
+    await ui.api('PUT', ['users', 'monitor'], { password: 'changed', tags: 'management' });
+    await ui.page.keyboard.press('r');
+    await ui.sees('Your session has ended');
+    await ui.logIn('monitor', 'changed');
+    await ui.sees('Queued messages');
+    assert.equal(await ui.card('Nodes').count(), 0);
+    await ui.open('users');
+    await ui.sees('Access refused');
+    await ui.click('Log out', ui.page);
+    await ui.logIn('guest');
+    await ui.sees('Add user');
+  },
+
+  async 'a virtual host is limited, protected and deleted by its name'(ui) {
+    await ui.api('PUT', ['vhosts', 'old'], {});
+    await ui.open('limits');
+    await ui.act('Set virtual host limit', { Limit: 'max-queues', Value: '77' });
+    await ui.act('Delete', {}, ui.row('77'));
+    await ui.sees('No virtual host limits.');
+    await ui.open('vhosts', 'old');
+    await ui.act('Edit virtual host', { Description: 'Retired' });
+    await ui.sees('Retired');
+    await ui.act('Protect');
+    await ui.act('Unprotect');
+    await ui.click('Delete');
+    await ui.fill({ 'Type its name to confirm': 'new' });
+    await ui.submit('does not match');
+    await ui.fill({ 'Type its name to confirm': 'old' });
+    await ui.submit();
+    await ui.open('vhosts', 'old');
+    await ui.sees('Not found');
+  },
+
+  async 'a node is drained and revived'(ui) {
+    const nodes = await ui.api('GET', ['nodes']);
+    await ui.open('nodes', nodes[1].name);
+    await ui.act('Drain');
+    await ui.sees('maintenance');
+    await ui.act('Revive');
+    await ui.sees('running');
+  },
+
+  async 'after a node dies, the others are not safe to stop'(ui) {
+    await ui.open('nodes');
+    const nodes = ui.card('Nodes');
+    await nodes.getByText('safe to stop').nth(2).waitFor();
+    process.kill(Number(ui.options['third-pid']), 'SIGKILL');
+    await nodes.getByText('do not stop').nth(1).waitFor();
+    await ui.sees('degraded', ui.row(QUEUE, ui.main.getByRole('table', { name: 'groups' })));
+    await ui.row('down', nodes).getByRole('link').click();
+    await ui.sees('is down or unreachable');
+  },
+};
