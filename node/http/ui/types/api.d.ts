@@ -59,7 +59,7 @@ declare namespace Api {
     config_files?: string[];
     log_files?: string[];
     db_dir?: string;
-    memory?: Table;
+    memory?: Table & { budget?: Record<string, { used: number; limit: number }> };
   }
 
   interface Listener {

@@ -91,6 +91,15 @@ function memoryCard(node) {
 }
 
 /** @param {Api.Node} node */
+function budgetCard(node) {
+  const parts = Object.entries(node.memory?.budget ?? {}).map(([name, { used, limit }]) => [
+    words(name),
+    [`${bytes(used)} of ${bytes(limit)}`, bar(name, used, limit)],
+  ]);
+  return when(parts.length, card("Memory budget", facts(Object.fromEntries(parts))));
+}
+
+/** @param {Api.Node} node */
 const processCard = (node) =>
   card(
     "Process",
@@ -121,7 +130,8 @@ export const nodePage = async (name) => {
         Leaders: [count(groups?.leaders), note(`of ${count(groups?.replicas)} replicas`)],
         Uptime: duration(node.uptime),
       }),
-      sideBySide(memoryCard(node), processCard(node)),
+      sideBySide(memoryCard(node), budgetCard(node)),
+      processCard(node),
     ]),
   ];
 };
