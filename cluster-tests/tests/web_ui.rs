@@ -4,7 +4,7 @@ use warren_cluster_tests::{Program, Setup};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
-    let setup = Setup::new().http().line("feature_flags.forced_on_init = -khepri_db,-track_qq_members_uids");
+    let setup = Setup::new().http().shovels().line("feature_flags.forced_on_init = -khepri_db,-track_qq_members_uids");
     let cluster = setup.start(3);
     Program::node("web_ui.js")
         .arg("--ports", cluster.ports())

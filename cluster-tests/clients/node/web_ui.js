@@ -9,6 +9,7 @@ const CASES = {
   ...require('./web_ui/setup'),
   ...require('./web_ui/messaging'),
   ...require('./web_ui/clients'),
+  ...require('./web_ui/services'),
   ...require('./web_ui/navigation'),
   ...require('./web_ui/operations'),
 };
