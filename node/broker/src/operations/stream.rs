@@ -197,7 +197,7 @@ impl Broker {
     }
 
     /// Before a stream's replica is removed: waits until a majority of the others have all that it has. A new replica
-    /// votes before it has copied the history. One that is unreachable can be removed at once.
+    /// votes before it has copied the history. For one that does not reply, a single complete replica is enough.
     pub(super) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
         let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
         let others: Vec<NodeId> =
@@ -205,8 +205,9 @@ impl Broker {
         if target.kind != QueueKind::Stream || others.is_empty() {
             return Ok(());
         }
-        let Some(own) = streams.status(leaving, target.group).await.and_then(|status| status.extent) else {
-            return Ok(());
+        let (own, needed) = match streams.status(leaving, target.group).await.and_then(|status| status.extent) {
+            Some(own) => (own, others.len() / 2 + 1),
+            None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, 1),
         };
         while Instant::now() < deadline {
             let mut complete = 0;
@@ -216,7 +217,7 @@ impl Broker {
                     status.missing_bytes == 0 && status.extent.unwrap_or_default().next_offset >= own.next_offset,
                 );
             }
-            if complete > others.len() / 2 {
+            if complete >= needed {
                 return Ok(());
             }
             tokio::time::sleep(CATCH_UP_POLL).await;
