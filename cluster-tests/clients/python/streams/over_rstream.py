@@ -11,6 +11,7 @@ import rstream
 from amqp10.case import Case, equal
 from rstream import AMQPMessage, CompressionType, Consumer, Producer, RawMessage
 
+from streams import frames
 from streams.over_amqp091 import Reader
 
 
@@ -138,15 +139,21 @@ async def test_routes_and_replica_commands(case: Case) -> None:
     equal(rows(case, "list_queues"), [])
 
 
-async def test_a_stored_offset_outlives_the_leader(case: Case) -> None:
-    case.queue(messages=1)
+async def test_offsets_and_clients_outlive_the_leader(case: Case) -> None:
+    case.queue()
+    publisher, subscriber = frames.Client(case), frames.Client(case)
+    equal([publisher.declare(0), subscriber.subscribe(1)], [1, 1])
     async with Consumer(**address(case)) as consumer:
         client = await consumer.default_client
         await client.store_offset("q", "app", 42)
         equal(await client.query_offset("q", "app"), 42)
         (leader,) = [row["node"] for row in rows(case, "stream_status", "q") if row["role"] == "writer"]
-        equal(leader, case.nodes[0]["name"])
+        if leader != case.nodes[0]["name"]:
+            case.ctl("transfer_leadership", "-p", case.vhost, "q", case.nodes[0]["name"])
         os.kill(case.nodes[0]["pid"], signal.SIGKILL)
+        publisher.publish()
+        publisher.expect(frames.CONFIRM)
+        equal((subscriber.expect(frames.DELIVER)[-1:], case.depth()), (b"m", 1))
         equal(rows(case, "list_stream_tracking", "q"), [{"type": "offset", "name": "app", "tracking_value": 42}])
         equal(await client.query_offset("q", "app"), 42)
         with contextlib.suppress(rstream.OffsetNotFound):
