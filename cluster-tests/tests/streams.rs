@@ -63,7 +63,7 @@ fn await_identical(cluster: &Cluster) {
 
 #[test]
 fn clients_of_all_protocols_publish_and_replay() {
-    suite("over_amqp091,over_amqp10,frames,over_rstream");
+    suite("over_amqp091,over_amqp10,frames,over_http,over_rstream");
 }
 
 #[test]

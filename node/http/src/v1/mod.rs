@@ -19,6 +19,7 @@ mod policies;
 mod queues;
 mod replicas;
 mod shovels;
+mod streams;
 mod users;
 mod vhosts;
 
@@ -43,6 +44,7 @@ pub fn routes() -> Vec<Route> {
         exchanges::routes(),
         queues::routes(),
         replicas::routes(),
+        streams::routes(),
         bindings::routes(),
         messages::routes(),
         connections::routes(),

@@ -9,6 +9,7 @@ use warren_broker::operations::members::Part;
 use warren_management::members::{self, Bulk, QueueOutcome, Strategy};
 use warren_management::queues::Selector;
 use warren_management::{Progress, groups, rebalance};
+use warren_metastore::records::QueueKind;
 
 use super::{nodes, queues};
 use crate::Role::{Administrator, Management};
@@ -72,7 +73,8 @@ async fn transfer(call: Call) -> Result {
 
 async fn grow(call: Call) -> Result {
     let (body, progress) = (change(&call)?, Progress::default());
-    let selector = Selector::new(Some(body.text("vhost_pattern")?), Some(body.text("queue_pattern")?))?;
+    let selector =
+        Selector::new(Some(body.text("vhost_pattern")?), Some(body.text("queue_pattern")?))?.of_kind(QueueKind::Quorum);
     let strategy = choice("strategy", body.text("strategy")?, &[("all", Strategy::All), ("even", Strategy::Even)])?;
     let bulk = Bulk::new(&call.broker, &call.actor(), &selector, &progress)?;
     all_succeeded(&bulk.grow(nodes::existing(&call)?, strategy, membership(&body)?).await?)?;
@@ -82,7 +84,7 @@ async fn grow(call: Call) -> Result {
 async fn shrink(call: Call) -> Result {
     change(&call)?;
     let progress = Progress::default();
-    let bulk = Bulk::new(&call.broker, &call.actor(), &Selector::default(), &progress)?;
+    let bulk = Bulk::new(&call.broker, &call.actor(), &Selector::default().of_kind(QueueKind::Quorum), &progress)?;
     all_succeeded(&bulk.shrink(nodes::existing(&call)?).await)?;
     Ok(StatusCode::ACCEPTED.into_response())
 }
