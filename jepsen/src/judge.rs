@@ -191,6 +191,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
             ("late-answers", single_active_rules::late_answers(records)),
         ]),
         // A classic queue is unavailable while its node is down, and may deliver acknowledged or resent messages again after a crash.
+        "log" => vec![("offsets", crate::check::log::check(records))],
         "classic" | "classic-fsync" => vec![("total-queue", queue_records::total_queue(records, faults))],
         "shovel" => vec![("shovel", crate::check::shovel::check(records))],
         "dead-letter" => vec![("dead-letter", dead_letter::check(records, Strategy::AtLeastOnce))],

@@ -136,6 +136,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),
     ("classic-fsync", "kill,power-loss", ""),
+    ("log", "kill,power-loss", ""),
     ("sac", "clock", ""),
     ("sac", "kill,partition-random-node", ""),
     ("sac", "packet", "--net tap"),

@@ -19,6 +19,7 @@
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
 //! | [`shovel`] | what is confirmed by one queue is delivered by the one behind a shovel |
 //! | [`dead_letter`] | what leaves a queue arrives in another one, and tells the truth about it |
+//! | [`log`] | all readers of a stream see the same value at each offset, and all that was confirmed |
 //! | [`register_records`] | registers are linearizable; local reads do not go back |
 //! | [`append`] | transactions on lists are strictly serializable |
 //! | [`set_full`] | what was declared is everywhere, what was deleted nowhere, all nodes list the same |
@@ -37,6 +38,7 @@ pub mod faults;
 pub mod flags;
 pub mod history;
 pub mod linearizable;
+pub mod log;
 pub mod membership;
 pub mod migration;
 pub mod mqtt;

@@ -11,6 +11,7 @@ mod exclusive;
 mod flag_enable;
 mod keys;
 mod kv;
+mod log;
 mod members;
 mod meta_append;
 mod meta_refs;
@@ -125,6 +126,7 @@ const ALL: &[(&str, &str, Make)] = &[
         Arc::new(dead_letter::DeadLetter::at_most_once(options))
     }),
     ("shovel", "a shovel between two quorum queues", |options| Arc::new(shovel::Shovel::new(options))),
+    ("log", "publishers and readers of one stream", |options| Arc::new(log::Log::new(options))),
     ("sac", "a queue with a single active consumer, which is killed, cancelled and outranked", |options| {
         Arc::new(sac::Sac::new(options))
     }),

@@ -1,0 +1,116 @@
+//! Every reader of a stream sees the same value at each offset.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use lapin::types::FieldTable;
+use rand::RngExt;
+use serde_json::json;
+
+use super::publisher::Publisher;
+use super::queues::{self, Place, Scribe};
+use super::{Broken, Workload};
+use crate::client::amqp::{self, Answer, Nack, Session};
+use crate::context::Context;
+use crate::options::Options;
+
+const NAME: &str = "log";
+/// Small, so that faults meet new segments.
+const SEGMENT_BYTES: i64 = 20_000;
+/// Messages after which a reader moves on, and how far it then goes back at most.
+const VISIT: usize = 100;
+/// The silence that ends a read during faults, and one afterwards.
+const QUIET: Duration = Duration::from_secs(2);
+const FINAL_QUIET: Duration = Duration::from_secs(5);
+
+/// Publishers and readers of one stream, half of each.
+pub struct Log(Publisher);
+
+impl Log {
+    /// The workload.
+    pub fn new(options: &Options) -> Self {
+        Log(Publisher { workload: NAME, queues: vec![0], pipeline: options.pipeline.max(1), nack: Nack::SaysNothing })
+    }
+}
+
+/// Up to `limit` offsets with their values.
+async fn read(
+    context: &Context,
+    node: usize,
+    from: u64,
+    limit: usize,
+    quiet: Duration,
+) -> Result<Vec<(u64, String)>, String> {
+    let session = Session::open(context.cluster.node(node).amqp()).await?;
+    let mut arguments = FieldTable::default();
+    queues::set_number(&mut arguments, "x-stream-offset", from as i64);
+    session.prefetch(VISIT as u16).await?;
+    let (mut consumer, mut entries) = (session.consume(&queues::name(NAME, 0), NAME, arguments).await?, Vec::new());
+    while entries.len() < limit
+        && let Ok(Some(Ok(delivery))) = tokio::time::timeout(quiet, consumer.next()).await
+    {
+        let offset = amqp::count(&delivery, "x-stream-offset").ok_or("a delivery has no offset")?;
+        entries.push((offset, String::from_utf8_lossy(&delivery.data).into_owned()));
+        let _ = amqp::answer(&delivery, Answer::Ack).await;
+    }
+    session.cut();
+    Ok(entries)
+}
+
+#[async_trait]
+impl Workload for Log {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn group(&self) -> String {
+        queues::first_group(NAME)
+    }
+
+    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
+        let mut arguments = FieldTable::default();
+        queues::set_text(&mut arguments, "x-queue-type", "stream");
+        queues::set_number(&mut arguments, "x-initial-cluster-size", context.options.replicas() as i64);
+        queues::set_number(&mut arguments, "x-stream-max-segment-size-bytes", SEGMENT_BYTES);
+        queues::declare(context, NAME, &[arguments]).await
+    }
+
+    fn processes(&self, asked: usize) -> usize {
+        asked.max(2)
+    }
+
+    async fn process(&self, context: Arc<Context>, slot: usize) {
+        if slot.is_multiple_of(2) {
+            return self.0.run(&context, slot).await;
+        }
+        let (mut random, mut place, mut from) =
+            (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot), 0);
+        while context.pace(&mut random).await {
+            let node = place.choose(&context, &mut random);
+            let entries = read(&context, node, from, VISIT, QUIET).await.unwrap_or_default();
+            if let Some((last, _)) = entries.last() {
+                from = last.saturating_sub(random.random_range(0..VISIT as u64));
+                Scribe::new(&context, NAME, node).ok("poll", json!({"entries": entries}));
+            }
+        }
+    }
+
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+        self.0.probe(context, node).await
+    }
+
+    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
+        let replay = |node| async move {
+            let scribe = Scribe::new(context, NAME, node);
+            match read(context, node, 0, usize::MAX, FINAL_QUIET).await {
+                Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
+                Err(error) => scribe.info("replay", json!({}), error),
+            }
+        };
+        join_all(context.cluster.members().into_iter().map(replay)).await;
+        Ok(())
+    }
+}
