@@ -46,6 +46,7 @@ pub async fn rebalance(
         Some(leader) if leader == broker.me() => rebalance_here(broker, selector, progress).await,
         Some(leader) => {
             let request = Request::default()
+                .with("type", selector.kind.map_or("all", |kind| kind.name()))
                 .with("type", "quorum")
                 .with("vhost-pattern", selector.vhosts.as_deref())
                 .with("queue-pattern", selector.names.as_deref());
