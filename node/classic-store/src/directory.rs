@@ -81,9 +81,9 @@ impl Directory {
         sync(&self.0)
     }
 
-    /// Keeps a segment's records for an operator beyond its deletion, as a hard link.
-    pub fn quarantine(&self, segment: SegmentId) {
-        let (from, directory) = (self.path(segment, Part::Records), self.0.join("quarantine"));
+    /// Keeps a segment's records for an operator beyond its deletion, as a hard link. Returns whether it could.
+    pub fn quarantine(&self, segment: SegmentId) -> bool {
+        let (from, directory) = (self.path(segment, Part::Records), self.quarantine_path());
         let link = || -> io::Result<()> {
             fs::create_dir_all(&directory)?;
             // The number alone may be used again after a restart.
@@ -94,14 +94,20 @@ impl Directory {
             }
             Ok(())
         };
-        if let Err(error) = link() {
+        let linked = link();
+        if let Err(error) = &linked {
             tracing::warn!(path = %from.display(), %error, "failed to quarantine a classic queue segment");
         }
+        linked.is_ok()
+    }
+
+    pub fn quarantine_path(&self) -> PathBuf {
+        self.0.join("quarantine")
     }
 
     /// Deletes what has been in quarantine for long enough.
     pub fn expire_quarantine(&self) {
-        for file in fs::read_dir(self.0.join("quarantine")).into_iter().flatten().flatten() {
+        for file in fs::read_dir(self.quarantine_path()).into_iter().flatten().flatten() {
             let age = file.metadata().and_then(|meta| meta.modified()).ok().and_then(|time| time.elapsed().ok());
             if age.is_some_and(|age| age > QUARANTINE_TIME)
                 && let Err(error) = remove(&file.path())

@@ -1,7 +1,7 @@
 //! What queues call.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -189,12 +189,20 @@ impl Store {
         self.remove_ranges(queue, std::iter::once(0..u64::MAX));
     }
 
-    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days. Returns how many.
-    pub fn quarantine_queue(&self, queue: GroupId) -> usize {
+    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days. Returns how many,
+    /// or `None` if they cannot be kept: then nothing is deleted.
+    pub fn quarantine_queue(&self, queue: GroupId) -> Option<usize> {
         let segments = self.shared.state.lock().index.segments_of(queue);
-        segments.iter().for_each(|segment| self.shared.directory.quarantine(*segment));
+        if !segments.iter().all(|segment| self.shared.directory.quarantine(*segment)) {
+            return None;
+        }
         self.delete_queue(queue);
-        segments.len()
+        Some(segments.len())
+    }
+
+    /// Where quarantined segments are. It exists only once there has been one.
+    pub fn quarantine_path(&self) -> PathBuf {
+        self.shared.directory.quarantine_path()
     }
 
     fn remove_ranges(&self, queue: GroupId, ranges: impl Iterator<Item = Range<u64>>) {

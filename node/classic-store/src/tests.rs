@@ -332,3 +332,16 @@ fn a_segment_of_a_newer_format_is_refused() {
     edit(&first(&image, "seg"), |data| data[7] = b'2');
     assert!(matches!(Store::open(image.path(), plain(), |_| {}, drop), Err(StoreError::UnknownFormat { .. })));
 }
+
+#[test]
+fn a_queue_that_cannot_be_quarantined_is_kept() {
+    let mut fixture = Fixture::new(plain());
+    fixture.append(1, 10, 100, true);
+    let (store, path) = (&fixture.store, fixture.store.quarantine_path());
+    let live = store.stats().live_bytes;
+    fs::write(&path, "not a directory").unwrap();
+    assert_eq!((store.quarantine_queue(GroupId(1)), store.stats().live_bytes), (None, live));
+    fs::remove_file(&path).unwrap();
+    assert_eq!(store.quarantine_queue(GroupId(1)), Some(1));
+    assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
+}

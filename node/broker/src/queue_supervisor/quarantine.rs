@@ -24,7 +24,7 @@ impl Broker {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
     pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
         let mut files = Vec::new();
-        for file in files_in(&self.quarantine.folder)? {
+        for file in files_in(&self.quarantine.folder)?.into_iter().chain(files_in(&self.classic.quarantine_path())?) {
             files.push((file.path(), file.metadata()?.len()));
         }
         files.sort();

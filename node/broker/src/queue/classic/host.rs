@@ -133,12 +133,16 @@ impl ClassicHost {
             queues.running.keys().chain(queues.recovered.keys()).copied().filter(is_unknown).collect()
         };
         for group in unknown {
-            let segments = self.cx.store.quarantine_queue(group);
+            let Some(segments) = self.cx.store.quarantine_queue(group) else { continue };
             if segments > 0 {
                 tracing::warn!(%group, segments, "quarantined the messages of a classic queue that no longer exists");
             }
             self.stop(group);
         }
+    }
+
+    pub(crate) fn quarantine_path(&self) -> std::path::PathBuf {
+        self.cx.store.quarantine_path()
     }
 
     /// Until its record is deleted, the queue takes no consumers, and a transient one keeps nothing. Publishes are
