@@ -118,6 +118,11 @@ impl Running {
                 }
                 Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
                 () = &mut timer => {
+                    if is_due(self.deadlines()[1]) {
+                        // After a stall of this process, the timer can win against frames that wait in the socket.
+                        self.transport.try_read()?;
+                        self.handle_frames().await?;
+                    }
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
@@ -248,12 +253,7 @@ impl Running {
     }
 
     fn tick(&mut self) -> Result<(), End> {
-        let due = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= Instant::now());
-        if due(self.deadlines()[1]) {
-            // After a stall of this process, the timer can win against frames that wait in the socket.
-            self.transport.try_read()?;
-        }
-        let [beat, lost] = self.deadlines().map(due);
+        let [beat, lost] = self.deadlines().map(is_due);
         if lost {
             let text = format!("no frame received for {} seconds", self.cx.settings.heartbeat);
             return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, text).into());
@@ -274,4 +274,8 @@ impl Running {
         self.sessions.values_mut().flatten().for_each(|session| session.shrink());
         Ok(())
     }
+}
+
+fn is_due(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|at| at <= Instant::now())
 }
