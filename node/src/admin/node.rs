@@ -61,7 +61,7 @@ pub async fn status(state: &NodeState) -> Outcome {
         ("connection_obstacles", json!(warren_management::listener_health::connection_obstacles(state))),
         ("erlang_version", NOT_APPLICABLE.into()),
         ("crypto_lib_version", NOT_APPLICABLE.into()),
-        ("processes", json!({"used": null, "limit": null})),
+        ("processes", json!({"used": tokio::runtime::Handle::current().metrics().num_alive_tasks(), "limit": null})),
         ("run_queue", 0.into()),
         ("net_ticktime", Value::Null),
         ("active_plugins", json!(state.broker().map(|broker| broker.plugins().names()).unwrap_or_default())),
