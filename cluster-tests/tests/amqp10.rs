@@ -47,6 +47,16 @@ fn alarms_and_lost_nodes_stall_only_what_they_must() {
 }
 
 #[test]
+fn connections_are_cheap_and_visible() {
+    suite(Setup::new(), 1, "resources");
+}
+
+#[test]
+fn the_frontend_does_not_go_through_amqp_091() {
+    assert!(!include_str!("../../node/amqp10/Cargo.toml").contains("warren-amqp091"));
+}
+
+#[test]
 fn settings_take_effect() {
     let lines = [
         "anonymous_login_user = none",
