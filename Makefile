@@ -50,10 +50,9 @@ setup-jepsen:
 setup-lint: setup-build
 	@cluster-tests/setup.sh lint
 
-# The second line names the workspace and a test, so that dependencies have the features of the first, and are not built again.
+# One set of features: a second would compile nearly every crate again. `make test-full` also tests a build without them.
 build: setup-build ## build everything, tests included, unoptimised
-	$(CARGO) build --locked --workspace --bins --tests
-	$(CARGO) build --locked --workspace --features warren/tested --bin warren-tested --test memory
+	$(CARGO) build --locked --workspace --features warren/tested --bins --tests
 
 release: setup-build ## build the warren binary, optimised
 	$(CARGO) build --locked --release -p warren
@@ -87,7 +86,7 @@ test-full: setup-clients setup-browser setup-jepsen build ## every test with new
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --bin warren --test command_line -- -D warnings
 	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
 

@@ -9,12 +9,12 @@ has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 
 if [ "${1:-}" = --quick ]; then
   shift
-  has_nextest && exec cargo nextest run --locked --workspace --lib --bins "$@"
-  exec cargo test --locked --workspace --lib --bins "$@"
+  has_nextest && exec cargo nextest run --locked --workspace --features warren/tested --lib --bins "$@"
+  exec cargo test --locked --workspace --features warren/tested --lib --bins "$@"
 fi
 
 [ "$(id -u)" = 0 ] || echo "SKIPPED without root: tests that need loop devices, TAP devices or network namespaces" >&2
 # .config/nextest.toml keeps the cluster tests from crowding each other
-has_nextest && exec cargo nextest run --locked --workspace "$@"
-cargo test --locked --workspace --lib --bins --tests --exclude warren-cluster-tests "$@"
+has_nextest && exec cargo nextest run --locked --workspace --features warren/tested "$@"
+cargo test --locked --workspace --features warren/tested --lib --bins --tests --exclude warren-cluster-tests "$@"
 exec cargo test --locked -p warren-cluster-tests "$@" -- --test-threads=1

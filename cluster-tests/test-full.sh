@@ -13,4 +13,6 @@ PROPTEST_RNG_SEED=$seed WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 \
   WARREN_TEST_BACKLOG=5000000 WARREN_TEST_PASSING=5000000 WARREN_TEST_FULL_SIZE=1 WARREN_TEST_CONNECTIONS=10000 \
   WARREN_TEST_QUEUES=10000 WARREN_TEST_IMPORT=10000 WARREN_TEST_BINDINGS=100000 \
   cluster-tests/run-tests.sh
-cargo test --locked --workspace --test clusters -- --ignored --test-threads=1 forwarding::rabbitmq
+cargo test --locked --workspace --features warren/tested --test clusters -- --ignored --test-threads=1 forwarding::rabbitmq
+# The binary as it is shipped, without the test features.
+cargo test --locked --workspace --test command_line --test one_node
