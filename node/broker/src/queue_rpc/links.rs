@@ -34,9 +34,9 @@ const DRAIN: usize = 1024;
 const CROWDED: usize = 16 << 20;
 
 enum Outgoing {
-    ToQueue(ToQueue),
-    ToSession(ToSession),
-    ToNode(peer::broker_message::Kind),
+    Queue(ToQueue),
+    Session(ToSession),
+    Node(peer::broker_message::Kind),
 }
 
 /// Where requests for queues of this node go.
@@ -109,7 +109,7 @@ impl Links {
                 local.accept(to);
             }
         } else {
-            self.forward(node, Outgoing::ToQueue(to));
+            self.forward(node, Outgoing::Queue(to));
         }
     }
 
@@ -118,7 +118,7 @@ impl Links {
         if to.session.node == self.me {
             self.sessions.dispatch(to);
         } else {
-            self.forward(to.session.node, Outgoing::ToSession(to));
+            self.forward(to.session.node, Outgoing::Session(to));
         }
     }
 
@@ -140,7 +140,7 @@ impl Links {
     }
 
     pub(super) fn to_node(&self, node: NodeId, message: peer::broker_message::Kind) {
-        self.forward(node, Outgoing::ToNode(message));
+        self.forward(node, Outgoing::Node(message));
     }
 
     /// A frame of broker traffic from a peer.
@@ -218,9 +218,9 @@ impl Links {
 impl Outgoing {
     fn body_bytes(&self) -> usize {
         match self {
-            Outgoing::ToSession(to) => to.event.body_bytes(),
-            Outgoing::ToNode(peer::broker_message::Kind::Mail(mail)) => mail.encoded_len(),
-            Outgoing::ToQueue(_) | Outgoing::ToNode(_) => 0,
+            Outgoing::Session(to) => to.event.body_bytes(),
+            Outgoing::Node(peer::broker_message::Kind::Mail(mail)) => mail.encoded_len(),
+            Outgoing::Queue(_) | Outgoing::Node(_) => 0,
         }
     }
 }
@@ -253,13 +253,13 @@ async fn forward(
 /// The same with the bodies that it left in the log. `None` if they could not be read: the session asks again.
 async fn loaded(outgoing: Outgoing, entries: &Arc<dyn EntryReader>) -> Option<Outgoing> {
     match outgoing {
-        Outgoing::ToSession(mut to) if to.event.needs_bodies() => {
+        Outgoing::Session(mut to) if to.event.needs_bodies() => {
             let entries = Arc::clone(entries);
             let loading = tokio::task::spawn_blocking(move || {
                 to.event.load(to.group, &entries);
                 to
             });
-            loading.await.ok().filter(|to| !to.event.is_unreadable()).map(Outgoing::ToSession)
+            loading.await.ok().filter(|to| !to.event.is_unreadable()).map(Outgoing::Session)
         }
         other => Some(other),
     }
@@ -305,9 +305,9 @@ impl Outlet {
 fn encode(outgoing: Outgoing) -> peer::BrokerMessage {
     use peer::broker_message::Kind;
     let kind = match outgoing {
-        Outgoing::ToQueue(to) => Kind::ToQueue(wire::encode_to_queue(to)),
-        Outgoing::ToSession(to) => Kind::ToSession(wire::encode_to_session(to)),
-        Outgoing::ToNode(kind) => kind,
+        Outgoing::Queue(to) => Kind::ToQueue(wire::encode_to_queue(to)),
+        Outgoing::Session(to) => Kind::ToSession(wire::encode_to_session(to)),
+        Outgoing::Node(kind) => kind,
     };
     peer::BrokerMessage { kind: Some(kind) }
 }
