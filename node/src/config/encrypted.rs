@@ -76,13 +76,18 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::config::syntax::parse;
+    use crate::config::problem::Origin;
+    use crate::config::syntax::{Line, parse_line};
     use crate::sealed;
     use crate::secrets::Term;
 
     fn values(text: &str) -> (Vec<(String, String)>, Vec<Problem>) {
         let mut problems = Vec::new();
-        let mut assignments = parse(text, Path::new("w.conf"), &|_| None, &mut problems);
+        let assignment = |line| match parse_line(line, &|name| Err(name.to_owned())) {
+            Ok(Line::Setting(key, value)) => Assignment { key, value, origin: Origin::line(Path::new("w.conf"), 1) },
+            other => panic!("{other:?}"),
+        };
+        let mut assignments: Vec<_> = text.lines().map(assignment).collect();
         decrypt(&mut assignments, &mut problems);
         (assignments.into_iter().map(|assignment| (assignment.name(), assignment.value)).collect(), problems)
     }
