@@ -136,9 +136,11 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists consumers"),
     command("list_mqtt_connections", &[], "Listing MQTT connections ...", MQTT_CONNECTIONS)
         .within(60)
+        .of(DIAGNOSTICS)
         .about("Lists the MQTT connections of all nodes"),
     command("list_web_mqtt_connections", &[], "Listing Web MQTT connections ...", MQTT_CONNECTIONS)
         .within(60)
+        .of(DIAGNOSTICS)
         .about("Lists the MQTT connections over WebSocket of all nodes"),
     command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
         .about("Closes a connection"),
