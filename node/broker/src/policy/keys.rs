@@ -208,6 +208,9 @@ mod tests {
             ("delayed-retry-type", json!("disabled"), json!("some")),
             ("delivery-limit", json!(-1), json!("none")),
             ("expires", json!(1), json!(0)),
+            ("federation-upstream", json!("east"), json!(1)),
+            ("federation-upstream-pattern", json!("^e"), json!("(")),
+            ("federation-upstream-set", json!("all"), json!([])),
             ("initial-cluster-size", json!(3), json!(-3)),
             ("max-age", json!("7D"), json!("0D")),
             ("max-in-memory-bytes", json!(0), json!(-1)),
@@ -227,7 +230,7 @@ mod tests {
             assert_eq!(problems(Kind::Policy, &json!({key: right})), Vec::<String>::new(), "{key}");
             assert_eq!(problems(Kind::Policy, &json!({key: wrong})).len(), 1, "{key}");
         }
-        assert_eq!(KEYS.len(), 26, "every key is in the list above");
+        assert_eq!(KEYS.len(), 29, "every key is in the list above");
     }
 
     #[test]
