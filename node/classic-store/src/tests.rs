@@ -337,6 +337,7 @@ fn a_segment_of_a_newer_format_is_refused() {
 fn a_queue_that_cannot_be_quarantined_is_kept() {
     let mut fixture = Fixture::new(plain());
     fixture.append(1, 10, 100, true);
+    fixture.flush();
     let (store, path) = (&fixture.store, fixture.store.quarantine_path());
     let live = store.stats().live_bytes;
     fs::write(&path, "not a directory").unwrap();
