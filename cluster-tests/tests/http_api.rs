@@ -1,6 +1,7 @@
 //! The HTTP API. The cases are in `clients/python/http_api`.
 
-use std::net::TcpListener;
+use std::io::{ErrorKind, Write};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -55,4 +56,14 @@ fn a_taken_port_stops_the_boot_only_if_the_configuration_names_it() {
     cluster[0].configure(|text| text.replace("management.", "# management."));
     cluster.start_all();
     assert!(cluster[0].log().contains("not serving HTTP API"));
+}
+
+#[test]
+fn a_client_that_stops_reading_is_disconnected() {
+    let cluster = Setup::new().http().line("management.tcp.idle_timeout = 2000").start(1);
+    let mut client = TcpStream::connect(("127.0.0.1", cluster.http_port(0))).unwrap();
+    client.set_write_timeout(Some(Duration::from_secs(120))).unwrap();
+    let requests = b"GET /vendor/uplot/dist/uPlot.esm.js HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1000);
+    let error = (0..10_000).find_map(|_| client.write_all(&requests).err()).expect("the socket's buffers are full");
+    assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
 }

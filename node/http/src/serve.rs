@@ -9,6 +9,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio_io_timeout::TimeoutWriter;
 use tower::ServiceExt;
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
@@ -30,7 +31,7 @@ pub struct Peer {
 /// How a listener treats its connections.
 #[derive(Debug, Clone, Copy)]
 pub struct ServeOptions {
-    /// How long a connection may take to send the headers of its next request.
+    /// How long a connection may take to send the headers of its next request, or to take more of a response.
     pub idle_timeout: Duration,
     /// Whether responses above 1 KiB are compressed for clients that accept gzip.
     pub compress: bool,
@@ -55,9 +56,11 @@ async fn connection(socket: Socket, router: Router, idle_timeout: Duration) {
         request.extensions_mut().insert(peer);
         router.clone().oneshot(request)
     });
+    let mut socket = TimeoutWriter::new(socket);
+    socket.set_timeout(Some(idle_timeout));
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(MAX_HEAD).half_close(true);
-    if let Err(error) = builder.serve_connection(TokioIo::new(socket), service).await {
+    if let Err(error) = builder.serve_connection(TokioIo::new(Box::pin(socket)), service).await {
         tracing::debug!(peer = %peer.address, %error, "HTTP connection ended");
     }
 }
