@@ -81,13 +81,13 @@ async function streamsCard() {
 }
 
 async function clientCards() {
-  /** @type {[Api.Connection[] | null, Api.StreamClient[] | null, Api.StreamClient[] | null]} */
+  /** @type {[Api.Connection[], Api.StreamClient[] | null, Api.StreamClient[] | null]} */
   const [connections, publishers, consumers] = await Promise.all([
-    find(scoped("stream/connections")),
+    get(scoped("connections"), { protocol: "stream" }),
     find(scoped("stream/publishers")),
     find(scoped("stream/consumers")),
   ]);
-  if (!connections || !publishers || !consumers) return notice("", "The stream protocol is not enabled on this node.");
+  if (!publishers || !consumers) return notice("", "The stream protocol is not enabled on this node.");
   return [
     card("Publishers", table("stream publishers", publishers, PUBLISHER_COLUMNS)),
     card("Consumers", table("stream consumers", consumers, CONSUMER_COLUMNS)),
