@@ -67,7 +67,7 @@ function actions(queue) {
   const resource = path`queues/${vhost}/${name}`;
   return [
     button("Publish", () => publish(vhost, "amq.default", name)),
-    when(queue.type !== "stream", [
+    when(["classic", "quorum"].includes(queue.type), [
       button("Peek", () => peek(queue)),
       button("Get", () => getMessages(queue)),
       when(
