@@ -82,6 +82,7 @@ function enterPage() {
 addEventListener("hashchange", enterPage);
 addEventListener("refresh", load);
 addEventListener("keydown", onKeyDown);
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", load);
 // Another tab logged in or out, or changed a preference.
 addEventListener("storage", () => {
   invalidateSession();
