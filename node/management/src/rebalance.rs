@@ -47,7 +47,6 @@ pub async fn rebalance(
         Some(leader) => {
             let request = Request::default()
                 .with("type", selector.kind.map_or("all", |kind| kind.name()))
-                .with("type", "quorum")
                 .with("vhost-pattern", selector.vhosts.as_deref())
                 .with("queue-pattern", selector.names.as_deref());
             peers::forward(broker, leader, "rebalance", request, timeout, progress).await
