@@ -153,7 +153,7 @@ async def test_offsets_and_clients_outlive_the_leader(case: Case) -> None:
         os.kill(case.nodes[0]["pid"], signal.SIGKILL)
         publisher.publish()
         publisher.expect(frames.CONFIRM)
-        equal((subscriber.expect(frames.DELIVER)[-1:], case.depth()), (b"m", 1))
+        equal((subscriber.expect(frames.DELIVER)[-1:], rows(case, "list_queues")[0]["messages"]), (b"m", 1))
         equal(rows(case, "list_stream_tracking", "q"), [{"type": "offset", "name": "app", "tracking_value": 42}])
         equal(await client.query_offset("q", "app"), 42)
         with contextlib.suppress(rstream.OffsetNotFound):
