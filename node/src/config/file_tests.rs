@@ -115,3 +115,9 @@ fn a_pod_that_could_find_no_peer_does_not_start() {
     assert!(load_text(backend, &[]).unwrap().warnings[0].text.contains("seed_node"));
     assert!(load_text(backend, &[("KUBERNETES_SERVICE_HOST", "127.0.0.1")]).is_err());
 }
+
+#[test]
+fn a_deprecated_feature_is_denied_by_its_erlang_key() {
+    let found = load_text("permit_deprecated_features.global_qos = false", &[]).unwrap();
+    assert_eq!(found.settings.flags.permits.get("global_qos"), Some(&false));
+}

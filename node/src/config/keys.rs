@@ -527,11 +527,8 @@ pub const KEYS: &[(&str, Apply)] = &[
             false => Err(format!("`{v}` is not a version such as 1.2.3")),
         }
     }),
-    ("deprecated_features.permit.*", |d, key, v| {
-        let permitted = value::boolean(v)?;
-        d.settings.flags.permits.insert(key.first().copied().unwrap_or_default().to_owned(), permitted);
-        Ok(())
-    }),
+    ("deprecated_features.permit.*", permit),
+    ("permit_deprecated_features.*", permit),
     ("vm_memory_high_watermark.relative", |d, _, v| set(&mut d.memory_relative, value::number(v, 1.0).map(Some))),
     ("vm_memory_high_watermark.absolute", |d, _, v| set(&mut d.memory_absolute, value::bytes(v).map(Some))),
     ("total_memory_available_override_value", |d, _, v| match value::bytes(v)? {
@@ -600,6 +597,12 @@ pub const KEYS: &[(&str, Apply)] = &[
         Ok(())
     }),
 ];
+
+fn permit(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+    let permitted = value::boolean(text)?;
+    draft.settings.flags.permits.insert(key.first().copied().unwrap_or_default().to_owned(), permitted);
+    Ok(())
+}
 
 /// Keys that are read and that nothing in this version acts on yet.
 pub const WITHOUT_EFFECT: &[&str] = &["quorum_queue.commands_soft_limit"];
