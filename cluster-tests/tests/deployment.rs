@@ -37,6 +37,7 @@ fn protective_settings_take_effect_at_any_log_level() {
         password_hashing_module = rabbit_password_hashing_sha512
         queue_types.quorum.enabled = false
         runtime_parameters.limits.federation-upstream-set = 1
+        runtime_parameters.global.max_value_size = 100
         channel_tx_message_max = 1
         prevent_startup_if_node_was_reset = true";
     let mut cluster = Setup::new().line(settings).lay_out(1);
@@ -59,6 +60,11 @@ fn protective_settings_take_effect_at_any_log_level() {
     (0..2).for_each(|_| expect(import(&cluster, set("first")), 0, ""));
     expect(import(&cluster, set("second")), 69, "limited to 1");
     expect(node.ctl(&["set_parameter", "federation-upstream-set", "second", "[]"]), 69, "limited to 1");
+
+    node.ctl_ok(&["set_global_parameter", "note", &json!("x".repeat(98)).to_string()]);
+    let large = json!("x".repeat(99));
+    expect(node.ctl(&["set_global_parameter", "note", &large.to_string()]), 69, "max_value_size");
+    expect(import(&cluster, json!({"global_parameters": [{"name": "note", "value": large}]})), 69, "max_value_size");
 
     runtime().block_on(async {
         let connection = amqp::connect(node).await.unwrap();

@@ -514,6 +514,7 @@ impl Server {
                 exchanges: count(settings.limits.exchanges),
             },
             parameter_limits: settings.limits.parameters.clone(),
+            max_global_parameter_size: settings.limits.global_parameter_size,
             disabled_queue_types: settings.limits.disabled_queue_types.clone(),
             machine_version: MachineVersion(settings.queues.machine_version),
             flags: FlagSettings {

@@ -553,6 +553,9 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("disk_free_limit.relative", |d, _, v| set(&mut d.disk_relative, value::number(v, f64::MAX).map(Some))),
     ("disk_free_limit.absolute", |d, _, v| set(&mut d.disk_absolute, value::bytes(v).map(Some))),
     ("prevent_startup_if_node_was_reset", |d, _, v| set(&mut d.settings.prevent_startup_if_reset, value::boolean(v))),
+    ("runtime_parameters.global.max_value_size", |d, _, v| {
+        set(&mut d.settings.limits.global_parameter_size, value::bytes(v).map(Some))
+    }),
     ("raft.data_dir", |d, _, v| {
         d.settings.raft_data_dir = Some(v.into());
         Ok(())

@@ -142,6 +142,8 @@ pub struct Limits {
     pub max_transaction_messages: Option<u64>,
     /// Most runtime parameters, by component.
     pub parameters: Vec<(String, u64)>,
+    /// Largest value of a global parameter, in bytes of JSON.
+    pub global_parameter_size: Option<u64>,
     /// Queue types that cannot be declared.
     pub disabled_queue_types: Vec<String>,
     /// Most client connections of this node.
@@ -484,6 +486,7 @@ impl Default for Settings {
                 max_transaction_size: 128 << 20,
                 max_transaction_messages: None,
                 parameters: Vec::new(),
+                global_parameter_size: None,
                 disabled_queue_types: Vec::new(),
                 max_connections: None,
                 channels_of_node: None,

@@ -111,6 +111,8 @@ pub struct NodeConfig {
     pub limits: Limits,
     /// The most parameters that a component may have in the cluster.
     pub parameter_limits: Vec<(String, u64)>,
+    /// Largest value of a global parameter, in bytes of JSON.
+    pub max_global_parameter_size: Option<u64>,
     /// Types of which no new queue may be declared through this node.
     pub disabled_queue_types: Vec<String>,
     /// The newest machine version of quorum queues that this node supports.

@@ -1,4 +1,4 @@
-//! `runtime_parameters.limits`: how many shovels or upstreams the cluster may have.
+//! `runtime_parameters.*`: limits on the number and size of parameters.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,16 @@ use super::policy::SetError;
 use crate::node::Broker;
 
 impl Broker {
+    /// Fails if the value is too large for a global parameter.
+    pub(crate) fn check_global_parameter_size(&self, value: &serde_json::Value) -> Result<(), String> {
+        match self.config.max_global_parameter_size {
+            Some(limit) if value.to_string().len() as u64 > limit => {
+                Err(format!("the value exceeds runtime_parameters.global.max_value_size ({limit} bytes)"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if setting these parameters, given as (vhost, component, name), would add one beyond a limit.
     pub(crate) fn check_parameter_limits(&self, parameters: &[(&str, &str, &str)]) -> Result<(), SetError> {
         let (tree, view) = (self.metadata.tree(), self.metadata.projections().load());

@@ -243,6 +243,7 @@ impl Broker {
         let mut faults = Vec::new();
         faults.extend(name_fault(name));
         faults.extend(value_fault("value", &value));
+        faults.extend(self.check_global_parameter_size(&value).err());
         if name == "cluster_name" && !value.is_string() {
             faults.push(format!("{name} should be binary, actually was {}", term(&value)));
         }

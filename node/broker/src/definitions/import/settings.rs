@@ -80,6 +80,7 @@ impl Run<'_> {
         if of.name == "cluster_name" && !of.value.is_string() {
             return Err("its value is not a text".to_owned());
         }
+        self.broker.check_global_parameter_size(&of.value)?;
         let bytes = of.name.len() + of.value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, of.value.clone()), bytes)))
     }
