@@ -1,6 +1,7 @@
 //! What a deployment relies on: protective settings, peer discovery, plugins and packages.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
@@ -192,4 +193,28 @@ fn the_installed_names_run_and_the_packaged_configuration_is_valid() {
     let run = |name: &str, words: &[&str]| Command::new(prefix.path().join(name)).args(words).output().unwrap();
     expect(run("bin/rabbitmqctl", &["check_config", &format!("{packaging}/warren.conf")]), 0, "is valid");
     expect(run("bin/rabbitmq-plugins", &["help"]), 0, "is_enabled");
+}
+
+/// The whole response to a request by `guest`.
+fn http_get(cluster: &Cluster, path: &str) -> String {
+    let mut socket = TcpStream::connect(("127.0.0.1", cluster.http_port(0))).unwrap();
+    socket.set_read_timeout(Some(LIMIT)).unwrap();
+    write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\r\n").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn the_http_api_has_its_own_backends() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let cluster = Setup::new()
+        .line("http_dispatch.auth_backends.1.authn = http\nhttp_dispatch.auth_backends.1.authz = internal")
+        .line(&format!("auth_http.user_path = http://{}/user", silent.local_addr().unwrap()))
+        .line("auth_http.request_timeout = 100")
+        .http()
+        .start(1);
+    cluster[0].ctl_ok(&["authenticate_user", "guest", "guest"]);
+    let response = http_get(&cluster, "/api/whoami");
+    assert!(response.contains("Login failed"), "{response}");
 }

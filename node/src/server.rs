@@ -549,6 +549,7 @@ impl Server {
             vhost_defaults: settings.defaults.new_vhosts.clone(),
             event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
             auth_backends: settings.auth.backends.clone(),
+            http_auth_backends: settings.auth.http_backends.clone(),
             loopback_users: settings.auth.loopback_users.clone(),
             shards: 0,
             max_connections: count(settings.limits.max_connections),

@@ -55,6 +55,8 @@ impl Roles {
 #[derive(Default)]
 pub struct ChainSettings {
     entries: List<Roles>,
+    /// Replaces `entries` on the HTTP ports.
+    dispatch_entries: List<Roles>,
     cached: Roles,
     caching: Caching,
     http: HttpSettings,
@@ -62,14 +64,18 @@ pub struct ChainSettings {
 }
 
 impl ChainSettings {
-    /// The first parts of the keys, in the order in which they must be set: each decides whether later ones are used.
-    pub const SECTIONS: [&str; 4] = ["auth_backends", "auth_cache", "auth_http", "auth_oauth2"];
+    /// The prefixes of the keys, in the order in which they must be set: each decides whether later ones are used.
+    pub const SECTIONS: [&str; 5] =
+        ["auth_backends", "http_dispatch.auth_backends", "auth_cache", "auth_http", "auth_oauth2"];
 
     /// Sets a key, given as its parts. Keys of a backend that is not in the chain are not checked.
     pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
         match key {
             ["auth_backends", index, role @ ..] => {
                 self.entries.entry(value::position(index)).or_default().set(role, text).map(|()| Applied::Yes)
+            }
+            ["http_dispatch", "auth_backends", index, role @ ..] => {
+                self.dispatch_entries.entry(value::position(index)).or_default().set(role, text).map(|()| Applied::Yes)
             }
             ["auth_cache", key @ ..] if self.uses(Kind::Cache) => self.set_cache(key, text),
             ["auth_http", key @ ..] if self.uses(Kind::Http) => self.http.set(key, text),
@@ -90,7 +96,8 @@ impl ChainSettings {
     }
 
     fn uses(&self, kind: Kind) -> bool {
-        self.entries.values().any(|roles| roles.has(kind) || roles.has(Kind::Cache) && self.cached.has(kind))
+        let mut entries = self.entries.values().chain(self.dispatch_entries.values());
+        entries.any(|roles| roles.has(kind) || roles.has(Kind::Cache) && self.cached.has(kind))
     }
 
     /// Checks that the keys are complete, and loads certificates. Contacts no server.
@@ -98,7 +105,16 @@ impl ChainSettings {
         if self.entries.is_empty() {
             return Ok(Chain::default());
         }
-        self.entries.values().map(|roles| self.entry(*roles)).collect::<Result<_, _>>().map(Chain)
+        self.chain(&self.entries)
+    }
+
+    /// As [`build`](Self::build), for the HTTP ports if they have a chain of their own.
+    pub fn build_http_dispatch(&self) -> Result<Option<Chain>, SettingError> {
+        (!self.dispatch_entries.is_empty()).then(|| self.chain(&self.dispatch_entries)).transpose()
+    }
+
+    fn chain(&self, entries: &List<Roles>) -> Result<Chain, SettingError> {
+        entries.values().map(|roles| self.entry(*roles)).collect::<Result<_, _>>().map(Chain)
     }
 
     fn entry(&self, roles: Roles) -> Result<Entry, SettingError> {

@@ -84,7 +84,7 @@ pub async fn login(api: &Api, peer: Peer, name: &str, password: &str) -> Result<
         return Err(ApiError::refused("HTTP access denied: basic auth disabled"));
     }
     let result =
-        api.broker.authenticate(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
+        api.broker.authenticate_http(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
     api.broker.stats().login(Protocol::Http, result.is_ok());
     result.map_err(|error| {
         let error = ApiError::from(error);

@@ -7,16 +7,20 @@ use super::keys::Draft;
 use super::syntax::Assignment;
 use super::{Origin, Problem, warn_once};
 
-/// Leaves a key to [`chain`].
+/// Leaves a key to [`chains`].
 pub(super) fn deferred(_: &mut Draft, _: &[&str], _: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Builds the chain. The result is meaningless if a problem was added.
-pub(super) fn chain(assignments: &[Assignment], problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Chain {
+/// Builds the main chain and that of the HTTP ports. The result is meaningless if a problem was added.
+pub(super) fn chains(
+    assignments: &[Assignment],
+    problems: &mut Vec<Problem>,
+    warnings: &mut Vec<Problem>,
+) -> (Chain, Option<Chain>) {
     let (mut settings, earlier_problems) = (ChainSettings::default(), problems.len());
     for section in ChainSettings::SECTIONS {
-        for line in assignments.iter().filter(|line| line.key.first().is_some_and(|first| first == section)) {
+        for line in assignments.iter().filter(|line| line.name().starts_with(&format!("{section}."))) {
             let key: Vec<&str> = line.key.iter().map(String::as_str).collect();
             match settings.set(&key, &line.value) {
                 Ok(Applied::Yes) => {}
@@ -25,11 +29,12 @@ pub(super) fn chain(assignments: &[Assignment], problems: &mut Vec<Problem>, war
             }
         }
     }
-    settings.build().unwrap_or_else(|error| {
+    let chains = settings.build().and_then(|main| settings.build_http_dispatch().map(|http| (main, http)));
+    chains.unwrap_or_else(|error| {
         // A key with a bad value would be reported again as missing.
         if problems.len() == earlier_problems {
             problems.push(Problem::new(Origin::File("configuration".into()), format!("auth_backends: {error}")));
         }
-        Chain::default()
+        (Chain::default(), None)
     })
 }

@@ -378,6 +378,8 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("auth_backends.*", super::auth::deferred),
     ("auth_backends.*.authn", super::auth::deferred),
     ("auth_backends.*.authz", super::auth::deferred),
+    ("http_dispatch.auth_backends.*", super::auth::deferred),
+    ("http_dispatch.auth_backends.*.authn|authz", super::auth::deferred),
     ("auth_oauth2|auth_http|auth_cache.**", super::auth::deferred),
     ("prometheus.tcp|ssl.port|ip|compress|idle_timeout", prometheus::binding),
     ("prometheus.tcp.listener", prometheus::no_listener),

@@ -206,6 +206,8 @@ pub enum DefinitionsHash {
 pub struct Auth {
     /// `auth_backends`.
     pub backends: warren_auth::Chain,
+    /// `http_dispatch.auth_backends`.
+    pub http_backends: Option<warren_auth::Chain>,
     /// Users who may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// The user of anonymous logins and its password; `None`: no anonymous logins.
@@ -506,6 +508,7 @@ impl Default for Settings {
             definitions: Definitions { paths: Vec::new(), skip_if_unchanged: false, hash: DefinitionsHash::Sha256 },
             auth: Auth {
                 backends: warren_auth::Chain::default(),
+                http_backends: None,
                 loopback_users: vec!["guest".to_owned()],
                 anonymous: Some(("guest".to_owned(), "guest".to_owned())),
                 mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous],

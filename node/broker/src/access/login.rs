@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_auth::{Authority, Client, Question};
+use warren_auth::{Authority, Chain, Client, Question};
 use warren_net::{Certificate, LoginFrom};
 use warren_proto::table::FieldTable;
 
@@ -24,7 +24,18 @@ impl Broker {
         password: &[u8],
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
-        self.login(name, Some(password), client).await
+        self.login(&self.config.auth_backends, name, Some(password), client).await
+    }
+
+    /// As [`authenticate`](Self::authenticate), for the HTTP API and metrics.
+    pub async fn authenticate_http(
+        &self,
+        name: &str,
+        password: &[u8],
+        client: Client,
+    ) -> Result<Arc<Principal>, BrokerError> {
+        let chain = self.config.http_auth_backends.as_ref().unwrap_or(&self.config.auth_backends);
+        self.login(chain, name, Some(password), client).await
     }
 
     /// Finds the user that a verified client certificate names.
@@ -37,13 +48,19 @@ impl Broker {
         let Some(name) = certificate.login_name(from) else {
             return Err(BrokerError::AccessRefused("the certificate lacks the name for ssl_cert_login_from".into()));
         };
-        self.login(&name, None, client).await
+        self.login(&self.config.auth_backends, &name, None, client).await
     }
 
-    async fn login(&self, name: &str, password: Option<&[u8]>, client: Client) -> Result<Arc<Principal>, BrokerError> {
+    async fn login(
+        &self,
+        chain: &Chain,
+        name: &str,
+        password: Option<&[u8]>,
+        client: Client,
+    ) -> Result<Arc<Principal>, BrokerError> {
         let (events, ip) = (self.metadata.events(), client.ip);
         let fields = |name: &str| FieldTable::new().with("name", clipped(name)).with("peer_host", ip.to_string());
-        let login = self.ask_backends(name, password, client).await;
+        let login = self.ask_backends(chain, name, password, client).await;
         match &login {
             Ok(user) => events.emit(EventKind::UserAuthenticationSuccess, || fields(&user.name)),
             Err(why) => events
@@ -54,13 +71,14 @@ impl Broker {
 
     async fn ask_backends(
         &self,
+        chain: &Chain,
         name: &str,
         password: Option<&[u8]>,
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
         let users = |name: &str, password: Option<&[u8]>| self.internal_tags(name, password);
         // Boxed, so that a connection's task does not carry its size for life.
-        let login = Box::pin(self.config.auth_backends.login(name, password, &client, &users)).await;
+        let login = Box::pin(chain.login(name, password, &client, &users)).await;
         let login = login.map_err(|reasons| {
             let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
             let what = if password.is_some() { "-" } else { "does not exist:" };

@@ -157,6 +157,8 @@ pub struct NodeConfig {
     pub event_vhost: String,
     /// Who authenticates and authorises clients.
     pub auth_backends: warren_auth::Chain,
+    /// Replaces `auth_backends` for the HTTP API and metrics.
+    pub http_auth_backends: Option<warren_auth::Chain>,
     /// Users who may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// Raft shards for queue groups; 0 = one per core, at most 8.
