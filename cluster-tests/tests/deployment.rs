@@ -218,3 +218,11 @@ fn the_http_api_has_its_own_backends() {
     let response = http_get(&cluster, "/api/whoami");
     assert!(response.contains("Login failed"), "{response}");
 }
+
+#[test]
+fn the_http_api_hashes_with_the_configured_algorithm() {
+    let cluster = Setup::new().line("password_hashing_module = rabbit_password_hashing_sha512").http().start(1);
+    let response = http_get(&cluster, "/api/auth/hash_password/secret");
+    let body: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert_eq!(body["ok"].as_str().unwrap().len(), 92, "4 bytes of salt and 64 of hash, in Base64");
+}

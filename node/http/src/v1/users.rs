@@ -99,6 +99,7 @@ async fn delete_many(call: Call) -> Result {
 }
 
 async fn hash(call: Call) -> Result {
-    let user = User::with_password("", call.param("password").as_bytes(), salt(), Vec::new());
+    let mut user = User::default();
+    user.set_password_with(call.broker.config().passwords.hashing, call.param("password").as_bytes(), salt());
     ok(json!({"ok": BASE64_STANDARD.encode(user.password_hash)}))
 }
