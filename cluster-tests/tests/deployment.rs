@@ -226,3 +226,20 @@ fn the_http_api_hashes_with_the_configured_algorithm() {
     let body: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     assert_eq!(body["ok"].as_str().unwrap().len(), 92, "4 bytes of salt and 64 of hash, in Base64");
 }
+
+#[test]
+fn streams_are_stored_in_their_own_directory() {
+    let mut cluster = Setup::new().line("stream.data_dir = volume").start(1);
+    let stream = json!({"vhost": "/", "name": "s", "durable": true, "auto_delete": false, "arguments": {"x-queue-type": "stream"}});
+    expect(import(&cluster, json!({"queues": [stream]})), 0, "");
+    runtime().block_on(async {
+        let connection = amqp::connect(&cluster[0]).await.unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        channel.confirm_select(Default::default()).await.unwrap();
+        assert!(amqp::answer(&channel, "s", b"m").await.unwrap().await.unwrap().is_ack());
+    });
+    cluster[0].stop(Stop::Kill);
+    fs::rename(cluster.folder().join("w1/volume/w1@localhost/streams"), cluster[0].database("streams")).unwrap();
+    let (status, log) = cluster[0].refused_start(LIMIT);
+    assert!(status == Some(78) && log.contains("stream.data_dir: move"), "{log}");
+}

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,6 +129,23 @@ pub fn run(options: Options) -> Exit {
     }
 }
 
+/// Creates the directory under `stream.data_dir`. Fails if that would leave stored streams behind.
+fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Refused> {
+    let Configuration { node, settings, .. } = configuration;
+    if settings.stream.data_dir.is_none() {
+        return Ok(());
+    }
+    let parent = settings.streams_dir(node, own);
+    let (old, new) = (settings.queues_dir(node, own).join("streams"), parent.join("streams"));
+    data_dir::create_private(&parent)?;
+    let has_streams = old.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    if has_streams && old.canonicalize().ok() != new.canonicalize().ok() {
+        let why = format!("stream.data_dir: move {} to {} first", old.display(), new.display());
+        return Err(Refused::new(Exit::Config, why));
+    }
+    Ok(())
+}
+
 /// Why the node does not run.
 struct Refused {
     why: String,
@@ -213,6 +230,7 @@ impl Server {
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
+        prepare_streams(&configuration, &data.node)?;
         let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
             .map_err(|error| Refused::new(exit_of(&error), format!("failed to open the log file: {error}")))?;
         report_ignored(&configuration);
@@ -266,7 +284,7 @@ impl Server {
         let definitions = Definitions::read(&settings.definitions)
             .map_err(|why| Refused::new(Exit::Config, format!("failed to import definitions: {why}")))?;
         let mut node_config = self.node_config();
-        next_life::begin(&node_config.data, &node_config.queues_data)?;
+        next_life::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
         // What the node would have without its data: all that a node whose app is stopped says.
         let blank_flags = FeatureFlags::open(
@@ -487,6 +505,7 @@ impl Server {
             plugins: settings.plugins,
             data: self.data.node.clone(),
             queues_data,
+            streams_data: settings.streams_dir(node, &self.data.node),
             peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
             peer_address: address(node.host(), settings.peer.port),
             secret: Bytes::copy_from_slice(self.secret.as_bytes()),

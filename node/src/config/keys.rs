@@ -179,6 +179,7 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("stream.advertised_port", |d, _, v| set(&mut d.settings.stream.tcp.advertised_port, value::port(v).map(Some))),
     ("stream.listeners.ssl", |d, key, v| d.stream_ssl_listeners.set(key, v)),
     ("stream.listeners.ssl.*", |d, key, v| d.stream_ssl_listeners.set(key, v)),
+    ("stream.data_dir", |d, _, v| set(&mut d.settings.stream.data_dir, Ok(Some(v.into())))),
     ("stream.advertised_tls_host", |d, _, v| name(d.settings.stream.ssl.advertised_host.insert(String::new()), v)),
     ("stream.advertised_tls_port", |d, _, v| set(&mut d.settings.stream.ssl.advertised_port, value::port(v).map(Some))),
     ("stream.frame_max", |d, _, v| {

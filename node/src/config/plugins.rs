@@ -58,7 +58,9 @@ impl PluginSource {
             .or_else(|| candidates.clone().find(|file| file.exists()))
             .or_else(|| candidates.next())
             .unwrap_or_default();
-        let is_set = |prefix: &str| assignments.iter().any(|assignment| assignment.key[0] == prefix);
+        // Streams are stored without the plugin too, so their directory must not open its port.
+        let is_set =
+            |prefix: &str| assignments.iter().any(|line| line.key[0] == prefix && line.name() != "stream.data_dir");
         PluginSource {
             file: std::path::absolute(&file).unwrap_or(file),
             variable: environment.given("ENABLED_PLUGINS"),

@@ -448,6 +448,11 @@ impl Settings {
     pub fn queues_dir(&self, node: &NodeName, own: &Path) -> PathBuf {
         self.raft_data_dir.as_ref().map_or_else(|| own.to_owned(), |dir| dir.join(node.as_str()))
     }
+
+    /// The parent of that node's `streams` directory.
+    pub fn streams_dir(&self, node: &NodeName, own: &Path) -> PathBuf {
+        self.stream.data_dir.as_ref().map_or_else(|| self.queues_dir(node, own), |dir| dir.join(node.as_str()))
+    }
 }
 
 impl Default for Settings {

@@ -1,5 +1,7 @@
 //! The `stream.*` settings.
 
+use std::path::PathBuf;
+
 use warren_broker::stream::Endpoint;
 use warren_stream::{Mechanism, Tuning};
 
@@ -18,6 +20,8 @@ pub struct StreamSettings {
     pub ssl: StreamListeners,
     /// Limits.
     pub tuning: Tuning,
+    /// Where messages are stored, if not beside the queue log.
+    pub data_dir: Option<PathBuf>,
 }
 
 /// Listeners, and where clients are told to find them.

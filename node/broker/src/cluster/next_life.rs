@@ -54,7 +54,7 @@ impl NextLife {
 
 /// Carries out what the last process has written down, if it has. Deletes databases and the quarantine; a part of the data
 /// that is not there any more is no error.
-pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
+pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(), IdentityError> {
     let path = data.join(NEXT_LIFE);
     let failed = |path: &Path, error| IdentityError::Io { path: path.display().to_string(), error };
     let bytes = match fs::read(&path) {
@@ -67,7 +67,7 @@ pub fn begin(data: &Path, queues_data: &Path) -> Result<(), IdentityError> {
     // As strict as with the file that it becomes.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
     let [metadata, queues] = database_paths(data, queues_data);
-    for old in [metadata, queues, data.join("classic"), queues_data.join("streams"), queues_data.join("quarantine")]
+    for old in [metadata, queues, data.join("classic"), streams_data.join("streams"), queues_data.join("quarantine")]
         .into_iter()
         .chain(legacy_store::directories(data))
     {

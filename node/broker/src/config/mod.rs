@@ -71,6 +71,8 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// Where the databases of queue groups live; `data` if not moved (`raft.data_dir`).
     pub queues_data: PathBuf,
+    /// The parent of the `streams` directory; `queues_data` if not moved (`stream.data_dir`).
+    pub streams_data: PathBuf,
     /// Where the peer port listens.
     pub peer_listen: SocketAddr,
     /// `host:port` under which other nodes reach it.

@@ -193,7 +193,7 @@ impl Boot {
     ) -> Arc<Broker> {
         let Boot { config, identity, flags, transport, calls, sessions, metadata, .. } = self;
         let me = sessions.node();
-        let directories = vec![config.data.clone(), config.queues_data.clone()];
+        let directories = vec![config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
         let connections = Arc::new(Connections::new(Arc::clone(&router.stats), Arc::clone(metadata.events())));
         let broker = Arc::new(Broker {
             plugins: tokio::sync::watch::Sender::new(config.plugins),

@@ -64,7 +64,7 @@ pub(super) fn start_hosts(
         }),
     });
     let streams =
-        Arc::new(Streams::new(config.queues_data.join("streams"), metadata.clone(), transport.clone(), |error| {
+        Arc::new(Streams::new(config.streams_data.join("streams"), metadata.clone(), transport.clone(), |error| {
             super::stores::log_write_failed("streams", StoreError::Write(error.to_string()))
         }));
     streams.register_calls(&boot.calls);
