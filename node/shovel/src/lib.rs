@@ -19,6 +19,7 @@ mod service;
 mod settings;
 mod shovel;
 mod status;
+mod tls;
 mod worker;
 
 pub use job::Kind;
@@ -26,3 +27,4 @@ pub use rpc::{COMMAND, serve};
 pub use service::Service;
 pub use settings::Settings;
 pub use status::Status;
+pub use tls::TlsDefaults;

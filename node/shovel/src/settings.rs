@@ -9,6 +9,7 @@ use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueDeclare};
 use crate::end::topology::{bind, durable_queue, short};
 use crate::fields::Parsed;
 use crate::shovel::Shovel;
+use crate::tls::TlsDefaults;
 
 /// A node's settings for shovels and federation.
 #[derive(Clone, Debug)]
@@ -21,6 +22,10 @@ pub struct Settings {
     pub predeclared: bool,
     /// The largest body that is published into this cluster, in bytes.
     pub max_message_size: usize,
+    /// TLS options for AMQP 0-9-1 connections.
+    pub amqp091_tls: TlsDefaults,
+    /// TLS options for AMQP 1.0 connections.
+    pub amqp10_tls: TlsDefaults,
     pub(crate) statics: BTreeMap<String, Static>,
 }
 
@@ -31,6 +36,8 @@ impl Default for Settings {
             federation: true,
             predeclared: false,
             max_message_size: usize::MAX,
+            amqp091_tls: TlsDefaults::default(),
+            amqp10_tls: TlsDefaults::default(),
             statics: BTreeMap::new(),
         }
     }

@@ -121,3 +121,13 @@ fn a_deprecated_feature_is_denied_by_its_erlang_key() {
     let found = load_text("permit_deprecated_features.global_qos = false", &[]).unwrap();
     assert_eq!(found.settings.flags.permits.get("global_qos"), Some(&false));
 }
+
+#[test]
+fn outgoing_tls_is_restricted_per_protocol() {
+    let mut draft = Draft::default();
+    outgoing_tls::option(&mut draft, &["amqp10_client", "versions", "1"], "tlsv1.3").unwrap();
+    assert_eq!(draft.settings.shovel.amqp10_tls.0["versions.1"], "tlsv1.3");
+    assert!(draft.settings.shovel.amqp091_tls.0.is_empty());
+    let problems = load_text("amqp_client.ssl_options.versions.1 = tlsv1.1", &[]).unwrap_err();
+    assert!(problems[0].contains("no supported cipher suite"), "{problems:?}");
+}

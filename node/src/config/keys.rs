@@ -33,6 +33,8 @@ pub struct Draft {
     pub stream_ssl_listeners: ListenerList,
     /// TLS options.
     pub tls: TlsDraft,
+    /// Those of outgoing connections, by the first part of their keys.
+    pub outgoing_tls: std::collections::BTreeMap<String, warren_net::TlsOptions>,
     /// `management.*`.
     pub management: ManagementDraft,
     /// Set by a key to warn that its line has no effect, and why.
@@ -341,6 +343,9 @@ pub const KEYS: &[(&str, Apply)] = &[
     ("shovel.enabled", |d, _, v| set(&mut d.settings.shovel.shovels, value::boolean(v))),
     ("federation.enabled", |d, _, v| set(&mut d.settings.shovel.federation, value::boolean(v))),
     ("shovel.topology.predeclared", |d, _, v| set(&mut d.settings.shovel.predeclared, value::boolean(v))),
+    ("amqp_client|amqp10_client.ssl_options.cacertfile|crlfile|crl_check", super::outgoing_tls::option),
+    ("amqp_client|amqp10_client.ssl_options.certfile|keyfile|password", super::outgoing_tls::option),
+    ("amqp_client|amqp10_client.ssl_options.versions|ciphers.*", super::outgoing_tls::option),
     ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| d.settings.shovel.set_static(key, v)),
     ("shovel.static.*.source|destination.*", |d, key, v| d.settings.shovel.set_static(key, v)),
     ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| d.settings.shovel.set_static(key, v)),

@@ -17,6 +17,7 @@ pub mod management;
 pub mod mqtt;
 mod new_vhosts;
 mod node_name;
+mod outgoing_tls;
 mod passwords;
 mod pattern;
 pub mod plugins;
@@ -272,6 +273,7 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
     });
     draft.validator.finish(&mut settings, problems);
     settings.shovel.max_message_size = settings.limits.max_message_size as usize;
+    problems.extend(draft.outgoing_tls.iter().filter_map(|(client, options)| outgoing_tls::check(client, options)));
     problems.extend(
         settings.shovel.problems().into_iter().map(|text| Problem::new(Origin::File("configuration".into()), text)),
     );

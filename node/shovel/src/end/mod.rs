@@ -135,9 +135,9 @@ async fn open(worker: &Worker, protocol: Protocol, uri: &Uri) -> Result<Box<dyn 
     Ok(if protocol.is_local(uri) {
         Box::new(local::Local::new(worker, local::login(worker, uri).await?, &uri.vhost)?)
     } else if protocol == Protocol::Amqp10 {
-        Box::new(amqp10::Remote::open(uri, name).await?)
+        Box::new(amqp10::Remote::open(&worker.settings.amqp10_tls.apply(uri), name).await?)
     } else {
-        Box::new(amqp091::Remote::open(uri, &name).await?)
+        Box::new(amqp091::Remote::open(&worker.settings.amqp091_tls.apply(uri), &name).await?)
     })
 }
 
