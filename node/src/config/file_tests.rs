@@ -73,7 +73,8 @@ fn files_that_are_not_interpreted_must_not_protect_anything() {
         ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [\n% {a, 1}\n]}, {kernel, []}].", true),
         ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [{tcp_listeners, []}]}].", false),
         ("RABBITMQ_CONF_ENV_FILE", "#NODE_IP_ADDRESS=127.0.0.1\nSERVER_ERL_ARGS=x", true),
-        ("RABBITMQ_CONF_ENV_FILE", "export RABBITMQ_NODE_IP_ADDRESS=127.0.0.1", false),
+        ("RABBITMQ_CONF_ENV_FILE", "export RABBITMQ_NODE_IP_ADDRESS=$(hostname -i)", false),
+        ("RABBITMQ_CONF_ENV_FILE", "if false; then\nNODE_IP_ADDRESS=0.0.0.0\nfi", false),
     ] {
         let root = tree(&[("file", text.as_bytes())]);
         assert_eq!(load_text("", &[(variable, root.path().join("file").to_str().unwrap())]).is_ok(), starts, "{text}");
@@ -130,4 +131,31 @@ fn outgoing_tls_is_restricted_per_protocol() {
     assert!(draft.settings.shovel.amqp091_tls.0.is_empty());
     let problems = load_text("amqp_client.ssl_options.versions.1 = tlsv1.1", &[]).unwrap_err();
     assert!(problems[0].contains("no supported cipher suite"), "{problems:?}");
+}
+
+#[test]
+fn the_env_file_protects_a_node_but_never_moves_it() {
+    let root = tree(&[("r.conf", b"default_vhost = shop")]);
+    let directory = root.path().display();
+    let script = format!(
+        "CONFIG_FILE=\"{directory}/r\"
+        export RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 # note
+        DEFAULT_USER=overridden
+        DEFAULT_PASS='a $b'
+        NODENAME=other
+        MNESIA_BASE=/other"
+    );
+    std::fs::write(root.path().join("env"), script).unwrap();
+    let read = |name: &str| match name {
+        "RABBITMQ_CONF_ENV_FILE" => Some(format!("{directory}/env")),
+        "RABBITMQ_DEFAULT_USER" => Some("admin".to_owned()),
+        _ => None,
+    };
+    let found = load(&Overrides::default(), &Environment::new(&read)).unwrap();
+    assert_eq!(found.settings.listeners.amqp()[0].to_string(), "127.0.0.1:5672");
+    assert!(found.node.as_str().starts_with("rabbit@"));
+    assert_eq!(found.data_dir, Path::new("/var/lib/warren"));
+    assert!(found.warnings[0].text.contains("NODENAME") && found.warnings[1].text.contains("MNESIA_BASE"));
+    let defaults = found.settings.defaults;
+    assert_eq!([defaults.user, defaults.pass, defaults.vhost], ["admin", "a $b", "shop"]);
 }

@@ -21,8 +21,6 @@ pub struct Files {
     pub assignments: Vec<Assignment>,
     /// Where `enabled_plugins` is looked for.
     pub directories: Vec<PathBuf>,
-    /// RabbitMQ's configuration directory, unless the node has a file of its own.
-    pub rabbitmq: Option<PathBuf>,
     /// The chain of files that are being included.
     including: Vec<PathBuf>,
 }
@@ -35,16 +33,9 @@ impl Files {
         environment: &Environment<'_>,
         problems: &mut Vec<Problem>,
     ) -> Files {
-        let (warren, rabbitmq) = (etc.join("warren"), etc.join("rabbitmq"));
-        let given = overrides.config.clone().or_else(|| environment.value("CONFIG_FILE").map(PathBuf::from));
-        let defaults = [warren.join("warren.conf"), rabbitmq.join("rabbitmq.conf")];
-        let main = given.map(with_extension).or_else(|| defaults.iter().find(|path| may_exist(path)).cloned());
-        // The system's directories must not leak into a node that was started with its own file.
-        let is_own = overrides.config.is_some()
-            || environment.raw("WARREN_CONFIG_FILE").is_some_and(|path| !path.is_empty())
-            || main.as_ref() == defaults.first();
-        let mut files = Files { rabbitmq: (!is_own).then_some(rabbitmq), ..Files::default() };
-        let system = [overrides.config.is_none().then_some(warren), files.rabbitmq.clone()];
+        let (main, rabbitmq) = locate(etc, overrides, environment);
+        let mut files = Files::default();
+        let system = [overrides.config.is_none().then(|| etc.join("warren")), rabbitmq];
         if let Some(main) = &main {
             files.directories.extend(main.parent().map(Path::to_owned));
             files.add(main, environment, problems);
@@ -117,6 +108,19 @@ impl Files {
         let value = environment.raw(name).or_else(|| earlier().map(|earlier| earlier.value.clone()));
         value.ok_or_else(|| format!("environment variable `{name}` is not set"))
     }
+}
+
+/// The main file, and RabbitMQ's configuration directory unless the node has a file of its own.
+pub fn locate(etc: &Path, overrides: &Overrides, environment: &Environment<'_>) -> (Option<PathBuf>, Option<PathBuf>) {
+    let (warren, rabbitmq) = (etc.join("warren"), etc.join("rabbitmq"));
+    let given = overrides.config.clone().or_else(|| environment.value("CONFIG_FILE").map(PathBuf::from));
+    let defaults = [warren.join("warren.conf"), rabbitmq.join("rabbitmq.conf")];
+    let main = given.map(with_extension).or_else(|| defaults.iter().find(|path| may_exist(path)).cloned());
+    // The system's directories must not leak into a node that was started with its own file.
+    let is_own = overrides.config.is_some()
+        || environment.raw("WARREN_CONFIG_FILE").is_some_and(|path| !path.is_empty())
+        || main.as_ref() == defaults.first();
+    (main, (!is_own).then_some(rabbitmq))
 }
 
 /// Also true of a dangling link or behind a directory that cannot be searched: skipping those would start the node

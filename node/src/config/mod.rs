@@ -7,6 +7,7 @@ pub mod amqp10;
 mod auth;
 mod discovery;
 mod encrypted;
+mod env_file;
 pub mod environment;
 mod files;
 mod identity;
@@ -82,15 +83,19 @@ pub struct Configuration {
 /// Reads files and environment. On failure, every problem that was found.
 pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Configuration, Vec<Problem>> {
     let mut problems = Vec::new();
-    let Files { paths: files, mut assignments, directories, rabbitmq, .. } =
+    let mut warnings = Vec::new();
+    let (_, rabbitmq) = files::locate(Path::new("/etc"), overrides, environment);
+    let script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut problems, &mut warnings);
+    let read = |name: &str| script.variable(name, environment);
+    let environment = &Environment::new(&read);
+    let Files { paths: files, mut assignments, directories, .. } =
         Files::load(Path::new("/etc"), overrides, environment, &mut problems);
     let long = overrides.long_names || environment.flag("USE_LONGNAME");
     let host = environment::host_name(long);
     let node = identity::node_name(overrides, environment, &host, long, &mut problems);
     encrypted::decrypt(&mut assignments, &mut problems);
     let mut draft = Draft { host, ..Draft::default() };
-    let mut warnings = Vec::new();
-    unread_files::check(rabbitmq.as_deref(), environment, &mut problems, &mut warnings);
+    unread_files::check(rabbitmq.as_deref(), environment, &mut problems);
     let mut peer_port_given = false;
     for assignment in &assignments {
         apply(&mut draft, assignment, &mut problems, &mut warnings);

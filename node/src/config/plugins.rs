@@ -71,6 +71,10 @@ impl PluginSource {
     /// The source for a node that would start in this environment. The rest of the configuration may be incomplete,
     /// as it is while an image is built.
     pub fn offline(environment: &Environment<'_>) -> Self {
+        let (_, rabbitmq) = super::files::locate(Path::new("/etc"), &Default::default(), environment);
+        let script = super::env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut Vec::new(), &mut Vec::new());
+        let read = |name: &str| script.variable(name, environment);
+        let environment = &Environment::new(&read);
         let files = super::Files::load(Path::new("/etc"), &Default::default(), environment, &mut Vec::new());
         PluginSource::new(&files.directories, environment, &files.assignments)
     }

@@ -3,31 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
-use super::files::{may_exist, read, read_terms};
+use super::files::{may_exist, read_terms};
 use super::{Origin, Problem};
 
 /// Why a file of Erlang terms is refused.
 pub const ERLANG_TERMS: &str = "Erlang terms are not read: write the same settings as `key = value` in a .conf file, \
      and static shovels as `shovel.static.*` keys";
 
-/// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
-const PROTECTIVE: [&str; 7] = [
-    "ADVANCED_CONFIG_FILE",
-    "CONFIG_FILE",
-    "CONFIG_FILES",
-    "DEFAULT_PASS",
-    "DEFAULT_USER",
-    "ENABLED_PLUGINS_FILE",
-    "NODE_IP_ADDRESS",
-];
-
 /// Checks the files that the environment names, or else those in RabbitMQ's `directory`.
-pub fn check(
-    directory: Option<&Path>,
-    environment: &Environment<'_>,
-    problems: &mut Vec<Problem>,
-    warnings: &mut Vec<Problem>,
-) {
+pub fn check(directory: Option<&Path>, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
     let find = |variable: Option<&str>, name: &str| {
         let named = variable.and_then(|variable| environment.value(variable)).map(PathBuf::from);
         let path = named.or_else(|| Some(directory?.join(name)))?;
@@ -42,24 +26,10 @@ pub fn check(
             Err(why) => problems.push(Problem::new(Origin::File(path), why)),
         }
     }
-    let Some(path) = find(Some("CONF_ENV_FILE"), "rabbitmq-env.conf") else { return };
-    let script = read(&path).map_err(|why| problems.push(Problem::new(Origin::File(path.clone()), why)));
-    for (index, line) in script.unwrap_or_default().lines().enumerate() {
-        if let Some(name) = assigned_variable(line).filter(|name| environment.value(name).is_none()) {
-            let text = format!("this script is not run, so {name} has no effect: set WARREN_{name} in the environment");
-            let list = if PROTECTIVE.contains(&name) { &mut *problems } else { &mut *warnings };
-            list.push(Problem::new(Origin::line(&path, index + 1), text));
-        }
-    }
 }
 
 /// Whether the terms are at most applications with empty lists, as in `[{rabbit, []}].`
 fn sets_nothing(terms: &str) -> bool {
     let shape: String = terms.chars().filter(|c| "[]{}\"".contains(*c)).collect();
     terms.trim().is_empty() || shape.replace("{[]}", "") == "[]"
-}
-
-fn assigned_variable(line: &str) -> Option<&str> {
-    let (name, _) = line.trim().trim_start_matches("export ").trim_start_matches("RABBITMQ_").split_once('=')?;
-    name.chars().all(|c| c.is_ascii_uppercase() || c == '_').then_some(name)
 }

@@ -1,0 +1,88 @@
+//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables are taken from it.
+//!
+//! The node's name, data directory and ports never are: a node that has run without them would come back empty, or where
+//! its peers do not look for it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::environment::Environment;
+use super::files::{may_exist, read};
+use super::{Origin, Problem};
+
+/// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
+const PROTECTIVE: [&str; 7] = [
+    "ADVANCED_CONFIG_FILE",
+    "CONFIG_FILE",
+    "CONFIG_FILES",
+    "DEFAULT_PASS",
+    "DEFAULT_USER",
+    "ENABLED_PLUGINS_FILE",
+    "NODE_IP_ADDRESS",
+];
+
+/// The variables that take effect, named as in the file.
+#[derive(Default)]
+pub struct EnvFile(BTreeMap<String, String>);
+
+impl EnvFile {
+    /// Reads the file that the environment names, or else the one in RabbitMQ's `directory`.
+    pub fn load(
+        directory: Option<&Path>,
+        environment: &Environment<'_>,
+        problems: &mut Vec<Problem>,
+        warnings: &mut Vec<Problem>,
+    ) -> Self {
+        let mut file = EnvFile::default();
+        let named = environment.value("CONF_ENV_FILE").map(PathBuf::from);
+        let path = named.or_else(|| Some(directory?.join("rabbitmq-env.conf")));
+        let Some(path) = path.filter(|path| may_exist(path)) else { return file };
+        let script = read(&path).map_err(|why| problems.push(Problem::new(Origin::File(path.clone()), why)));
+        let script = script.unwrap_or_default();
+        // A command could make an assignment conditional, or undo it.
+        let is_plain = script.lines().all(|line| is_blank(line) || assignment(line).is_some());
+        for (index, line) in script.lines().enumerate() {
+            let Some((written, text)) = assignment(line) else { continue };
+            let name = written.trim_start_matches("RABBITMQ_");
+            if environment.value(name).is_some() {
+                continue;
+            }
+            let protects = PROTECTIVE.contains(&name);
+            if let Some(value) = literal(text).filter(|_| protects && is_plain) {
+                file.0.insert(written.to_owned(), value.to_owned());
+                continue;
+            }
+            let text = format!("this script is not run, so {name} has no effect: set WARREN_{name} in the environment");
+            let list = if protects { &mut *problems } else { &mut *warnings };
+            list.push(Problem::new(Origin::line(&path, index + 1), text));
+        }
+        file
+    }
+
+    /// A variable by its full name. The file holds none that the environment sets.
+    pub fn variable(&self, name: &str, environment: &Environment<'_>) -> Option<String> {
+        let get = |name: &str| self.0.get(name).filter(|value| !value.is_empty()).cloned();
+        let own = name.strip_prefix("RABBITMQ_").and_then(|short| get(name).or_else(|| get(short)));
+        own.or_else(|| environment.raw(name))
+    }
+}
+
+fn is_blank(text: &str) -> bool {
+    text.trim_start().chars().next().is_none_or(|first| first == '#')
+}
+
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, text) = line.trim().trim_start_matches("export ").trim_start().split_once('=')?;
+    name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_').then_some((name, text))
+}
+
+/// The value of one shell word, if it needs no expansion.
+fn literal(text: &str) -> Option<&str> {
+    let ((value, rest), special) = match text.chars().next() {
+        Some('\'') => (text[1..].split_once('\'')?, ""),
+        Some('"') => (text[1..].split_once('"')?, "$`\\"),
+        _ => (text.split_at(text.find([' ', '\t']).unwrap_or(text.len())), "$`\\'\"~;&|<>()"),
+    };
+    let ends = is_blank(rest) && !rest.starts_with('#');
+    (ends && !value.chars().any(|c| special.contains(c))).then_some(value)
+}
