@@ -17,8 +17,17 @@ pub fn processor_seconds(pid: u32) -> f64 {
 
 /// Resident megabytes of the process.
 pub fn resident_megabytes(pid: u32) -> f64 {
+    status_megabytes(pid, "VmRSS:")
+}
+
+/// Resident memory without mapped files, such as the program's code.
+pub fn anonymous_megabytes(pid: u32) -> f64 {
+    status_megabytes(pid, "RssAnon:")
+}
+
+fn status_megabytes(pid: u32, field: &str) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let line = status.lines().find(|line| line.starts_with(field));
     let kilobytes = line.and_then(|line| line.split_whitespace().nth(1));
     kilobytes.and_then(|number| number.parse::<f64>().ok()).expect("a number") / 1000.0
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use warren_cluster_tests::Cluster;
-use warren_cluster_tests::process::{processor_seconds, resident_megabytes};
+use warren_cluster_tests::process::{anonymous_megabytes, processor_seconds, resident_megabytes};
 
 #[test]
 fn idle_nodes_cost_next_to_nothing() {
@@ -19,7 +19,10 @@ fn idle_nodes_cost_next_to_nothing() {
     println!("three idle nodes: {share:.4} of a processor, resident MB {megabytes:.0?}");
     let allowed = if cfg!(debug_assertions) { 0.04 } else { 0.01 };
     assert!(share < allowed, "three idle nodes use {share:.4} of a processor");
-    for resident in megabytes {
-        assert!(resident < 60.0, "an idle node holds {resident:.0} MB");
+    for (pid, resident) in pids.into_iter().zip(megabytes) {
+        let data = anonymous_megabytes(pid);
+        assert!(data < 35.0, "an idle node holds {data:.0} MB of data");
+        // Unoptimised code alone takes 50 MB.
+        assert!(cfg!(debug_assertions) || resident < 60.0, "an idle node holds {resident:.0} MB");
     }
 }
