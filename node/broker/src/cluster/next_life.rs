@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn without_a_word_on_its_next_life_a_node_keeps_what_it_has() {
         let (dir, identity) = with_data();
-        begin(dir.path(), dir.path()).unwrap();
+        begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         assert!(dir.path().join("metadata/file").exists());
         assert_eq!(NodeIdentity::load(dir.path(), "b@h").unwrap(), identity);
     }
@@ -141,7 +141,7 @@ mod tests {
         let next = NextLife::blank("b@h");
         next.store(dir.path()).unwrap();
         assert!(dir.path().join("metadata").exists(), "the process that runs deletes nothing");
-        begin(dir.path(), dir.path()).unwrap();
+        begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         for gone in ["metadata", "queues", "quarantine", NEXT_LIFE] {
             assert!(!dir.path().join(gone).exists(), "{gone}");
         }
@@ -152,7 +152,7 @@ mod tests {
         assert!(contacts(dir.path()).is_empty());
         // Only once.
         fs::create_dir(dir.path().join("metadata")).unwrap();
-        begin(dir.path(), dir.path()).unwrap();
+        begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         assert!(dir.path().join("metadata").exists());
     }
 
@@ -163,7 +163,7 @@ mod tests {
         NextLife::member("b@h", 77, cluster(), vec![seed.clone()]).store(dir.path()).unwrap();
         // As if it had died half way.
         fs::remove_dir_all(dir.path().join("metadata")).unwrap();
-        begin(dir.path(), dir.path()).unwrap();
+        begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         let identity = NodeIdentity::load(dir.path(), "b@h").unwrap();
         assert_eq!((identity.incarnation, identity.cluster), (77, Some(cluster())));
         assert_eq!(contacts(dir.path()), [seed]);
@@ -173,7 +173,10 @@ mod tests {
     fn a_word_that_cannot_be_read_deletes_nothing() {
         let (dir, identity) = with_data();
         fs::write(dir.path().join(NEXT_LIFE), "{\"identity\": {}").unwrap();
-        assert!(matches!(begin(dir.path(), dir.path()), Err(IdentityError::Corrupt { .. })));
+        assert!(matches!(
+            begin(dir.path(), dir.path(), &dir.path().join("streams")),
+            Err(IdentityError::Corrupt { .. })
+        ));
         assert!(dir.path().join("queues/file").exists());
         assert_eq!(NodeIdentity::load(dir.path(), "b@h").unwrap(), identity);
     }
