@@ -103,6 +103,8 @@ impl Setup {
                 let http = http_ports.as_ref().map_or("none".to_owned(), |ports| ports.amqp(index).to_string());
                 let configuration =
                     format!("management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http}\n{configuration}");
+                // Tests write on one node and read on another, which a busy machine delays beyond the default.
+                let configuration = format!("metadata_store.visibility_wait = 1000\n{configuration}");
                 let home = folder.path().join(format!("w{}", index + 1));
                 let mut node = Node::lay_out(name, (amqp, peer), home, &configuration, &secret, &binary)
                     .expect("a node's folder can be laid out");
