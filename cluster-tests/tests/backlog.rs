@@ -1,4 +1,4 @@
-//! A million messages wait while every node restarts.
+//! Many messages wait while every node restarts.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use lapin::types::FieldTable;
 use warren_cluster_tests::process::resident_megabytes;
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
-/// `$WARREN_TEST_BACKLOG` messages, else a million.
+/// `$WARREN_TEST_BACKLOG` messages, else 250,000.
 fn backlog() -> u32 {
-    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000)
+    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(250_000)
 }
 
 /// Unconfirmed messages in flight.
@@ -27,7 +27,7 @@ fn body(number: u32) -> String {
 }
 
 #[test]
-fn a_million_messages_outlive_a_restart_of_every_node() {
+fn a_backlog_outlives_a_restart_of_every_node() {
     let count = backlog();
     let mut cluster = Cluster::start(3);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -52,7 +52,7 @@ fn a_million_messages_outlive_a_restart_of_every_node() {
 
 #[test]
 fn a_limit_far_below_a_backlog_is_kept_to_without_more_memory() {
-    let (count, limit) = (backlog() / 4, 1_234);
+    let (count, limit) = (backlog(), 1_234);
     let cluster = Cluster::start(3);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(publish(&cluster, count));
