@@ -1,5 +1,4 @@
-//! Dead letters: what left its queue unconsumed is published where the queue's configuration says (spec:
-//! quorum-queues.md, section 8).
+//! Dead letters: what left its queue unconsumed is published where the queue's configuration says.
 //!
 //! The queue's leader asks for it; bodies are read, and messages rewritten and routed, by a task of the queue's own, so that
 //! no target that is slow or gone holds up the queue or another one's dead letters. [`once`] publishes and forgets;
