@@ -150,7 +150,7 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let name = assignment.name();
     let wrong = |why: String| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
-    for (key, apply) in keys::KEYS {
+    for (key, apply) in keys::all() {
         if let Some(parts) = pattern::matches(key, &assignment.key) {
             if let Err(why) = apply(draft, &parts, &assignment.value) {
                 problems.push(wrong(why));
@@ -198,13 +198,13 @@ fn warn_once(warnings: &mut Vec<Problem>, assignment: &syntax::Assignment, text:
 fn unknown(assignment: &syntax::Assignment) -> String {
     let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
-    let known = keys::KEYS.iter().map(|(key, _)| *key).chain(inert::INERT.iter().map(|(key, ..)| *key));
+    let known = keys::all().map(|(key, _)| *key).chain(inert::INERT.iter().map(|(key, ..)| *key));
     let near = known
         .filter(plain)
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
         .filter(|(likeness, _)| *likeness > 0.8)
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    let exact = protective::nearest(keys::KEYS.iter().map(|(key, _)| *key), &assignment.key);
+    let exact = protective::nearest(keys::all().map(|(key, _)| *key), &assignment.key);
     match exact.or(near.map(|(_, key)| key.to_owned())) {
         Some(key) => format!("unknown key `{name}`; did you mean `{key}`?"),
         None => format!("unknown key `{name}`"),

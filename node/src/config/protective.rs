@@ -63,9 +63,9 @@ pub fn judge(assignment: &Assignment) -> Ignored {
     match nearest(PROTECTIVE.iter().map(|(known, _)| *known).chain(ADDRESSES), key) {
         Some(meant) if meant == name => Ignored::Harmless,
         Some(meant) => Ignored::Refused(unknown(meant)),
-        None => nearest(keys::KEYS.iter().map(|(known, _)| *known), key)
-            .map(unknown)
-            .map_or(Ignored::Harmless, Ignored::Misspelt),
+        None => {
+            nearest(keys::all().map(|(known, _)| *known), key).map(unknown).map_or(Ignored::Harmless, Ignored::Misspelt)
+        }
     }
 }
 

@@ -368,7 +368,7 @@ fn expanded(pattern: &str) -> Vec<String> {
 #[test]
 fn the_reference_lists_exactly_the_keys_that_are_read() {
     let documented: BTreeSet<String> = reference().into_iter().map(|(key, _)| key).collect();
-    let read: BTreeSet<String> = keys::KEYS.iter().flat_map(|(pattern, _)| expanded(pattern)).collect();
+    let read: BTreeSet<String> = keys::all().flat_map(|(pattern, _)| expanded(pattern)).collect();
     let differing: Vec<_> = documented.symmetric_difference(&read).collect();
     assert!(differing.is_empty(), "docs/configuration.md and the code differ in {differing:?}");
 }

@@ -1,0 +1,78 @@
+//! Keys for queues and consumers.
+
+use warren_broker::MACHINE_VERSIONS;
+
+use super::{Apply, more_than_zero, set};
+use crate::config::settings::{LeaderLocator, QueueType};
+use crate::config::value;
+
+pub(super) const KEYS: &[(&str, Apply)] = &[
+    ("default_queue_type", |d, _, v| {
+        let choices = [
+            ("classic", QueueType::Classic),
+            ("rabbit_classic_queue", QueueType::Classic),
+            ("quorum", QueueType::Quorum),
+            ("rabbit_quorum_queue", QueueType::Quorum),
+            ("stream", QueueType::Stream),
+            ("rabbit_stream_queue", QueueType::Stream),
+        ];
+        set(&mut d.settings.queues.default_type, value::word(v, &choices))
+    }),
+    ("quorum_queue.initial_cluster_size", |d, _, v| {
+        set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99))
+    }),
+    ("quorum_queue.commands_soft_limit", |d, _, v| {
+        set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))
+    }),
+    ("consumer_timeout", |d, _, v| set(&mut d.settings.queues.consumer_timeout, more_than_zero(v))),
+    ("consumer_disconnected_timeout", |d, _, v| {
+        set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v))
+    }),
+    ("quorum_queue.dead_letter_worker_consumer_prefetch", |d, _, v| {
+        set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535))
+    }),
+    ("quorum_queue.dead_letter_worker_publisher_confirm_timeout", |d, _, v| {
+        set(&mut d.settings.queues.dead_letter_retry, more_than_zero(v))
+    }),
+    ("quorum_queue.machine_version_limit", |d, _, v| {
+        let (oldest, newest) = (MACHINE_VERSIONS.start().0, MACHINE_VERSIONS.end().0);
+        let limit = value::integer(v, oldest.into()..=newest.into())?;
+        set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(|e| e.to_string()))
+    }),
+    ("classic_queue.fsync", |d, _, v| set(&mut d.settings.queues.classic_fsync, value::boolean(v))),
+    ("quorum_queue.continuous_membership_reconciliation.enabled", |d, _, v| {
+        set(&mut d.settings.queues.reconciliation.enabled, value::boolean(v))
+    }),
+    ("quorum_queue.continuous_membership_reconciliation.auto_remove", |d, _, v| {
+        set(&mut d.settings.queues.reconciliation.auto_remove, value::boolean(v))
+    }),
+    ("quorum_queue.continuous_membership_reconciliation.target_group_size", |d, _, v| {
+        let size = value::integer(v, 1..=99)?;
+        set(
+            &mut d.settings.queues.reconciliation.target_size,
+            usize::try_from(size).map(Some).map_err(|e| e.to_string()),
+        )
+    }),
+    ("quorum_queue.continuous_membership_reconciliation.interval", |d, _, v| {
+        set(&mut d.settings.queues.reconciliation.interval, more_than_zero(v))
+    }),
+    ("quorum_queue.continuous_membership_reconciliation.trigger_interval", |d, _, v| {
+        set(&mut d.settings.queues.reconciliation.trigger_interval, more_than_zero(v))
+    }),
+    ("queue_leader_locator", |d, _, v| set(&mut d.leader_locator, leader_locator(v).map(Some))),
+    ("queue_master_locator", |d, _, v| set(&mut d.master_locator, leader_locator(v).map(Some))),
+];
+
+/// The names of older RabbitMQ versions spread leaders, so they mean `balanced` here.
+fn leader_locator(text: &str) -> Result<LeaderLocator, String> {
+    value::word(
+        text,
+        &[
+            ("client-local", LeaderLocator::ClientLocal),
+            ("balanced", LeaderLocator::Balanced),
+            ("min-masters", LeaderLocator::Balanced),
+            ("random", LeaderLocator::Balanced),
+            ("least-leaders", LeaderLocator::Balanced),
+        ],
+    )
+}
