@@ -259,6 +259,7 @@ impl Options {
         self.node_setting.iter().for_each(|line| say("node-setting", line.clone(), ""));
         self.failpoint.iter().for_each(|failpoint| say("failpoint", failpoint.clone(), ""));
         say("seed", self.seed.map_or(String::new(), |seed| seed.to_string()), "");
+        words.extend(self.peer_tls.then(|| "--peer-tls".to_owned()));
         words
     }
 
@@ -322,10 +323,10 @@ mod tests {
 
     #[test]
     fn a_run_can_be_made_again_from_its_command() {
-        let typed = "--workload=queue,sac --nodes=5 --rate=2.5 --disk=xfs --node-option=--unsafe-no-fsync --expect=invalid:order,logs --seed=7";
+        let typed = "--workload=queue,sac --nodes=5 --peer-tls --rate=2.5 --disk=xfs --node-option=--unsafe-no-fsync --expect=invalid:order,logs --seed=7";
         let options = Run::parse_from(typed.split(' ')).options;
         let line = options.command_line();
-        assert!(line.ends_with("--seed=7") && !line.contains("time-limit"), "{line}");
+        assert!(line.ends_with("--seed=7 --peer-tls") && !line.contains("time-limit"), "{line}");
         let again = Run::parse_from(line.split(' ').skip(2)).options;
         assert_eq!(serde_json::to_value(again).unwrap(), serde_json::to_value(options).unwrap());
     }
