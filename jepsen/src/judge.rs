@@ -153,6 +153,9 @@ pub fn judge(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results {
     results.add("duration", run_rules::duration(history, &faults));
     results.add("leaks", remains::leaks(history));
     results.add("groups", remains::groups(history));
+    if crate::nemesis::upgrades(&test.options) {
+        results.add("upgrade", crate::check::upgrade::check(history));
+    }
     for workload in &test.options.workload {
         let records: Vec<&Record> = history.iter().filter(|record| record.workload == *workload).collect();
         for (name, outcome) in of_workload(workload, test, &records, &faults) {

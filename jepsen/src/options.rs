@@ -164,7 +164,7 @@ pub struct Options {
     /// The node's program; one built with the feature `tested` can do more
     #[arg(long, default_value = "target/release/warren-tested")]
     pub bin: PathBuf,
-    /// An older program, for rolling upgrades
+    /// The previous release, for rolling upgrades; it needs no test features
     #[arg(long)]
     pub old_bin: Option<PathBuf>,
     /// The network between the nodes

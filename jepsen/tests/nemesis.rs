@@ -316,7 +316,7 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
             ("transfer", 6, Fault::Transfer { order: order.clone() }),
             ("drain", 4, Fault::Drain { target: leader() }),
             ("flag", 2, Fault::Flags { order: order.clone() }),
-            ("rolling-restart", 60, Fault::Rolling { order, upgrade: None }),
+            ("rolling-restart", 60, Fault::Rolling { order }),
             ("join", 30, wish(Change::Join)),
             ("remove", 10, wish(Change::Remove)),
             ("add", 10, wish(Change::Add)),

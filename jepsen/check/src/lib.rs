@@ -27,6 +27,7 @@
 //! | [`references`] | what an export shows refers to nothing that it does not show |
 //! | [`ownership`] | exclusive queues live as long as their owners |
 //! | [`flags`] | feature flags are enabled for ever, everywhere, and not while a node cannot hear of it |
+//! | [`upgrade`] | new features are refused beside an old node, and accepted once their flag is enabled |
 //! | [`membership`] | groups end with the members that were asked for |
 //! | [`remains`] | at rest nodes hold little, and of each queue one group with its members |
 //! | [`run_rules`] | the cluster recovers, faults have effects, nodes do not panic, somebody can publish |
@@ -61,6 +62,7 @@ pub mod single_active_rules;
 pub mod spans;
 pub mod total_queue;
 pub mod unique_create;
+pub mod upgrade;
 mod verdict;
 
 pub use faults::{Fault, Faults};

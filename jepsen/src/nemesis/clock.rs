@@ -50,7 +50,7 @@ pub fn prepare(context: &Context) -> io::Result<()> {
     let options = &context.options;
     for node in &context.cluster.nodes {
         if let Some(old) = &options.old_bin
-            && super::asks_for(options, "rolling-upgrade")
+            && super::upgrades(options)
         {
             node.set_binary(&old.canonicalize()?);
         }

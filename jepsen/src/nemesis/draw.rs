@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 
-use super::fault::{Aim, Blip, Change, ClockStep, Fault, Form, MIXED, Partition, Target, Upgrade};
+use super::fault::{Aim, Blip, Change, ClockStep, Fault, Form, Partition, Target};
 use crate::host::{Ability, Cut, NodeIndex, Shape};
 use crate::options::Options;
 
@@ -62,7 +62,7 @@ pub(super) fn possible(name: &str, options: &Options) -> Result<(), String> {
         "partition-majorities-ring" | "partition-bridge" => 3,
         "power-loss-then-pause" | "power-loss-leader-last" | "kill-all-outdated" | "member" | "wipe" => 3,
         _ if apart => 2,
-        "leader-transfer" => 2,
+        "leader-transfer" | "rolling-upgrade" => 2,
         _ => 1,
     };
     if options.nodes < least {
@@ -113,11 +113,8 @@ pub(super) fn fault(name: &str, aim: Option<&Aim>, number: usize, options: &Opti
         "wipe" => Fault::Wipe { target: draw.target(&[Aim::One]) },
         "leader-transfer" if draw.random.random_bool(0.5) => Fault::Transfer { order: draw.order() },
         "leader-transfer" => Fault::Drain { target: draw.target(&[Aim::Leader, Aim::MetaLeader]) },
-        "rolling-restart" => Fault::Rolling { order: draw.order(), upgrade: None },
-        "rolling-upgrade" => {
-            let upgrade = if number == 0 { Upgrade::Aborted } else { Upgrade::Whole };
-            Fault::Rolling { order: draw.order(), upgrade: Some(upgrade) }
-        }
+        "rolling-restart" => Fault::Rolling { order: draw.order() },
+        "rolling-upgrade" => Fault::Upgrade { order: draw.order() },
         _ => Fault::Flags { order: draw.order() },
     };
     Drawn { fault, lasts }
@@ -152,7 +149,8 @@ impl Draw<'_> {
             "kill-all-outdated" => self.seconds(14, 18),
             "member" => Duration::from_secs(30),
             "rolling-restart" => each,
-            "rolling-upgrade" => each * 2 + MIXED,
+            // A cluster is upgraded once.
+            "rolling-upgrade" => options.time_limit(),
             "flag" => Duration::from_secs(1),
             _ => self.seconds(5, 20),
         }

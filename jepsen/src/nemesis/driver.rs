@@ -15,7 +15,7 @@ use super::disk::{self, What};
 use super::fault::Fault;
 use super::field::{Field, Stop};
 use super::plan::Planned;
-use super::{clock, heal, member, network, process, service};
+use super::{clock, heal, member, network, process, service, upgrade};
 use crate::context::Context;
 use crate::workload::Broken;
 
@@ -153,7 +153,8 @@ async fn act(action: &mut Action) -> Result<(), Stop> {
         Fault::Wipe { target } => process::wipe(action, target).await,
         Fault::Transfer { order } => service::transfer(action, order).await,
         Fault::Drain { target } => service::drain(action, target).await,
-        Fault::Rolling { order, upgrade } => service::rolling(action, order, *upgrade).await,
+        Fault::Rolling { order } => service::rolling(action, order).await,
+        Fault::Upgrade { order } => upgrade::upgrade(action, order).await,
         Fault::Flags { order } => service::flags(action, order).await,
     }
 }

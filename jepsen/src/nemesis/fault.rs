@@ -1,7 +1,5 @@
 //! What can be broken, and how exactly: everything here is drawn from the seed, before the run begins.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use crate::host::{Ability, Cut, NodeIndex, Shape};
@@ -256,8 +254,11 @@ pub enum Fault {
     Rolling {
         /// In which order.
         order: Vec<NodeIndex>,
-        /// To another program.
-        upgrade: Option<Upgrade>,
+    },
+    /// Nodes get the new program one at a time, and feature flags are enabled.
+    Upgrade {
+        /// In which order.
+        order: Vec<NodeIndex>,
     },
     /// All feature flags are enabled by way of a node.
     Flags {
@@ -265,19 +266,6 @@ pub enum Fault {
         order: Vec<NodeIndex>,
     },
 }
-
-/// What a rolling restart is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Upgrade {
-    /// Half of the nodes get the new program, and the old one again.
-    Aborted,
-    /// All nodes get the new program, then feature flags are enabled.
-    Whole,
-}
-
-/// How long nodes of two versions stay together.
-pub(super) const MIXED: Duration = Duration::from_secs(10);
 
 impl Fault {
     /// What the host must be able to do for it.
@@ -307,6 +295,7 @@ impl Fault {
             | Fault::Transfer { .. }
             | Fault::Drain { .. }
             | Fault::Rolling { .. }
+            | Fault::Upgrade { .. }
             | Fault::Flags { .. } => Vec::new(),
         }
     }

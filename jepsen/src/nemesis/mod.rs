@@ -13,7 +13,7 @@
 //! | `shapes` | who does not hear whom |
 //! | `field` | what the faults of a run share: the network's state, whose turn each node is, the journal |
 //! | `action` | one fault under way, and what is recorded of it |
-//! | `network`, `process`, `disk`, `clock`, `member`, `service` | carry faults out |
+//! | `network`, `process`, `disk`, `clock`, `member`, `service`, `upgrade` | carry faults out |
 //! | `driver`, `heal` | all of them, and the end |
 
 mod action;
@@ -32,10 +32,11 @@ mod plan;
 mod process;
 mod service;
 mod shapes;
+mod upgrade;
 
 pub use clock::prepare;
 pub use driver::{Driver, Effect};
-pub use fault::{Aim, Blip, Change, ClockStep, Fault, Form, Partition, Target, Upgrade};
+pub use fault::{Aim, Blip, Change, ClockStep, Fault, Form, Partition, Target};
 pub use names::names;
 pub use plan::{Planned, needs, plan};
 pub use shapes::{Pairs, pairs};
@@ -48,6 +49,11 @@ pub const SPARE: usize = 2;
 /// Whether nodes beyond the first ones join in the course of the run.
 pub fn joins(options: &Options) -> bool {
     asks_for(options, "member")
+}
+
+/// Whether the nodes begin with the older program.
+pub fn upgrades(options: &Options) -> bool {
+    asks_for(options, "rolling-upgrade")
 }
 
 /// Whether a nemesis was asked for, by name or as a part of the mix.

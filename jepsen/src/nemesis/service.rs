@@ -1,4 +1,4 @@
-//! What operators do: leaders are moved, nodes are drained, restarted, upgraded, flags are enabled.
+//! What operators do: leaders are moved, nodes are drained, restarted, flags are enabled.
 
 use std::path::Path;
 use std::process::Output;
@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::action::{Action, Seen};
-use super::fault::{Aim, MIXED, Target, Upgrade};
+use super::fault::{Aim, Target};
 use super::field::{Field, Stop};
 use crate::cluster::Node;
 use crate::host::NodeIndex;
@@ -119,7 +119,7 @@ pub(super) async fn drain(action: &mut Action, target: &Target) -> Result<(), St
 }
 
 /// Restarts one node in order, as an operator does; another program from now on if there is one. Whether it came back.
-async fn restart(field: &Field, index: NodeIndex, binary: Option<&Path>) -> Result<Option<String>, Stop> {
+pub(super) async fn restart(field: &Field, index: NodeIndex, binary: Option<&Path>) -> Result<Option<String>, Stop> {
     let node = field.node(index);
     let _ = ask(node, "upgrade", &["drain"]).await;
     let before = node.pid();
@@ -145,56 +145,19 @@ async fn restart(field: &Field, index: NodeIndex, binary: Option<&Path>) -> Resu
 }
 
 /// Restarts nodes one at a time. One that another fault has at its turn is left out.
-async fn restart_all(
-    action: &mut Action,
-    nodes: &[NodeIndex],
-    binary: Option<&Path>,
-    done: &mut Vec<NodeIndex>,
-    seen: &mut Seen,
-) -> Result<(), Stop> {
-    let field = action.field.clone();
-    for node in nodes {
-        if action.is_over() {
-            return Ok(());
-        }
-        let Ok(held) = field.take_of(&[*node], 1) else { continue };
-        let wrong = restart(&field, *node, binary).await?;
-        drop(held);
-        seen.expect(wrong.is_none(), || wrong.unwrap_or_default());
-        done.push(*node);
-    }
-    Ok(())
-}
-
-pub(super) async fn rolling(action: &mut Action, order: &[NodeIndex], upgrade: Option<Upgrade>) -> Result<(), Stop> {
+pub(super) async fn rolling(action: &mut Action, order: &[NodeIndex]) -> Result<(), Stop> {
     let field = action.field.clone();
     let nodes = field.members(order);
     let (mut seen, mut done) = (Seen::well(), Vec::new());
     action.started(&nodes, Seen::well())?;
-    match upgrade {
-        None => restart_all(action, &nodes, None, &mut done, &mut seen).await?,
-        Some(kind) => {
-            let options = &field.context.options;
-            let new = options.bin.canonicalize()?;
-            let old =
-                options.old_bin.as_ref().ok_or_else(|| Stop::Broken("no older program".to_owned()))?.canonicalize()?;
-            let (first, others) = nodes.split_at(nodes.len() / 2);
-            restart_all(action, first, Some(&new), &mut done, &mut seen).await?;
-            action.wait(MIXED).await;
-            match kind {
-                Upgrade::Aborted => {
-                    let upgraded = done.clone();
-                    restart_all(action, &upgraded, Some(&old), &mut done, &mut seen).await?;
-                }
-                Upgrade::Whole => {
-                    restart_all(action, others, Some(&new), &mut done, &mut seen).await?;
-                    if done.len() == nodes.len() {
-                        let (_, answer) = ask(field.node(nodes[0]), "ctl", &["enable_feature_flag", "all"]).await;
-                        seen.found("flags", answer);
-                    }
-                }
-            }
+    for node in nodes {
+        if action.is_over() {
+            break;
         }
+        let Ok(_held) = field.take_of(&[node], 1) else { continue };
+        let wrong = restart(&field, node, None).await?;
+        seen.expect(wrong.is_none(), || wrong.unwrap_or_default());
+        done.push(node);
     }
     seen.expect(!done.is_empty(), || "no node was restarted".to_owned());
     seen.found("restarted", json!(done));

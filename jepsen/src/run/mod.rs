@@ -186,8 +186,11 @@ async fn phases(
     for workload in workloads {
         workload.set_up(context).await?;
     }
-    gate::leaders(context, READY_LIMIT).await.map_err(Failure::Harness)?;
-    gate::save_state(context, "before").await;
+    // A release build has no test service to show its groups.
+    if !nemesis::upgrades(&context.options) {
+        gate::leaders(context, READY_LIMIT).await.map_err(Failure::Harness)?;
+        gate::save_state(context, "before").await;
+    }
     phase(context, "quiet");
     let mut clients = JoinSet::new();
     let asked = context.options.processes().map_err(Failure::Arguments)?;
