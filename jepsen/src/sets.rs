@@ -156,6 +156,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("migrate,meta-set,queue", "kill", ""),
     ("migrate,meta-set,queue", "partition-random-node", ""),
     ("queue,meta-set,members", "partition-random-node", ""),
+    ("queue,amqp10,mqtt,log,shovel", "kill,partition-random-node", "--concurrency 4"),
     ("crash-all", "kill-all,power-loss-all", "--concurrency 5"),
 ];
 /// Of each pause and of each cut some seconds are late enough to be judged.

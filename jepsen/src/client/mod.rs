@@ -3,3 +3,4 @@
 pub mod amqp;
 pub mod meta_kv;
 pub mod mqtt;
+pub mod stream;

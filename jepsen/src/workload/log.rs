@@ -1,4 +1,4 @@
-//! Every reader of a stream sees the same value at each offset.
+//! Every reader of a stream sees the same value at each offset, over AMQP 0-9-1 and over the stream protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use serde_json::json;
 use super::publisher::Publisher;
 use super::queues::{self, Place, Scribe};
 use super::{Broken, Workload};
-use crate::client::amqp::{self, Answer, Nack, Session};
+use crate::client::amqp::{self, Answer, Nack, Outcome, Session};
+use crate::client::stream::{self, Producer, STREAM_PORT};
 use crate::context::Context;
 use crate::options::Options;
 
@@ -26,7 +27,7 @@ const VISIT: usize = 100;
 const QUIET: Duration = Duration::from_secs(2);
 const FINAL_QUIET: Duration = Duration::from_secs(5);
 
-/// Publishers and readers of one stream, half of each.
+/// Publishers and readers of one stream, half of each. Every second pair speaks the stream protocol.
 pub struct Log(Publisher);
 
 impl Log {
@@ -60,6 +61,38 @@ async fn read(
     Ok(entries)
 }
 
+/// Publishes over the stream protocol until a message is not confirmed, or `count` are. Returns whether all were.
+async fn produce(context: &Arc<Context>, node: usize, count: u64) -> bool {
+    let (address, scribe) = (context.cluster.node(node).amqp().ip(), Scribe::new(context, NAME, node));
+    let Ok(mut producer) = Producer::open(address, &scribe.name_of(0)).await else { return false };
+    for id in 0..count {
+        if id > 0 && !context.rest(context.options.pause()).await {
+            return false;
+        }
+        let value = format!("{}-{id}", scribe.process);
+        scribe.enqueue(0, &value);
+        if let Err(error) = producer.publish(id, &value, context.options.confirm_timeout()).await {
+            scribe.enqueued(0, &value, &Outcome::Unknown(error.to_string()));
+            return false;
+        }
+        scribe.enqueued(0, &value, &Outcome::Confirmed);
+    }
+    true
+}
+
+/// Publishes and replays over the stream protocol, through the first node that serves both.
+async fn replay_natively(context: &Arc<Context>) {
+    for node in context.cluster.members() {
+        let (address, name) = (context.cluster.node(node).amqp().ip(), queues::name(NAME, 0));
+        if produce(context, node, 1).await
+            && let Ok(entries) = stream::read(address, &name, 0, usize::MAX, FINAL_QUIET).await
+        {
+            return Scribe::new(context, NAME, node).ok("replay", json!({"entries": entries}));
+        }
+    }
+    Scribe::new(context, NAME, 0).info("replay", json!({}), "no node serves the stream protocol".to_owned());
+}
+
 #[async_trait]
 impl Workload for Log {
     fn name(&self) -> &'static str {
@@ -68,6 +101,10 @@ impl Workload for Log {
 
     fn group(&self) -> String {
         queues::first_group(NAME)
+    }
+
+    fn settings(&self) -> Vec<String> {
+        vec![format!("stream.listeners.tcp.1 = {{address}}:{STREAM_PORT}")]
     }
 
     async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
@@ -79,18 +116,26 @@ impl Workload for Log {
     }
 
     fn processes(&self, asked: usize) -> usize {
-        asked.max(2)
+        asked.max(4)
     }
 
     async fn process(&self, context: Arc<Context>, slot: usize) {
-        if slot.is_multiple_of(2) {
+        if slot.is_multiple_of(4) {
             return self.0.run(&context, slot).await;
         }
         let (mut random, mut place, mut from) =
             (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot), 0);
         while context.pace(&mut random).await {
             let node = place.choose(&context, &mut random);
-            let entries = read(&context, node, from, VISIT, QUIET).await.unwrap_or_default();
+            let (address, name) = (context.cluster.node(node).amqp().ip(), queues::name(NAME, 0));
+            let entries = match slot % 4 {
+                1 => read(&context, node, from, VISIT, QUIET).await.unwrap_or_default(),
+                2 => {
+                    produce(&context, node, VISIT as u64).await;
+                    continue;
+                }
+                _ => stream::read(address, &name, from, VISIT, QUIET).await.unwrap_or_default(),
+            };
             if let Some((last, _)) = entries.last() {
                 from = last.saturating_sub(random.random_range(0..VISIT as u64));
                 Scribe::new(&context, NAME, node).ok("poll", json!({"entries": entries}));
@@ -110,6 +155,7 @@ impl Workload for Log {
                 Err(error) => scribe.info("replay", json!({}), error),
             }
         };
+        replay_natively(context).await;
         join_all(context.cluster.members().into_iter().map(replay)).await;
         Ok(())
     }

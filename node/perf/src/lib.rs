@@ -34,6 +34,7 @@ use measure::{Run, Snapshot};
 pub use options::Options;
 use options::Plan;
 use publication::Bodies;
+pub use stream::Client as StreamClient;
 pub use warren_client::Uri;
 
 /// How often the end of the run is looked for.

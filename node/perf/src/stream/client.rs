@@ -13,6 +13,7 @@ use crate::Uri;
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 256 << 10;
 
+/// An open connection. Its owner drives the socket.
 pub struct Client {
     socket: TcpStream,
     input: BytesMut,
@@ -20,6 +21,7 @@ pub struct Client {
 }
 
 impl Client {
+    /// Connects and logs in. The default port of AMQP stands for 5552.
     pub async fn open(uri: &Uri) -> io::Result<Self> {
         if uri.tls.is_some() {
             return Err(io::Error::other("warren perf stream has no TLS"));
@@ -41,6 +43,7 @@ impl Client {
         Ok(client)
     }
 
+    /// Buffers a frame.
     pub fn send(&mut self, frame: FrameWriter) {
         self.output.extend_from_slice(&frame.finish());
     }
@@ -61,7 +64,8 @@ impl Client {
         Err(io::Error::other(format!("command {key} was refused with code {code}")))
     }
 
-    async fn expect(&mut self, wanted: u16) -> io::Result<Bytes> {
+    /// The content of the next frame with this key. Other frames are dropped.
+    pub async fn expect(&mut self, wanted: u16) -> io::Result<Bytes> {
         loop {
             match self.frame()? {
                 Some((key, content)) if key == wanted => return Ok(content),

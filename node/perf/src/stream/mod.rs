@@ -9,7 +9,7 @@ use std::io;
 use warren_proto::stream::{Code, key};
 
 use crate::options::{Options, Plan, QueueKind};
-use client::Client;
+pub use client::Client;
 
 /// Checks the options. A `stream://` URI has the parts of an `amqp://` one; the client turns its default port into 5552.
 pub fn plan(mut options: Options) -> Result<Plan, String> {
