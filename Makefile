@@ -102,7 +102,8 @@ jepsen: setup-jepsen build ## break real clusters on purpose for some minutes, a
 	$(JEPSEN) self-test
 	$(JEPSEN_RUN) --set ci --seed $(JEPSEN_SEED) --jobs $(JEPSEN_JOBS) $(ALLOW_SKIPS)
 
-jepsen-full: setup-jepsen build ## every workload with its faults and with all of them, and every negative control: hours
+jepsen-full: JEPSEN_JOBS = 1
+jepsen-full: setup-jepsen build ## every workload with its faults and with all of them, and every negative control: hours (PART, TIME_LIMIT)
 	$(JEPSEN) self-test
-	$(JEPSEN_RUN) --set negative
-	$(JEPSEN_RUN) --set nightly
+	$(JEPSEN_RUN) --set negative --jobs $(JEPSEN_JOBS) $(PART:%=--part %)
+	$(JEPSEN_RUN) --set nightly --jobs $(JEPSEN_JOBS) $(PART:%=--part %) $(TIME_LIMIT:%=--time-limit %)

@@ -12,7 +12,7 @@ use warren_jepsen::host::{doctor, runs, userns};
 use warren_jepsen::judge::Results;
 use warren_jepsen::options::{NetKind, Options};
 use warren_jepsen::run::{self, Failure};
-use warren_jepsen::sets::{self, Set};
+use warren_jepsen::sets::{self, Part, Set};
 use warren_jepsen::{nemesis, report, self_test, workload};
 
 /// As expected.
@@ -60,6 +60,12 @@ enum Command {
         /// Everything random follows from it
         #[arg(long)]
         seed: Option<u64>,
+        /// Only the Kth of N shares of the set
+        #[arg(long, value_name = "K/N", default_value = "1/1")]
+        part: Part,
+        /// Shortens longer runs to so many seconds, 30 at least
+        #[arg(long, value_parser = clap::value_parser!(u64).range(30..))]
+        time_limit: Option<u64>,
         /// Prints the runs and makes none
         #[arg(long)]
         list: bool,
@@ -160,8 +166,11 @@ fn fail(code: u8, what: &str) -> ExitCode {
 async fn carry_out(command: Command) -> u8 {
     match command {
         Command::Run { options, test_count } => repeat(*options, test_count).await,
-        Command::TestAll { set, bin, store, seed, list, jobs } => {
-            let runs = sets::runs(set, &bin, &store, seed.unwrap_or_else(rand_seed));
+        Command::TestAll { set, bin, store, seed, part, time_limit, list, jobs } => {
+            let mut runs = part.of(sets::runs(set, &bin, &store, seed.unwrap_or_else(rand_seed)));
+            if let Some(seconds) = time_limit {
+                runs.iter_mut().for_each(|run| sets::shorten(run, seconds));
+            }
             if list {
                 runs.iter().for_each(|run| println!("{}", run.command_line()));
                 return EXPECTED;

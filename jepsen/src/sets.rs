@@ -1,6 +1,7 @@
 //! Sets of runs: what every change goes through, what a night is for, and the controls that must be found out.
 
 use std::path::Path;
+use std::str::FromStr;
 
 use clap::{Args, Command, FromArgMatches, ValueEnum};
 
@@ -15,6 +16,39 @@ pub enum Set {
     Nightly,
     /// The negative controls.
     Negative,
+}
+
+/// One of several equal shares of a set, such as `2/6`.
+#[derive(Debug, Clone, Copy)]
+pub struct Part {
+    number: usize,
+    count: usize,
+}
+
+impl FromStr for Part {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('/').map(|(number, count)| (number.parse::<usize>(), count.parse::<usize>())) {
+            Some((Ok(number), Ok(count))) if (1..=count).contains(&number) => Ok(Part { number, count }),
+            _ => Err("expected K/N with K from 1 to N"),
+        }
+    }
+}
+
+impl Part {
+    /// Its share of the runs.
+    pub fn of<T>(self, runs: Vec<T>) -> Vec<T> {
+        runs.into_iter().skip(self.number - 1).step_by(self.count).collect()
+    }
+}
+
+/// Limits a run to `seconds`. The mixes of `all` get shorter too, or the only one might be the one without faults.
+pub fn shorten(run: &mut Options, seconds: u64) {
+    if seconds < run.time_limit {
+        run.time_limit = seconds;
+        run.mix_period = run.mix_period.min(run.faults_limit().as_secs_f64() / 2.0);
+    }
 }
 
 /// Faults begin early and come often, so that a short run has some.
@@ -241,6 +275,22 @@ mod tests {
         let jobs = 2;
         let runs = runs(Set::Ci, Path::new("w"), Path::new("s"), 1);
         assert!(runs.iter().map(|run| run.time_limit + others_s).sum::<u64>() / jobs <= 12 * 60);
+    }
+
+    #[test]
+    fn the_parts_of_a_set_have_each_run_once() {
+        let part = |text: &str| text.parse::<Part>().map(|part| part.of(vec![1, 2, 3]));
+        assert_eq!((part("1/2"), part("2/2")), (Ok(vec![1, 3]), Ok(vec![2])));
+        assert!(["0/2", "3/2", "1/0", "2"].into_iter().all(|text| part(text).is_err()));
+    }
+
+    #[test]
+    fn a_shortened_run_still_has_faults() {
+        for mut run in runs(Set::Nightly, Path::new("w"), Path::new("s"), 1) {
+            shorten(&mut run, 30);
+            let plan = nemesis::plan(&run, &crate::random::Streams::new(run.seed.unwrap())).unwrap();
+            assert!(run.time_limit == 30 && !plan.is_empty(), "{}", run.title());
+        }
     }
 
     #[test]
