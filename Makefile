@@ -14,7 +14,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint bench jepsen jepsen-full
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint bench jepsen jepsen-full jepsen-upgrade
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -107,3 +107,6 @@ jepsen-full: setup-jepsen build ## every workload with its faults and with all o
 	$(JEPSEN) self-test
 	$(JEPSEN_RUN) --set negative --jobs $(JEPSEN_JOBS) $(PART:%=--part %)
 	$(JEPSEN_RUN) --set nightly --jobs $(JEPSEN_JOBS) $(PART:%=--part %) $(TIME_LIMIT:%=--time-limit %)
+
+jepsen-upgrade: setup-jepsen build ## upgrade three and five loaded nodes from the previous release, which is built unless OLD_BIN names it
+	@jepsen/upgrade.sh $(CARGO_TARGET_DIR)/debug $(OLD_BIN)

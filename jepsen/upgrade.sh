@@ -1,0 +1,22 @@
+#!/bin/bash
+# Upgrades three and five nodes under load: upgrade.sh DIRECTORY [OLD_BINARY]. Run it through `make jepsen-upgrade`.
+# DIRECTORY has warren-jepsen and warren-tested. Without OLD_BINARY, the previous release is built from git history.
+set -euo pipefail
+(($# == 1 || $# == 2)) || { sed -n 2,3p "$0" >&2; exit 64; }
+release=820713d
+programs=$(realpath "$1")
+tree=$programs/../warren-$release
+old=${2:-$tree/target/release/warren}
+
+if (($# == 1)) && [ ! -x "$old" ]; then
+  mkdir -p "$tree"
+  git -C "$(dirname "$0")/.." archive "$release" | tar -x -C "$tree"
+  # Its own Makefile chooses the RocksDB that it was released with.
+  env -u ROCKSDB_LIB_DIR make -C "$tree" release CARGO_TARGET_DIR="$tree/target"
+fi
+
+for nodes in 3 5; do
+  "$programs/warren-jepsen" run --bin "$programs/warren-tested" --old-bin "$old" --store "${JEPSEN_STORE:-store}" \
+    --workload rolling,dead-letter,meta-set --nemesis rolling-upgrade --nodes "$nodes" \
+    --concurrency 6 --rate 15 --nemesis-interval 2 --time-limit 45
+done
