@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use warren_broker::metadata::now_ms;
+use warren_proto::amqp091::FieldTable;
 
 use crate::job::{Key, Kind};
 
@@ -122,6 +123,19 @@ impl Status {
         self.reason.iter().for_each(|text| item[reason] = json!(text));
         self.details.iter().for_each(|(name, value)| item[name] = json!(value));
         item
+    }
+
+    /// The headers of an event: the texts of [`Self::to_json`], with the state as `status`.
+    pub(crate) fn event_fields(&self) -> FieldTable {
+        let (item, mut fields) = (self.to_json(), FieldTable::new());
+        for (name, value) in item.as_object().into_iter().flatten() {
+            if let Some(text) = value.as_str()
+                && !["node", "timestamp", "state", "status", "blocked_status", "remaining"].contains(&name.as_str())
+            {
+                fields.set(name, text);
+            }
+        }
+        fields.with("status", self.label())
     }
 
     fn shovel_fields(&self) -> Value {

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use warren_broker::Broker;
+use warren_broker::events::EventKind;
 use warren_broker::extension::SHOVEL;
 use warren_metastore::records::{Cluster, Parameter};
 
@@ -50,24 +51,48 @@ impl Worker {
         Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
     }
 
+    fn emit(&self, of_shovel: EventKind, of_link: EventKind) {
+        let (kind, status) = (if self.key.kind.is_shovel() { of_shovel } else { of_link }, self.report.get());
+        self.broker.metadata().events().emit(kind, || status.event_fields());
+    }
+
+    /// Returns whether this is a change.
+    fn enter(&self, state: State, reason: Option<String>) -> bool {
+        let changed = self.report.set(state, reason);
+        if changed {
+            self.emit(EventKind::ShovelWorkerStatus, EventKind::FederationLinkStatus);
+        }
+        changed
+    }
+
     /// Reports that both ends are set up.
     pub fn started(&self, details: impl IntoIterator<Item = (String, String)>) {
         self.report.describe(details);
-        self.report.set(State::Running, None);
+        self.enter(State::Running, None);
         tracing::info!(worker = %self.key, "forwarding started");
     }
 
     /// An error is logged once, however often it repeats.
     pub fn failed(&self, state: State, error: &Error) {
-        if self.report.set(state, Some(error.to_string())) {
+        if self.enter(state, Some(error.to_string())) {
             tracing::warn!(worker = %self.key, error = error.to_string(), "forwarding failed");
         }
     }
 
-    pub async fn run(self, job: Arc<Job>, mut stop: oneshot::Receiver<Stop>) {
+    pub async fn run(self, job: Arc<Job>, stop: oneshot::Receiver<Stop>) {
+        self.emit(EventKind::ShovelWorkerStatus, EventKind::FederationLinkStatus);
+        self.work(job, stop).await;
+        self.emit(EventKind::ShovelWorkerRemoved, EventKind::FederationLinkRemoved);
+    }
+
+    async fn work(&self, job: Arc<Job>, mut stop: oneshot::Receiver<Stop>) {
         let task = match self.parse(&job) {
             Ok(task) => task,
-            Err(problems) => return self.failed(State::Failed, &Error::Definition(problems.join("; "))),
+            Err(problems) => {
+                self.failed(State::Failed, &Error::Definition(problems.join("; ")));
+                let _ = stop.await;
+                return;
+            }
         };
         if let Task::Exchange(upstream) | Task::Queue(upstream) = &task {
             self.report.describe(upstream.uris.first().map(|uri| ("uri".into(), uri.to_string())));
@@ -83,7 +108,7 @@ impl Worker {
             pump.close().await;
         }
         if let (Ok(Stop::Removed), Task::Exchange(upstream @ Upstream { clean_up: true, .. })) = (stop, &task) {
-            let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(&self, upstream)).await;
+            let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(self, upstream)).await;
             if let Err(error) = cleaned.unwrap_or_else(|elapsed| Err(Error::Io(elapsed.into()))) {
                 tracing::warn!(worker = %self.key, error = error.to_string(), "failed to delete the upstream queue");
             }
@@ -114,7 +139,7 @@ impl Worker {
             sleep(delay).await;
         }
         tracing::info!(worker = %self.key, "shovel finished");
-        self.report.set(State::Failed, Some("finished".into()));
+        self.enter(State::Failed, Some("finished".into()));
         let delete = || Parameter::clear_unchanged(&self.key.vhost, SHOVEL, &self.key.name, job.revision);
         while self.key.kind == Kind::Dynamic
             && let Err(error) = self.broker.metadata().write(delete()).await

@@ -44,6 +44,10 @@ pub enum EventKind {
     NodeDeleted,
     MaintenanceDraining,
     MaintenanceRevived,
+    ShovelWorkerStatus,
+    ShovelWorkerRemoved,
+    FederationLinkStatus,
+    FederationLinkRemoved,
 }
 
 impl EventKind {
@@ -90,6 +94,10 @@ impl EventKind {
             Self::NodeDeleted => "node.deleted",
             Self::MaintenanceDraining => "maintenance.draining",
             Self::MaintenanceRevived => "maintenance.revived",
+            Self::ShovelWorkerStatus => "shovel.worker.status",
+            Self::ShovelWorkerRemoved => "shovel.worker.removed",
+            Self::FederationLinkStatus => "federation.link.status",
+            Self::FederationLinkRemoved => "federation.link.removed",
         }
     }
 }
