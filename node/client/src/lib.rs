@@ -9,7 +9,7 @@ mod redact;
 mod uri;
 mod wire;
 
-pub use redact::redact;
+pub use redact::{redact, redact_uri};
 pub use uri::{Given, Tls, Uri};
 
 /// The lower of two limits, where 0 is no limit.

@@ -6,6 +6,7 @@
 //! the cluster.
 
 pub mod control;
+mod credentials;
 mod end;
 mod error;
 mod federation;
@@ -22,6 +23,7 @@ mod status;
 mod tls;
 mod worker;
 
+pub use credentials::hide_credentials;
 pub use job::Kind;
 pub use rpc::{COMMAND, serve};
 pub use service::Service;

@@ -68,7 +68,13 @@ async fn list(call: &Call, name: &'static str, vhost: &str) {
     };
     let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
     let text = match call.list(name, vhost, &columns).await {
-        Ok(answer) => {
+        Ok(mut answer) => {
+            // The values of parameters, as JSON text.
+            for value in answer.rows.iter_mut().filter_map(|row| row.get_mut("value")) {
+                if let Value::String(text) = value {
+                    *text = warren_client::redact(text);
+                }
+            }
             let rows = format::rows(Formatter::Table, &columns, &answer.rows, true);
             match answer.refusal {
                 None => rows,

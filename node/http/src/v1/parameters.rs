@@ -27,6 +27,14 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
+/// Only administrators see the credentials of shovels and upstreams, and of the copies that a transfer saves.
+fn visible(call: &Call, mut parameter: Value) -> Value {
+    if call.actor().require_administrator().is_err() {
+        warren_shovel::hide_credentials(&mut parameter["value"]);
+    }
+    parameter
+}
+
 fn selected(call: &Call) -> Result<Vec<Value>> {
     call.in_vhosts(&|vhost| {
         let mut all = policies::parameters(&call.broker, vhost)?;
@@ -34,6 +42,7 @@ fn selected(call: &Call) -> Result<Vec<Value>> {
         Ok(all
             .iter()
             .map(|one| json!({"vhost": vhost, "component": one.component, "name": one.name, "value": one.value}))
+            .map(|one| visible(call, one))
             .collect())
     })
 }
@@ -69,7 +78,7 @@ async fn delete(call: Call) -> Result {
 
 fn selected_global(call: &Call) -> Result<Vec<Value>> {
     let all = policies::global_parameters(&call.broker)?;
-    Ok(all.iter().filter(|one| call.selects("name", &one.name)).map(|one| json!(one)).collect())
+    Ok(all.iter().filter(|one| call.selects("name", &one.name)).map(|one| visible(call, json!(one))).collect())
 }
 
 async fn list_global(call: Call) -> Result {
