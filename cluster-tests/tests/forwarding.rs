@@ -11,7 +11,7 @@ use crate::network::pki::Pki;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str, nodes: usize) -> Cluster {
-    let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}"));
+    let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("event_exchange.vhost = /");
     setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000").start(nodes)
 }
 
