@@ -152,3 +152,22 @@ fn amqp10_shares_the_tls_port_and_logs_in_by_certificate() {
     let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
     Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
+
+#[test]
+fn depth_limits_the_chain_of_a_server() {
+    let pki = Pki::new();
+    pki.issue("sub", "ca", 90, "basicConstraints=CA:TRUE");
+    pki.issue("server", "sub", 90, LOCALHOST);
+    pki.join("server.pem", &["server.pem", "sub.pem", "ca.pem"]);
+    let cluster = start(&pki, "");
+    for (query, refusal) in [
+        ("depth=1", None),
+        ("depth=0", Some("UnknownIssuer")),
+        ("depth=1&server_name_indication=other", Some("not valid for name")),
+    ] {
+        let uri = format!("amqps://127.0.0.1:{}?cacertfile={}&{query}", cluster[0].amqp_port(), pki.path("ca.pem"));
+        let output = cluster[0].command().args(["perf", "amqp091", "--messages", "1", "--uri", &uri]).output().unwrap();
+        assert_eq!(output.status.success(), refusal.is_none(), "{query}: {output:?}");
+        assert!(refusal.is_none_or(|text| printed(&output).contains(text)), "{query}: {output:?}");
+    }
+}

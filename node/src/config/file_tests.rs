@@ -129,6 +129,8 @@ fn outgoing_tls_is_restricted_per_protocol() {
     outgoing_tls::option(&mut draft, &["amqp10_client", "versions", "1"], "tlsv1.3").unwrap();
     assert_eq!(draft.settings.shovel.amqp10_tls.0["versions.1"], "tlsv1.3");
     assert!(draft.settings.shovel.amqp091_tls.0.is_empty());
+    let found = load_text("amqp_client.ssl_options.depth = 2", &[]).unwrap();
+    assert_eq!(found.settings.shovel.amqp091_tls.0["depth"], "2");
     let problems = load_text("amqp_client.ssl_options.versions.1 = tlsv1.1", &[]).unwrap_err();
     assert!(problems[0].contains("no supported cipher suite"), "{problems:?}");
 }

@@ -21,9 +21,6 @@ impl TlsConnector {
         if options.verify_peer == Some(false) {
             return Err(TlsError::Conflict("servers are always verified: set cacertfile instead of verify_none"));
         }
-        if options.depth.is_some() {
-            return Err(TlsError::Unsupported("depth on outgoing connections".to_owned()));
-        }
         let mut material = Material::load(options)?;
         if options.cacertfile.is_none() {
             Arc::make_mut(&mut material.roots)
@@ -35,7 +32,9 @@ impl TlsConnector {
     pub(super) fn from_material(options: &TlsOptions, material: &Material) -> Result<Self, TlsError> {
         let builder = ClientConfig::builder_with_provider(material.provider.clone())
             .with_safe_default_protocol_versions()?
-            .with_webpki_verifier(verifier::of_servers(options, material)?);
+            // The verifier is that of rustls, which `depth` can only make stricter.
+            .dangerous()
+            .with_custom_certificate_verifier(verifier::of_servers(options, material)?);
         let mut config = match material.identity.clone() {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),

@@ -1,6 +1,5 @@
 //! Mutual TLS between nodes: one certificate serves both ends.
 
-use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::UnixTime;
 
 use super::acceptor::Loaded;

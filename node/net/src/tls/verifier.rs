@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
@@ -33,11 +33,14 @@ pub(super) fn of_clients(options: &TlsOptions, material: &Material) -> Result<Ar
 }
 
 /// Verifies a server's chain and name.
-pub(super) fn of_servers(options: &TlsOptions, material: &Material) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
-    WebPkiServerVerifier::builder_with_provider(material.roots.clone(), material.provider.clone())
-        .with_crls(material.crls.clone())
-        .build()
-        .map_err(|error| unusable(options, error))
+pub(super) fn of_servers(options: &TlsOptions, material: &Material) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+    let inner: Arc<dyn ServerCertVerifier> =
+        WebPkiServerVerifier::builder_with_provider(material.roots.clone(), material.provider.clone())
+            .with_crls(material.crls.clone())
+            .build()
+            .map_err(|error| unusable(options, error))?;
+    let Some(depth) = options.depth else { return Ok(inner) };
+    Ok(Arc::new(DepthLimit { inner, depth: depth.into() }))
 }
 
 fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
@@ -47,24 +50,71 @@ fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
     }
 }
 
-/// Lets a client's chain use at most `depth` intermediates.
+/// Lets a chain use at most `depth` intermediates.
 #[derive(Debug)]
-struct DepthLimit {
-    inner: Arc<dyn ClientCertVerifier>,
+struct DepthLimit<V: ?Sized> {
+    inner: Arc<V>,
     depth: usize,
 }
 
-impl ClientCertVerifier for DepthLimit {
+impl<V: ?Sized> DepthLimit<V> {
+    fn allowed<'a>(&self, intermediates: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+        // Many peers send the root too, which does not count.
+        let is_root = |der: &CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.is_issued_by(&ca));
+        intermediates.iter().filter(|der| !is_root(der)).take(self.depth).cloned().collect()
+    }
+}
+
+/// The methods that both verifier traits have.
+macro_rules! delegate_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.inner.verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.inner.verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.inner.supported_verify_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for DepthLimit<dyn ServerCertVerifier> {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.inner.verify_server_cert(leaf, &self.allowed(intermediates), name, ocsp_response, now)
+    }
+
+    delegate_signatures!();
+}
+
+impl ClientCertVerifier for DepthLimit<dyn ClientCertVerifier> {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Many clients send the root too, which does not count.
-        let is_root = |der: &CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.is_issued_by(&ca));
-        let allowed: Vec<_> = intermediates.iter().filter(|der| !is_root(der)).take(self.depth).cloned().collect();
-        self.inner.verify_client_cert(leaf, &allowed, now)
+        self.inner.verify_client_cert(leaf, &self.allowed(intermediates), now)
     }
 
     fn client_auth_mandatory(&self) -> bool {
@@ -75,25 +125,5 @@ impl ClientCertVerifier for DepthLimit {
         self.inner.root_hint_subjects()
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
+    delegate_signatures!();
 }
