@@ -33,7 +33,7 @@ impl Confirms {
         self.waiting.push(Unconfirmed { link, id: (!delivery.settled).then_some(delivery.id), size: size as u32 })
     }
 
-    /// Records a message that went to no queue.
+    /// Records a message that was refused before it could be routed.
     pub fn release(&mut self, delivery: Delivery) {
         self.released.extend((!delivery.settled).then_some(delivery.id));
     }
@@ -67,6 +67,8 @@ impl Session {
                 None => write_dispositions(channel, ids, Released {}, io),
             }
         }
+        let unroutable = resolved.unroutable.iter().filter_map(|message| self.confirmed(message.token?));
+        write_dispositions(channel, unroutable, Released {}, io);
         write_dispositions(channel, self.confirms.released.drain(..), Released {}, io);
         write_dispositions(channel, resolved.acks.iter().filter_map(|token| self.confirmed(*token)), Accepted {}, io);
     }

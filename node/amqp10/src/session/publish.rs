@@ -140,16 +140,12 @@ impl Session {
             let anonymous = matches!(link.destination, Destination::Anonymous);
             return self.refuse(handle, delivery, anonymous, fault, io);
         }
-        if prepared.route.is_empty() {
-            self.confirms.release(delivery);
-            return Ok(());
-        }
         // Settled messages are confirmed too: that is what paces the link's credit.
         let message = QueuedMessage { head: prepared.head.clone(), body, traits: prepared.traits };
         let token = Some(self.confirms.track(link.id, delivery, message.len()));
         link.unconfirmed += 1;
-        let submitted = self.queues.submit(&prepared.route, message, PublishOptions { token, mandatory: false });
-        submitted.map_err(|error| self.cx.fault(error))
+        let options = PublishOptions { token, mandatory: !delivery.settled };
+        self.queues.submit(&prepared.route, message, options).map_err(|error| self.cx.fault(error))
     }
 
     /// A routing error on an anonymous link concerns one message, and leaves the link alone if an outcome can report it.
