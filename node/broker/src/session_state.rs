@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "fields have the standard's names and meanings")]
 
 use serde::Serialize;
+use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct SessionState {
@@ -12,6 +13,7 @@ pub struct SessionState {
     pub incoming_window: u32,
     pub next_outgoing_id: u32,
     pub remote_incoming_window: u32,
+    pub remote_outgoing_window: u32,
     pub outgoing_unsettled_deliveries: usize,
     pub incoming_links: Vec<IncomingLink>,
     pub outgoing_links: Vec<OutgoingLink>,
@@ -37,6 +39,15 @@ pub struct OutgoingLink {
     pub queue_name: Option<String>,
     pub send_settled: bool,
     pub max_message_size: Option<u64>,
+    pub filter: Vec<LinkFilter>,
     pub delivery_count: u32,
     pub credit: u32,
+}
+
+/// An entry of a source's filter set that is in force.
+#[derive(Debug, Clone, Serialize)]
+pub struct LinkFilter {
+    pub name: String,
+    pub descriptor: String,
+    pub value: Value,
 }

@@ -168,6 +168,7 @@ impl Session {
             ..reply(attach, source.value())
         };
         let mut link = Outgoing::new(attach, settled, origin, temporary);
+        link.filters = accepted.map(|set| filters::describe(set.as_map(), &self.cx.broker)).unwrap_or_default();
         if let Origin::Queue(queue) = &link.origin {
             let spec = consumer_spec(attach, settled, &self.cx.caller.user.name)?;
             match options {

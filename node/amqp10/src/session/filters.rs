@@ -1,19 +1,23 @@
 //! The filter set of a link from a stream. Only filters that are in force are echoed (section 3.5.3).
 
-use warren_broker::Broker;
 use warren_broker::feature_flags::Feature;
 use warren_broker::metadata::now_ms;
+use warren_broker::session_state::LinkFilter;
 use warren_broker::stream::ReadOptions;
+use warren_broker::{Broker, field_json};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp10::filter::{Filter, FilterError};
-use warren_proto::amqp10::{Encoded, Map, Value};
+use warren_proto::amqp10::{Encoded, Map, Unrepresentable, Value};
 use warren_proto::stream::OffsetSpec;
+use warren_proto::table::{FieldTable, FieldValue};
 
 const PROPERTIES: &str = "amqp:properties-filter";
 const APPLICATION_PROPERTIES: &str = "amqp:application-properties-filter";
 const SQL: &str = "amqp:sql-filter";
 const UNSUPPORTED: FilterError = FilterError("unknown filter, or an invalid value");
+/// Encoded bytes up to which a listing shows the value of a filter.
+const MAX_LISTED: usize = 8 << 10;
 
 /// What a link to or from this queue offers.
 pub fn capabilities(queue: &QueueTarget) -> Encoded {
@@ -44,6 +48,29 @@ pub fn accept(requested: Map<'_>, broker: &Broker) -> (ReadOptions, Encoded) {
         tracing::warn!(filter = key.as_str(), %error, "stream filter ignored");
     }
     (options, accepted)
+}
+
+/// An accepted filter set, as listings show it.
+pub fn describe(accepted: Map<'_>, broker: &Broker) -> Vec<LinkFilter> {
+    let filters = accepted.iter().filter_map(|(key, filter)| {
+        let (kind, value) = unpack(key, filter, broker)?;
+        let value = if Encoded::new(value).into_bytes().len() <= MAX_LISTED { listed(value) } else { FieldValue::Void };
+        let value = field_json::clipped(field_json::value(&value));
+        Some(LinkFilter { name: key.as_str().unwrap_or(kind).to_owned(), descriptor: kind.to_owned(), value })
+    });
+    filters.collect()
+}
+
+fn listed(value: Value<'_>) -> FieldValue {
+    match value {
+        Value::Timestamp(ms) => FieldValue::I64(ms),
+        Value::Map(map) => {
+            let entries =
+                map.iter().map(|(key, value)| FieldTable::new().with("key", listed(key)).with("value", listed(value)));
+            FieldValue::Array(entries.map(FieldValue::Table).collect())
+        }
+        _ => value.to_field(Unrepresentable::Skip).unwrap_or(FieldValue::Void),
+    }
 }
 
 fn conflict(a: &&str, b: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use warren_broker::session::CreditGrant;
-use warren_broker::session_state::OutgoingLink;
+use warren_broker::session_state::{LinkFilter, OutgoingLink};
 use warren_proto::amqp10::{Attach, DeliveryCount, Encoded, Flow, condition};
 
 use super::deliver::Prefix;
@@ -40,6 +40,8 @@ pub struct Outgoing {
     /// The reply to the client's `attach`, until the queue has the consumer.
     pub unsent_attach: Option<Encoded>,
     pub prefix: Prefix,
+    /// For listings; the stream applies them.
+    pub filters: Vec<LinkFilter>,
     _temporary: Option<TemporaryQueue>,
 }
 
@@ -54,6 +56,7 @@ impl Outgoing {
             credit: 0,
             unsent_attach: None,
             prefix: Prefix::default(),
+            filters: Vec::new(),
             label: Label::of(attach),
             _temporary: temporary,
         }
@@ -67,6 +70,7 @@ impl Outgoing {
             queue_name: if let Origin::Queue(queue) = &self.origin { Some(queue.name.to_string()) } else { None },
             send_settled: self.settled,
             max_message_size: Some(self.max_message_size).filter(|size| *size < u64::MAX),
+            filter: self.filters.clone(),
             delivery_count: self.delivery_count.0,
             credit: self.credit,
         }

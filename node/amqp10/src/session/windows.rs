@@ -77,6 +77,8 @@ pub struct Windows {
     closed: bool,
     next_outgoing_id: TransferId,
     remote_incoming: u32,
+    /// The client's outgoing window, and the id from which it counts.
+    remote_outgoing: (u32, TransferId),
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     /// Numbered from 1; see [`delivery_id`].
@@ -90,12 +92,14 @@ pub fn delivery_id(number: u64) -> DeliveryId {
 
 impl Windows {
     pub fn state(&self) -> SessionState {
+        let (window, from) = self.remote_outgoing;
         SessionState {
             channel_number: self.channel,
             next_incoming_id: self.next_incoming_id.0,
-            incoming_window: self.incoming,
+            incoming_window: self.incoming.min(self.advertised()),
             next_outgoing_id: self.next_outgoing_id.0,
             remote_incoming_window: self.remote_incoming,
+            remote_outgoing_window: window.saturating_sub(self.next_incoming_id.0.wrapping_sub(from.0)),
             outgoing_unsettled_deliveries: self.unsettled.len(),
             ..SessionState::default()
         }
@@ -114,6 +118,7 @@ impl Windows {
             closed,
             next_outgoing_id: TransferId(0),
             remote_incoming: begin.incoming_window,
+            remote_outgoing: (begin.outgoing_window, begin.next_outgoing_id),
             pending: VecDeque::new(),
             pending_bytes: 0,
             unsettled: Outstanding::default(),
@@ -194,6 +199,7 @@ impl Windows {
             return Err(Fault::new(condition::WINDOW_VIOLATION, text));
         }
         self.remote_incoming = self.next_outgoing_id.remaining(seen, flow.incoming_window);
+        self.remote_outgoing = (flow.outgoing_window, self.next_incoming_id);
         self.write_pending(queues, io);
         if self.pending.len() > MAX_PENDING {
             return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, "too many frames wait for the incoming window"));
