@@ -1,5 +1,7 @@
 """OAuth 2.0 tokens from a provider with discovery, over both versions of AMQP. `openssl` signs them."""
 
+import argparse
+import asyncio
 import base64
 import hmac
 import json
@@ -8,10 +10,12 @@ import time
 
 import pika
 import rabbitmq_amqp_python_client as client
+import rstream
 from amqp10.raw import AMQP, SASL, Pair, Raw
 from auth_server import Server, arguments, confirming, failure, login, refused
+from paho.mqtt import publish
 from proton import symbol
-from scenario import Scenario, collect, eventually, run
+from scenario import HOST, Scenario, collect, eventually, run
 
 EVERYTHING = "mq.configure:*/* mq.read:*/* mq.write:*/*"
 
@@ -111,6 +115,21 @@ def put_token(s: Scenario, p: Provider) -> None:
         s.equal(f"{claims} brings {ends}", raw.condition(ends), "unauthorized-access")
 
 
+def large_token(s: Scenario, p: Provider) -> None:
+    token = p.token(groups=[f"group-{number:030}" for number in range(1000)])
+
+    async def create_stream() -> None:
+        async with rstream.Producer(HOST, s.options.stream, username="", password=token) as producer:
+            await producer.create_stream("large")
+
+    asyncio.run(create_stream())
+    login(s, token).channel().queue_bind("large", "amq.topic", "large")
+    raw = open_amqp10(s, token)
+    link = raw.receiver("/queues/large", 1)
+    publish.single("large", "7", 1, hostname=HOST, port=s.options.mqtt, auth={"username": "app", "password": token})
+    s.equal(f"every protocol takes a token of {len(token)} bytes", raw.bodies(link, 1), [7])
+
+
 def expiry(s: Scenario, p: Provider) -> None:
     lasting, brief = p.token(), p.token(exp=time.time() + 6)
     idle, idle10, renewed = login(s, brief), open_amqp10(s, brief), login(s, brief)
@@ -131,7 +150,7 @@ def body(s: Scenario) -> None:
     refused(s, "a token while the provider is down", 403, login, s, p.token())
     with Server(s, p.answer):
         s.check("and admits it afterwards", eventually(lambda: not failure(login, s, p.token()), 30, 0.3))
-        for case in [bad_tokens, scopes, update_secret, put_token, expiry]:
+        for case in [bad_tokens, scopes, update_secret, put_token, large_token, expiry]:
             case(s, p)
         p.published = "new"
         s.check("a new key is found", eventually(lambda: not failure(login, s, p.token("new")), 30, 0.3))
@@ -139,4 +158,10 @@ def body(s: Scenario) -> None:
     s.check("known keys bridge an outage", login(s, p.token("new")).is_open)
 
 
-run("auth_oauth2.py", body, arguments)
+def all_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser)
+    for protocol in ["stream", "mqtt"]:
+        parser.add_argument(f"--{protocol}", type=int, required=True, help="port of that protocol")
+
+
+run("auth_oauth2.py", body, all_arguments)

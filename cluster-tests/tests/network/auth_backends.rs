@@ -19,10 +19,14 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
         .line("auth_cache.cached_backend = http\nauth_cache.cache_ttl = 600000")
         .line("auth_http.http_method = post\nauth_http.request_timeout = 60000")
         .line(&paths.concat())
+        .line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{}", claim.amqp(1)))
+        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", claim.amqp(2)))
         .line(&pki.options("auth_http.ssl_options", "client"))
         .start(1);
-    for program in ["auth_oauth2.py", "auth_http.py"] {
-        let program = Program::python(program).arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
+    cluster[0].ctl_ok(&["await_startup"]);
+    let oauth2 = Program::python("auth_oauth2.py").arg("--stream", claim.amqp(1)).arg("--mqtt", claim.amqp(2));
+    for program in [oauth2, Program::python("auth_http.py")] {
+        let program = program.arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
         program.arg("--listen", claim.amqp(0)).pass();
     }
     let log = cluster[0].log();

@@ -10,6 +10,8 @@ use warren_proto::table::FieldTable;
 pub struct Settings {
     /// The largest frame that is accepted, in bytes (`frame_max`).
     pub max_frame_size: u32,
+    /// The same up to `open`. It bounds a password or token.
+    pub initial_frame_max: u32,
     /// Seconds of silence after which a client is disconnected; 0 is never (`heartbeat`).
     pub heartbeat: u16,
     /// Time from accepting a socket to `open`.

@@ -24,6 +24,7 @@ pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings)
         },
         heartbeat: shared.tuning.heartbeat,
         handshake_timeout: shared.handshake_timeout,
+        initial_frame_max: shared.initial_frame_max,
         max_message_size: shared.max_message_size as usize,
         max_connections: shared.max_connections,
         channel_max_per_node: shared.channel_max_per_node,

@@ -7,6 +7,18 @@ use super::keys::Draft;
 use super::syntax::Assignment;
 use super::{Origin, Problem, warn_once};
 
+/// The default of `initial_frame_max` where passwords are tokens, which grow with their user's groups and scopes.
+const TOKEN_FRAME_MAX: u32 = 64 << 10;
+
+/// The frame size for logins, if OAuth 2.0 is a backend and `initial_frame_max` is not set.
+pub(super) fn token_frame_max(assignments: &[Assignment]) -> Option<u32> {
+    let names_backend = |line: &&Assignment| {
+        ["auth_backends.", "auth_cache.cached_backend"].iter().any(|prefix| line.name().starts_with(prefix))
+    };
+    let takes_tokens = assignments.iter().filter(names_backend).any(|line| line.value.contains("oauth"));
+    (takes_tokens && assignments.iter().all(|line| line.name() != "initial_frame_max")).then_some(TOKEN_FRAME_MAX)
+}
+
 /// Leaves a key to [`chains`].
 pub(super) fn deferred(_: &mut Draft, _: &[&str], _: &str) -> Result<(), String> {
     Ok(())

@@ -119,6 +119,9 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let plugin_source = plugins::PluginSource::new(&directories, environment, &assignments);
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), &mut problems, &mut warnings);
     (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, &mut problems, &mut warnings);
+    if let Some(size) = auth::token_frame_max(&assignments) {
+        settings.amqp091.initial_frame_max = size;
+    }
     let data_dir = data_dir(overrides, environment);
     match node {
         Some(node) if problems.is_empty() => Ok(Configuration {

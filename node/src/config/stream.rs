@@ -59,6 +59,7 @@ pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings)
         shared.server_properties.iter().filter_map(|(name, value)| Some((name.into(), value.as_str()?.into())));
     warren_stream::Settings {
         handshake_timeout: shared.handshake_timeout,
+        initial_frame_max: shared.initial_frame_max,
         auth_failure_delay: shared.auth_failure_delay,
         max_message_size: shared.max_message_size as usize,
         mechanisms: mechanisms.collect(),

@@ -10,6 +10,8 @@ use warren_net::LoginFrom;
 pub struct Settings {
     /// Time from accepting a socket to `Open`.
     pub handshake_timeout: Duration,
+    /// Bytes of a frame until then. It bounds a password or token.
+    pub initial_frame_max: u32,
     /// Pause before a failed login is reported.
     pub auth_failure_delay: Duration,
     /// Bytes of a frame where neither side sets a limit, and of a message.

@@ -12,8 +12,6 @@ use warren_net::Socket;
 use warren_proto::amqp091::{Egress, FrameSink};
 use warren_proto::stream::{Code, FrameError, FrameWriter, Request, split_frame};
 
-/// The frame size until the connection is open.
-const HANDSHAKE_FRAME_MAX: usize = 8192;
 const MIN_READ: usize = 4 << 10;
 const MAX_READ: usize = 512 << 10;
 /// How long a client may take to read the last frames and close.
@@ -57,12 +55,12 @@ fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
 }
 
 impl Transport {
-    pub fn new(socket: Socket) -> Self {
+    pub fn new(socket: Socket, frame_max: usize) -> Self {
         Transport {
             socket,
             traffic: Arc::default(),
             output: Egress::new(),
-            frame_max: HANDSHAKE_FRAME_MAX,
+            frame_max,
             last_read: Instant::now(),
             last_write: Instant::now(),
             input: BytesMut::new(),

@@ -15,7 +15,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::End;
 use super::sasl::Login;
-use super::transport::{HANDSHAKE_FRAME_SIZE, Transport};
+use super::transport::Transport;
 use crate::fault::Fault;
 use crate::settings::Settings;
 
@@ -51,7 +51,7 @@ pub async fn open(
     }
     transport.write_all(out).await?;
     if opened.is_err() {
-        transport.await_close(HANDSHAKE_FRAME_SIZE).await;
+        transport.await_close(settings.initial_frame_max).await;
     }
     opened
 }
@@ -62,7 +62,7 @@ async fn negotiate(
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
-    let frame = transport.read_frame(FrameKind::Amqp, HANDSHAKE_FRAME_SIZE).await?;
+    let frame = transport.read_frame(FrameKind::Amqp, settings.initial_frame_max).await?;
     let (Performative::Open(open), _) = Performative::decode(&frame)? else {
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };

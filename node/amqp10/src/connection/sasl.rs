@@ -13,7 +13,7 @@ use warren_proto::amqp10::{
 };
 
 use super::End;
-use super::transport::{HANDSHAKE_FRAME_SIZE, Transport};
+use super::transport::Transport;
 use crate::settings::{Mechanism, Settings};
 
 pub struct Login {
@@ -30,7 +30,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     write_sasl_frame(&mut out, &SaslMechanisms { mechanisms: names.value() });
     transport.write_all(&mut out).await?;
 
-    let frame = transport.read_frame(FrameKind::Sasl, HANDSHAKE_FRAME_SIZE).await?;
+    let frame = transport.read_frame(FrameKind::Sasl, settings.initial_frame_max).await?;
     let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
     let login = login(&offered, &init, &transport.socket, broker).await;
     broker.stats().login(Protocol::Amqp10, login.is_ok());

@@ -19,8 +19,6 @@ const MIN_READ: usize = 2 << 10;
 const MAX_READ: usize = 128 << 10;
 /// Parts of one vectored write.
 const IO_SLICES: usize = 64;
-/// The largest frame before `open`, with room for a token as the password.
-pub const HANDSHAKE_FRAME_SIZE: u32 = 8192;
 /// How long the client may take to reply to `close`. Shorter than a drain or a shutdown waits.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long it may take to close its end of the socket.
