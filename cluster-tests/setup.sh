@@ -139,8 +139,10 @@ lint() {
   cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
   [ "$(PATH=$tools/bin:$PATH cargo deny --version 2>/dev/null)" = "cargo-deny $deny_version" ] && return 0
   say "cargo-deny $deny_version into $tools (a few minutes, once)"
+  scratch=$(mktemp -d)
+  trap 'rm -rf "$scratch"' EXIT
   # unoptimised: it takes a third of the time to build, and checks this workspace in a second all the same
-  CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
+  CARGO_TARGET_DIR=$scratch cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
 [ $# -gt 0 ] || { sed -n 2,9p "$0"; exit 64; }
