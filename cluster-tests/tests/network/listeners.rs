@@ -1,7 +1,7 @@
-//! The PROXY protocol and the descriptor limit.
+//! The PROXY protocol, TCP options and the descriptor limit.
 
-use std::io::Read;
-use std::net::TcpStream;
+use std::io::{ErrorKind, Read};
+use std::net::{Shutdown, TcpStream};
 
 use lapin::{Connection, ConnectionProperties};
 use warren_cluster_tests::{Claim, Setup, amqp, runtime, wait_for};
@@ -58,4 +58,16 @@ fn clients_cannot_take_the_descriptors_of_storage_and_the_command_line() {
     runtime.block_on(amqp::confirm_channel(node)).unwrap();
     node.ctl_ok(&["suspend_listeners"]);
     assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "no client listener is open");
+}
+
+#[test]
+fn only_a_linger_time_of_zero_resets_a_closed_connection() {
+    for (seconds, expected) in [(0, Err(ErrorKind::ConnectionReset)), (5, Ok(0))] {
+        let linger = format!("tcp_listen_options.linger.on = true\ntcp_listen_options.linger.timeout = {seconds}");
+        let cluster = Setup::new().line(&linger).line("handshake_timeout = infinity").start(1);
+        let mut client = TcpStream::connect(("127.0.0.1", cluster[0].amqp_port())).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), expected);
+    }
 }
