@@ -20,6 +20,7 @@ fn suite(setup: Setup, nodes: usize, modules: &str) {
         .arg("--ports", cluster.ports())
         .arg("--nodes", described)
         .arg("--modules", modules)
+        .arg("--limit", if std::env::var_os("WARREN_TEST_FRAMES").is_some() { 3600 } else { 300 })
         .pass();
     for index in 0..nodes {
         assert!(!cluster[index].log().contains("panicked"), "see {}", cluster[index].log_path().display());
@@ -48,7 +49,12 @@ fn alarms_and_lost_nodes_stall_only_what_they_must() {
 
 #[test]
 fn connections_are_cheap_and_visible() {
-    suite(Setup::new(), 1, "resources");
+    suite(Setup::new().line("heartbeat = 0"), 1, "resources");
+}
+
+#[test]
+fn sessions_survive_mutated_frames() {
+    suite(Setup::new().line("heartbeat = 0\nlog.console.level = error"), 1, "mutations");
 }
 
 #[test]
