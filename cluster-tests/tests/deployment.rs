@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Setup, Stop, amqp, runtime, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -124,6 +124,11 @@ fn only_the_kubernetes_seed_forms_the_cluster() {
     cluster.wait_ready();
     let status = cluster[2].ctl_ok(&["cluster_status"]);
     assert!(status.contains("w1@localhost") && status.contains("w2@localhost"), "{status}");
+}
+
+#[test]
+fn discovery_follows_host_names_as_they_change() {
+    Program::python("discovery.py").arg("--ports", 5672).arg("--binary", warren_binary().display()).pass();
 }
 
 #[test]

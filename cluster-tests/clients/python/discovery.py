@@ -1,0 +1,111 @@
+"""Peer discovery by host names. The nodes run in a namespace with only loopback and its own /etc/hosts."""
+
+import argparse
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from scenario import Scenario, eventually, run
+
+TIMEOUT = 60
+ISOLATED = "WARREN_TEST_UNSHARED_PID"
+
+
+class Pods(contextlib.ExitStack):
+    """Nodes with the names of a StatefulSet, each with its own address and the default peer port."""
+
+    def __init__(self, s: Scenario, *formation: str) -> None:
+        super().__init__()
+        self.s, self.formation = s, [f"cluster_formation.{line}" for line in formation]
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.publish()
+        subprocess.run(["mount", "--bind", self.directory / "hosts", "/etc/hosts"], check=True)
+        self.callback(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
+
+    def publish(self, *pods: int) -> None:
+        """Sets the records of the pods, and of the service `mq.test`."""
+        (self.directory / "hosts").write_text("".join(f"127.0.1.{n + 1} mq-{n}.mq.test mq.test\n" for n in pods))
+
+    def environment(self, pod: int) -> dict[str, str]:
+        home = str(self.directory / str(pod))
+        own = {"NODENAME": f"rabbit@mq-{pod}.mq.test", "USE_LONGNAME": "true", "ERLANG_COOKIE": "s" * 32, "DATA_DIR": home}
+        return {"HOME": home, "RESOLV_MULTI": "on"} | {f"WARREN_{name}": value for name, value in own.items()}
+
+    def start(self, pod: int) -> None:
+        home, ip = self.directory / str(pod), f"127.0.1.{pod + 1}"
+        home.mkdir()
+        lines = [f"listeners.tcp.1 = {ip}:{self.s.ports[0]}", f"peer.ip = {ip}", f"management.tcp.ip = {ip}"]
+        (home / "warren.conf").write_text("\n".join(lines + self.formation))
+        with (home / "log").open("w") as log:
+            command = [self.s.options.binary, "server", "--config", home / "warren.conf"]
+            process = subprocess.Popen(command, env=self.environment(pod), stdout=log, stderr=log)
+        self.processes[pod] = self.enter_context(process)
+        self.callback(process.kill)
+
+    def lose(self, pod: int) -> None:
+        self.processes[pod].kill()
+        self.processes[pod].wait()
+        shutil.rmtree(self.directory / str(pod))
+
+    def ctl(self, pod: int, *words: str) -> str:
+        return subprocess.check_output([self.s.options.binary, "ctl", *words], env=self.environment(pod), text=True)
+
+    def await_log(self, pod: int, text: str) -> None:
+        log = self.directory / str(pod) / "log"
+        self.s.check(f"pod {pod} logs {text!r}", eventually(lambda: text in log.read_text(), TIMEOUT), log.read_text())
+
+    def await_cluster(self, *pods: int) -> None:
+        def members() -> list[str]:
+            return sorted(json.loads(self.ctl(pods[0], "cluster_status", "--formatter", "json"))["disk_nodes"])
+
+        for pod in pods:
+            self.ctl(pod, "await_startup", "-t", str(TIMEOUT))
+        expected = [f"rabbit@mq-{pod}.mq.test" for pod in pods]
+        self.s.check(f"pods {pods} are one cluster", eventually(lambda: members() == expected, TIMEOUT), members())
+
+
+def stale_record(s: Scenario) -> None:
+    with Pods(s, "peer_discovery_backend = dns", "dns.hostname = mq.test", "target_cluster_size_hint = 2") as pods:
+        pods.publish(0, 1, 2)
+        for pod in [1, 2]:
+            pods.start(pod)
+            pods.await_log(pod, "rabbit@mq-0.mq.test")
+        pods.publish(1, 2)
+        pods.await_cluster(1, 2)
+
+
+def stateful_set(s: Scenario) -> None:
+    with Pods(s, "peer_discovery_backend = k8s", "target_cluster_size_hint = 3") as pods:
+        pods.publish(1, 2)
+        for pod in [1, 2]:
+            pods.start(pod)
+        pods.await_log(2, "waiting for the other")
+        pods.publish(0, 1, 2)
+        pods.start(0)
+        pods.await_cluster(0, 1, 2)
+        pods.ctl(0, "add_vhost", "kept")
+        pods.lose(0)
+        pods.start(0)
+        pods.await_cluster(0, 1, 2)
+        s.check("the first pod rejoins with a new volume", "kept" in pods.ctl(0, "list_vhosts"))
+
+
+def body(s: Scenario) -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    stale_record(s)
+    stateful_set(s)
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--binary", required=True, help="the warren executable")
+
+
+if os.environ.get(ISOLATED) != str(os.getpid()):
+    os.execvpe("unshare", ["unshare", "-Urnm", sys.executable, *sys.argv], {**os.environ, ISOLATED: str(os.getpid())})
+run("discovery.py", body, arguments)
