@@ -566,6 +566,7 @@ impl Server {
             default_user_tags: settings.defaults.tags.clone(),
             default_permissions: settings.defaults.permissions.clone(),
             vhost_defaults: settings.defaults.new_vhosts.clone(),
+            statistics: settings.statistics,
             event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
             auth_backends: settings.auth.backends.clone(),
             http_auth_backends: settings.auth.http_backends.clone(),

@@ -19,7 +19,11 @@ management.ssl.ip = 127.0.0.1";
 #[test]
 fn the_http_api_follows_its_settings() {
     let (pki, ports) = (Pki::new(), Claim::new());
-    let setup = Setup::new().http().line(SETTINGS).line(&pki.options("management.ssl", "server"));
+    let setup = Setup::new()
+        .line("statistics.enabled = false")
+        .http()
+        .line(SETTINGS)
+        .line(&pki.options("management.ssl", "server"));
     let cluster = setup.line(&format!("management.ssl.port = {}", ports.amqp(0))).start(1);
     crate::http_api::suite(&cluster, "settings")
         .arg("--other-port", ports.amqp(0))

@@ -32,7 +32,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let next_s = (now.as_secs() / INTERVAL_S + 1) * INTERVAL_S;
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
-        let Some(broker) = broker.upgrade() else { return };
+        let Some(broker) = broker.upgrade().filter(|broker| broker.stats().is_enabled()) else { return };
         let queues = broker.local_queue_stats(None).await;
         let _ = tokio::task::spawn_blocking(move || sample(&broker, &queues, next_s)).await;
     }

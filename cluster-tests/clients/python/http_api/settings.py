@@ -4,7 +4,7 @@ import socket
 import ssl
 from http.client import HTTPSConnection
 
-from .case import Case, becomes, equal
+from .case import Case, becomes, equal, has
 
 
 def test_https(case: Case) -> None:
@@ -47,3 +47,10 @@ def test_tokens_and_unfinished_requests_expire(case: Case) -> None:
         idle.sendall(b"GET /")
         equal(idle.recv(1), b"")
     becomes(lambda: session.send("GET", "whoami").status, 401)
+
+
+def test_depths_are_shown_without_statistics(case: Case) -> None:
+    case.queue("q")
+    case.publish("q")
+    has(case.get("queues/$/q"), messages=1, message_stats=None)
+    has(case.get("overview"), rates_mode="none")

@@ -11,6 +11,9 @@ use crate::stats::{Metric, Protocol, Recorder};
 impl Session {
     /// Counts the session's traffic from now on. The broker's own sessions are not counted.
     pub fn count_as(&mut self, protocol: Protocol, vhost: &Arc<str>) {
+        if !self.broker.stats.is_enabled() {
+            return;
+        }
         let has_channels = matches!(protocol, Protocol::Amqp091 | Protocol::Amqp10);
         let recorder = Recorder::new(&self.broker.stats, protocol, vhost, has_channels.then_some(self.me.id));
         self.recorder = Some(Box::new(recorder));

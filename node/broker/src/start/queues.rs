@@ -20,6 +20,7 @@ use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_rpc::router::{ClientSettings, QueueRouter};
+use crate::stats::Stats;
 use crate::stream::Streams;
 
 /// What queues report to background tasks.
@@ -103,7 +104,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         links: Arc::clone(&hosts.links),
         metadata: boot.metadata.clone(),
         flags: Arc::clone(&boot.flags),
-        stats: Arc::default(),
+        stats: Arc::new(Stats::new(boot.config.statistics)),
         entries,
         settings: ClientSettings {
             consumer_timeout_ms: boot.config.consumer_timeout_ms,

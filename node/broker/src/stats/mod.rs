@@ -52,21 +52,25 @@ impl Subject {
 /// All meters of a node.
 #[derive(Debug)]
 pub struct Stats {
+    enabled: bool,
     node: Arc<Meter>,
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
     sampled_at: AtomicU64,
 }
 
-impl Default for Stats {
-    fn default() -> Self {
+impl Stats {
+    pub(crate) fn new(enabled: bool) -> Self {
         let node = Arc::<Meter>::default();
         let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
-        Stats { node, meters, protocols: Default::default(), sampled_at: AtomicU64::new(0) }
+        Stats { enabled, node, meters, protocols: Default::default(), sampled_at: AtomicU64::new(0) }
     }
-}
 
-impl Stats {
+    /// Whether messages are counted and history is kept.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
     /// The meter of [`Subject::Node`].
     pub fn node(&self) -> &Meter {
         &self.node
@@ -127,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_meter_goes_once_its_object_is_gone_and_nobody_holds_it() {
-        let (stats, queue) = (Stats::default(), Subject::Queue(GroupId(7)));
+        let (stats, queue) = (Stats::new(true), Subject::Queue(GroupId(7)));
         let held = stats.meter(queue.clone());
         stats.sample(5, |_| false);
         drop(held);

@@ -121,7 +121,7 @@ impl Recorder {
     /// Reports the client's current number of consumers.
     pub fn set_consumers(&mut self, consumers: usize) {
         let change = (consumers as u64).wrapping_sub(self.consumers);
-        if change != 0 {
+        if change != 0 && self.stats.is_enabled() {
             self.stats.protocol(self.protocol).consumers.fetch_add(change, Relaxed);
             self.consumers = consumers as u64;
         }
@@ -130,6 +130,12 @@ impl Recorder {
     /// Adds the counts to the shared meters.
     pub fn flush(&mut self) {
         if self.dirty.is_empty() && self.counts == Counts::default() {
+            return;
+        }
+        if !self.stats.is_enabled() {
+            self.counts = Counts::default();
+            self.dirty.clear();
+            self.queues.clear();
             return;
         }
         if self.counts[Metric::Publish as usize] > 0 {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use warren_broker::identity;
 use warren_management::node::NOT_APPLICABLE;
-use warren_management::stats::{CHURN, DEPTHS, Kind, Query, Row};
+use warren_management::stats::{self, CHURN, DEPTHS, Kind, Query, Row};
 use warren_metastore::records::Cluster;
 
 use crate::Role::{Anyone, Management, Monitoring};
@@ -108,7 +108,7 @@ fn facts(call: &Call) -> Result<Value> {
         "erlang_version": NOT_APPLICABLE,
         "erlang_full_version": NOT_APPLICABLE,
         "crypto_lib_version": "rustls",
-        "rates_mode": "basic",
+        "rates_mode": stats::rates_mode(&call.broker),
         "sample_retention_policies": {"global": [600, 3600, 28_800, 86_400], "basic": [600, 3600], "detailed": [600]},
         "statistics_db_event_queue": 0,
         "disable_stats": false,

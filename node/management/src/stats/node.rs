@@ -41,7 +41,7 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "log_files": info.log_files,
         "mem_calculation_strategy": info.vm_memory_calculation_strategy,
         "disk_free": info.disk_free.unwrap_or_default(),
-        "rates_mode": "basic",
+        "rates_mode": rates_mode(broker),
         "partitions": broker.partitions(),
         "auth_attempts": logins(broker),
     });
@@ -49,6 +49,11 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
     row.merge(query.row(String::new(), usage(process, broker)));
     query.read(broker, broker.stats().node(), &[CHURN, RESOURCES].concat(), &mut row);
     row
+}
+
+/// RabbitMQ's word for how much this node counts.
+pub fn rates_mode(broker: &Broker) -> &'static str {
+    if broker.stats().is_enabled() { "basic" } else { "none" }
 }
 
 fn usage(process: &dyn Process, broker: &Broker) -> Value {

@@ -6,6 +6,7 @@ use crate::config::value;
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("event_exchange.vhost", |d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v)),
+    ("statistics.enabled", |d, _, v| set(&mut d.settings.statistics, value::boolean(v))),
     ("log.console", |d, _, v| set(&mut d.settings.log.console.enabled, value::boolean(v))),
     ("log.console.level", |d, _, v| level(&mut d.settings.log.console, v)),
     ("log.console.formatter", |d, _, v| formatter(&mut d.settings.log.console, v)),
