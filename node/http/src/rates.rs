@@ -79,6 +79,16 @@ impl Rates {
     }
 }
 
+/// Adds `idle_since` if there has been traffic, but none for a whole interval.
+pub fn add_idle_since(view: &mut Value, row: &Row) {
+    let changes =
+        MESSAGES.iter().filter_map(|metric| row.readings.get(metric.name())).map(|reading| reading.changed_at);
+    let last = changes.max().filter(|at| at.saturating_add(INTERVAL_S) <= now_s());
+    if let Some(since) = last.and_then(|at| jiff::Timestamp::from_second(at as i64).ok()) {
+        view["idle_since"] = since.strftime("%Y-%m-%dT%H:%M:%S.000+00:00").to_string().into();
+    }
+}
+
 fn range(call: &Call, family: &str) -> Result<Option<Range>> {
     let Some((age, step)) = call.query(&format!("{family}_age")).zip(call.query(&format!("{family}_incr"))) else {
         return Ok(None);

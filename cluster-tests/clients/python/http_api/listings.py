@@ -2,6 +2,8 @@
 
 import gzip
 import json
+import time
+from datetime import datetime
 from urllib.parse import quote
 
 from .case import Case, becomes, equal, has
@@ -33,6 +35,7 @@ def test_pages_filters_and_columns(case: Case) -> None:
 
 
 def test_counts_add_up_over_nodes(case: Case) -> None:
+    started = time.time() - 60  # A late sample has the time at which it was due.
     case.queue("q", "quorum")
     for node in range(3):
         channel = case.channel(node)
@@ -60,6 +63,8 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
         return [series["samples"][at]["sample"] for series in details for at in (0, 120)]
 
     becomes(history, [7, 0, 9, 0])
+    becomes(lambda: "idle_since" in case.get("queues/$/q"), True)
+    assert started <= datetime.fromisoformat(case.get("queues/$/q")["idle_since"]).timestamp() <= time.time()
     becomes(lambda: case.publish("q") and case.get("vhosts/$")["message_stats"]["publish_details"]["rate"] > 0, True)
 
 
@@ -88,3 +93,17 @@ def test_listing_wakes_no_group(case: Case) -> None:
         ),
         1,
     )
+
+
+def test_capacity_and_the_first_timestamp(case: Case) -> None:
+    for kind in ["classic", "quorum"]:
+        path, channel = f"queues/$/{kind}", case.channel()
+        case.queue(kind, kind)
+        becomes(lambda path=path: case.get(path).get("consumer_capacity"), 0)
+        channel.basic_qos(prefetch_count=1)
+        channel.basic_consume(kind, print)
+        becomes(lambda path=path: case.get(path)["consumer_capacity"], 1)
+        for timestamp in [5, 6, 7]:
+            case.publish(kind, timestamp=timestamp)
+        becomes(lambda path=path: case.on(1).get(path)["head_message_timestamp"], 6)
+        assert case.get(path)["consumer_utilisation"] < 1

@@ -54,6 +54,11 @@ impl Series {
         self.0.truncate(kept);
     }
 
+    /// When the value last changed, if it is still `current`.
+    pub fn steady_since(&self, current: u64) -> Option<u64> {
+        self.0.last().filter(|(_, value)| *value == current).map(|(at, _)| *at)
+    }
+
     pub fn at(&self, time: u64) -> u64 {
         let (before, after) = self.0.split_at(self.0.partition_point(|(at, _)| *at <= time));
         match (before.last(), after.first()) {

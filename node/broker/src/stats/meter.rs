@@ -123,6 +123,12 @@ impl Meter {
         history.iter().find(|(index, _)| *index == metric as usize).map_or(0, |(_, series)| series.at(time_s))
     }
 
+    /// The time of the first sample with the current value. `None` until there is one.
+    pub fn steady_since(&self, metric: Metric) -> Option<u64> {
+        let history = self.history.lock();
+        history.iter().find(|(index, _)| *index == metric as usize)?.1.steady_since(self.get(metric))
+    }
+
     /// Raises a counter.
     pub fn add(&self, metric: Metric, count: u64) {
         self.values[metric as usize].fetch_add(count, Relaxed);

@@ -55,6 +55,7 @@ async fn named(call: &Call, kind: Kind) -> Result<(String, Row)> {
 fn view(rates: &Rates, kind: Kind, mut row: Row) -> Value {
     let mut view = Value::Object(std::mem::take(&mut row.fields));
     rates.add_message_stats(&mut view, &row);
+    rates::add_idle_since(&mut view, &row);
     if kind == Kind::Connections {
         rates.add(&mut view, &row, TRAFFIC);
     }

@@ -72,7 +72,11 @@ async fn list(call: Call) -> Result {
 
 async fn get(call: Call) -> Result {
     require(&call, call.param("exchange")).await?;
-    call.only(views(&call).await?)
+    let mut view = views(&call).await?.pop().ok_or_else(ApiError::not_found)?;
+    // RabbitMQ fills these only in its detailed rates mode.
+    view["incoming"] = json!([]);
+    view["outgoing"] = json!([]);
+    call.item(view)
 }
 
 async fn put(call: Call) -> Result {

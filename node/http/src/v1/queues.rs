@@ -84,6 +84,7 @@ fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>) -> Va
         rates.add(&mut view, &row, DEPTHS);
     }
     rates.add_message_stats(&mut view, &row);
+    rates::add_idle_since(&mut view, &row);
     if let Value::Object(fields) = &mut view {
         fields.append(&mut row.fields);
         if !Capabilities::of(queue.kind).replicated {
@@ -115,9 +116,12 @@ async fn get(call: Call) -> Result {
     let (rates, queue) = (Rates::parse(&call)?, existing(&call).await?);
     let query = |kind| rates.all(kind).only([key(&queue)]);
     let (mut rows, consumers) =
-        tokio::try_join!(call.gather(query(Kind::Queues)), consumers::gather(&call, query(Kind::Consumers)))?;
+        tokio::try_join!(call.gather(query(Kind::QueueDetails)), consumers::gather(&call, query(Kind::Consumers)))?;
     let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)));
     view["consumer_details"] = consumers::with_channels(&call, consumers).await?.into();
+    // RabbitMQ fills these only in its detailed rates mode.
+    view["incoming"] = json!([]);
+    view["deliveries"] = json!([]);
     if let Some(owner) = view["owner_pid"].as_str().map(str::to_owned) {
         let query = Query::all(Kind::Connections).only([owner]).fields(&["name", "peer_host", "peer_port"]);
         view["owner_pid_details"] = call.gather(query).await?.pop_first().map(|(_, row)| row.fields).into();

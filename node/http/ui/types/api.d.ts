@@ -134,6 +134,8 @@ declare namespace Api {
     operator_policy?: string | null;
     effective_policy_definition?: Table;
     consumers?: number;
+    consumer_capacity?: number;
+    idle_since?: string;
     consumer_details?: Consumer[];
     memory?: number;
     message_bytes?: number;

@@ -48,6 +48,7 @@ fn channel(broker: &Broker, query: &Query, connection: &Connection, channel: &Ch
     view["node"] = broker.name().into();
     view["state"] = if connection.state(broker.alarms().now()) == "flow" { "flow" } else { "running" }.into();
     view["protocol"] = protocol(connection).into();
+    view["user_who_performed_action"] = connection.info.user.as_str().into();
     view["connection_details"] =
         json!({"name": connection.name(), "peer_host": peer.ip().to_canonical(), "peer_port": peer.port()});
     let mut row = query.row(key, view);

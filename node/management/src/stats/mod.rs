@@ -20,6 +20,7 @@ use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, peers};
 
 pub use node::{rates_mode, reset_logins};
+pub use queues::consumer_capacity;
 pub use reading::{CHURN, DEPTHS, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.
@@ -32,6 +33,8 @@ pub enum Kind {
     Vhosts,
     /// By group id in decimal.
     Queues,
+    /// The same, with what may take a disk read.
+    QueueDetails,
     /// By the queue's key, with one field: `consumer_details`.
     Consumers,
     /// By [`exchange_key`].
@@ -163,19 +166,23 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
     let led = match query.kind {
         Kind::Nodes => return Ok(vec![node::row(process, &broker, &query)]),
         Kind::Vhosts => broker.local_queue_stats(None).await,
-        Kind::Queues | Kind::Consumers => broker.local_queue_stats(queues::groups(&query).as_deref()).await,
+        Kind::Queues | Kind::QueueDetails | Kind::Consumers => {
+            broker.local_queue_stats(queues::groups(&query).as_deref()).await
+        }
         Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions => Vec::new(),
     };
+    let heads = if query.kind == Kind::QueueDetails { queues::heads(&broker, &query, &led).await } else { Vec::new() };
     let rows = move || {
         let mut rows = match query.kind {
             Kind::Vhosts => queues::totals(&broker, &query, &led),
-            Kind::Queues => queues::counts(&broker, &query, &led),
+            Kind::Queues | Kind::QueueDetails => queues::counts(&broker, &query, &led),
             Kind::Consumers => queues::consumers(&broker, &query, &led),
             Kind::Connections => clients::connections(&broker, &query),
             Kind::Channels => clients::channels(&broker, &query),
             Kind::Sessions => clients::sessions(&broker, &query),
             Kind::Nodes | Kind::Exchanges => Vec::new(),
         };
+        rows.extend(heads);
         rows.extend(metered(&broker, &query));
         rows
     };
@@ -188,7 +195,7 @@ fn metered(broker: &Broker, query: &Query) -> Vec<Row> {
     for (subject, meter) in broker.stats().meters() {
         let key = match (query.kind, subject) {
             (Kind::Vhosts, Subject::Vhost(name)) => name.to_string(),
-            (Kind::Queues, Subject::Queue(group)) => group.0.to_string(),
+            (Kind::Queues | Kind::QueueDetails, Subject::Queue(group)) => group.0.to_string(),
             (Kind::Exchanges, Subject::Exchange(vhost, name)) => exchange_key(&vhost, &name),
             _ => continue,
         };

@@ -6,12 +6,18 @@ use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
-use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::queue::protocol::{Body, ConsumerStats, QueueStats};
+use warren_broker::stats::{INTERVAL_S, Metric, Subject};
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
+use warren_proto::message::Message;
 
 use super::{DEPTHS, Query, Reading, Row};
 use crate::queues::{ConsumerInfo, QueueCounts};
+
+/// Samples that a consumer capacity covers, beside the present: one minute.
+const CAPACITY_SAMPLES: u64 = 11;
 
 type Led = [(GroupId, QueueStats)];
 
@@ -22,7 +28,15 @@ pub fn groups(query: &Query) -> Option<Vec<GroupId>> {
 pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
     let view = broker.metadata().projections().load();
     let row = |(group, stats): &(GroupId, QueueStats)| {
-        let mut counts = json!(QueueCounts::new(broker, view.queue_of_group(*group)?.kind, stats));
+        let queue = view.queue_of_group(*group)?;
+        let mut counts = json!(QueueCounts::new(broker, queue.kind, stats));
+        if let Some(capacity) = consumer_capacity(broker, queue, stats) {
+            counts["consumer_capacity"] = capacity.into();
+            counts["consumer_utilisation"] = capacity.into();
+        }
+        if let Some(replica) = broker.router().streams().local_status(*group) {
+            counts["segments"] = replica.segments.into();
+        }
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
@@ -30,6 +44,40 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         Some(query.row(group.0.to_string(), counts))
     };
     led.iter().filter_map(row).collect()
+}
+
+/// The share of recent samples in which no message waited for a consumer; 0 without consumers. Streams have none, because
+/// they keep what was read.
+pub fn consumer_capacity(broker: &Broker, queue: &QueueTarget, stats: &QueueStats) -> Option<f64> {
+    if queue.kind == QueueKind::Stream {
+        return None;
+    }
+    if stats.consumers.is_empty() {
+        return Some(0.0);
+    }
+    let mut ready = vec![stats.ready];
+    if let Some(meter) = broker.stats().find(&Subject::Queue(queue.group)) {
+        let times = (0..CAPACITY_SAMPLES).map(|back| broker.stats().sampled_at().saturating_sub(back * INTERVAL_S));
+        ready.extend(times.map(|time| meter.at(Metric::Ready, time)));
+    }
+    Some(ready.iter().filter(|waiting| **waiting == 0).count() as f64 / ready.len() as f64)
+}
+
+/// The `timestamp` property of each queue's first ready message.
+pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (group, stats) in led {
+        let timestamp = if stats.ready > 0 { head_timestamp(broker, *group).await } else { None };
+        rows.push(query.row(group.0.to_string(), json!({"head_message_timestamp": timestamp})));
+    }
+    rows
+}
+
+async fn head_timestamp(broker: &Broker, group: GroupId) -> Option<u64> {
+    let queue = broker.metadata().projections().load().queue_of_group(group).cloned();
+    let queue = queue.filter(|queue| queue.kind != QueueKind::Stream)?;
+    let Body::Here(container) = broker.peek_local(&queue, 0, 1).await?.pop()?.body else { return None };
+    Message::parse(container).ok()?.into_amqp091().properties().timestamp()
 }
 
 /// Depths and consumers by virtual host. They are readings, so that the nodes' shares add up.

@@ -77,6 +77,8 @@ pub struct Reading {
     pub value: u64,
     /// Change per second between the last two samples.
     pub rate: f64,
+    /// When the value last changed, in seconds since the Unix epoch, as of the next sample; `u64::MAX` until then.
+    pub changed_at: u64,
     /// Values at the times of the range, if one was asked for. Missing ones are zero.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<u64>,
@@ -87,7 +89,8 @@ impl Reading {
         let value = meter.get(metric);
         let at = |time| if time > sampled_at { value } else { meter.at(metric, time) };
         let rate = (at(sampled_at) as f64 - at(sampled_at.saturating_sub(INTERVAL_S)) as f64) / INTERVAL_S as f64;
-        Reading { value, rate, samples: range.into_iter().flat_map(Range::times).map(at).collect() }
+        let changed_at = meter.steady_since(metric).unwrap_or(u64::MAX);
+        Reading { value, rate, changed_at, samples: range.into_iter().flat_map(Range::times).map(at).collect() }
     }
 
     pub(super) fn is_zero(&self) -> bool {
@@ -98,6 +101,7 @@ impl Reading {
     pub fn add(&mut self, other: &Reading) {
         self.value += other.value;
         self.rate += other.rate;
+        self.changed_at = self.changed_at.max(other.changed_at);
         self.samples.resize(self.samples.len().max(other.samples.len()), 0);
         self.samples.iter_mut().zip(&other.samples).for_each(|(sum, sample)| *sum += sample);
     }

@@ -58,6 +58,8 @@ const detailsCard = (queue) =>
       "Operator policy": queue.operator_policy,
       "Effective policy": pairs(queue.effective_policy_definition),
       "Delivery limit": queue.delivery_limit,
+      "Consumer capacity": when(queue.consumer_capacity, `${Math.round((queue.consumer_capacity ?? 0) * 100)} %`),
+      "Idle since": queue.idle_since && new Date(queue.idle_since).toLocaleString(),
     }),
   );
 
