@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::wire::{LOCAL_RESET_LOGINS, Request};
+use crate::wire::{LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, Request};
 use crate::{Actor, Process, Progress, Result, maintenance, node, peers, stats};
 
 /// Draining transfers every leader of the node.
@@ -21,6 +21,8 @@ pub enum Operation {
     Revive,
     /// [`stats::reset_logins`].
     ResetLogins,
+    /// Forgets the history of its statistics.
+    ResetHistory,
 }
 
 /// Runs an operation on a running node, and returns its result as JSON.
@@ -35,6 +37,7 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
             Operation::MemoryBreakdown => ("memory_breakdown", peers::TIMEOUT),
             Operation::Drain => ("drain", CHANGE_TIMEOUT),
             Operation::Revive => ("revive", CHANGE_TIMEOUT),
+            Operation::ResetHistory => (LOCAL_RESET_HISTORY, peers::TIMEOUT),
             Operation::ResetLogins => (LOCAL_RESET_LOGINS, peers::TIMEOUT),
         };
         let id = broker.running_node(node)?.id;
@@ -44,6 +47,7 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
         Operation::MemoryBreakdown => return Ok(json!(node::memory_breakdown(process).await?)),
         Operation::Drain => return Ok(json!(maintenance::drain(process, actor).await?)),
         Operation::Revive => maintenance::revive(process, actor).await?,
+        Operation::ResetHistory => broker.stats().reset_history(),
         Operation::ResetLogins => stats::reset_logins(broker),
     }
     Ok(Value::Null)

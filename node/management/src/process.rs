@@ -41,6 +41,9 @@ pub trait Process: Send + Sync {
     fn blank_flags(&self) -> &FeatureFlags;
     /// Facts about the process and its host.
     fn info(&self) -> ProcessInfo;
+    /// The effective configuration by key, without secrets.
+    fn effective_config(&self) -> serde_json::Value;
+
     /// Resident memory in bytes, if the system reports it.
     fn resident_memory(&self) -> Option<u64>;
     /// The allocator's statistics in bytes, including `allocated` and `resident`.

@@ -147,6 +147,8 @@ pub const LOCAL_STATS: &str = "local_stats";
 pub const LOCAL_PEEK: &str = "local_peek";
 /// Resets a node's counts of authentication attempts.
 pub const LOCAL_RESET_LOGINS: &str = "local_reset_logins";
+/// Forgets the history of a node's statistics.
+pub const LOCAL_RESET_HISTORY: &str = "local_reset_history";
 /// A node's channels.
 pub const LOCAL_CHANNELS: &str = "local_channels";
 /// Closes connections of a node.

@@ -244,6 +244,10 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         wire::LOCAL_CONNECTIONS => rows(management::connections::local(broker)),
         wire::LOCAL_STATS => rows(management::stats::for_peer(state, request).await?),
         wire::LOCAL_PEEK => rows(management::messages::peek_for_peer(broker, request).await?),
+        wire::LOCAL_RESET_HISTORY => {
+            broker.stats().reset_history();
+            done()
+        }
         wire::LOCAL_RESET_LOGINS => {
             management::stats::reset_logins(broker);
             done()

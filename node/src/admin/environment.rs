@@ -10,6 +10,10 @@ use crate::config::settings::{LeaderLocator, LogFormat, LogOutput, QueueType, Se
 
 /// `environment`: what the configuration came to, without secrets.
 pub fn environment(state: &NodeState) -> Outcome {
+    Ok(Response::Value(effective(state)))
+}
+
+pub fn effective(state: &NodeState) -> Value {
     let configuration = &state.configuration;
     let settings = &configuration.settings;
     let listeners: Vec<String> = settings.listeners.amqp().iter().map(ToString::to_string).collect();
@@ -80,7 +84,7 @@ pub fn environment(state: &NodeState) -> Outcome {
         all.extend(alarms(settings));
         all.extend(new_vhosts(settings));
     }
-    Ok(Response::Value(all))
+    all
 }
 
 /// TLS and proxies.
@@ -161,6 +165,7 @@ fn limits(settings: &Settings) -> Row {
         ("server_properties", json!(properties)),
         ("cluster_formation.dns.hostname", json!(settings.cluster.dns)),
         ("cluster_tags", json!(settings.cluster.tags)),
+        ("statistics.enabled", json!(settings.statistics)),
         ("node_tags", json!(settings.cluster.node_tags)),
         (
             "metadata_store.fail_fast_after",

@@ -139,6 +139,10 @@ impl Process for NodeState {
         data_dir::node_dir(&self.configuration.data_dir, &self.configuration.node)
     }
 
+    fn effective_config(&self) -> serde_json::Value {
+        super::environment::effective(self)
+    }
+
     fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Acquire)
     }

@@ -78,6 +78,10 @@ def test_nodes_and_flags(case: Case) -> None:
     assert "rabbitmq_management" in node["enabled_plugins"]
     assert min(node["memory"]["total"].values()) > 0
     has(case.get(f"nodes/{node['name']}/memory/relative")["memory"], total=100)
+    has(case.on(1).get("config/effective"), node=node["name"], default_pass="[redacted]")
+    for request in ["POST vhosts/$/start", "DELETE reset"]:
+        case.expect(204, f"{request}/{node['name']}")
+        case.expect(404, f"{request}/no@where")
     case.expect(204, "PUT cluster-name", {"name": "renamed"})
     before = case.get("overview")
     has(before, cluster_name="renamed", product_name="Warren")

@@ -32,6 +32,7 @@ INVALID = [
     (PUBLISH, {**MESSAGE, "properties": {"headers": {"CC": 1}}}, "CC"),
     ("POST queues/$/q/get", {"count": 1, "ackmode": "x"}, "reject_requeue_false"),
     ("POST queues/$/q/get", {"count": -1, "ackmode": "ack_requeue_true"}, "count"),
+    ("POST queues/$/q/actions", {"action": "sync"}, "action"),
     ("GET queues/$/q/peek?count=101", None, "count"),
     ("GET queues?page=1&page_size=501", None, "page_size"),
     ("GET queues?page=a", None, "page"),

@@ -65,6 +65,8 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
     becomes(history, [7, 0, 9, 0])
     becomes(lambda: "idle_since" in case.get("queues/$/q"), True)
     assert started <= datetime.fromisoformat(case.get("queues/$/q")["idle_since"]).timestamp() <= time.time()
+    case.expect(204, "DELETE reset")
+    equal(history()[2:], [9, 9])
     becomes(lambda: case.publish("q") and case.get("vhosts/$")["message_stats"]["publish_details"]["rate"] > 0, True)
 
 

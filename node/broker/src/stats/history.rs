@@ -59,6 +59,11 @@ impl Series {
         self.0.last().filter(|(_, value)| *value == current).map(|(at, _)| *at)
     }
 
+    /// Keeps only the last point, so that the next sample is no jump from zero.
+    pub fn reset(&mut self) {
+        self.0.drain(..self.0.len().saturating_sub(1));
+    }
+
     pub fn at(&self, time: u64) -> u64 {
         let (before, after) = self.0.split_at(self.0.partition_point(|(at, _)| *at <= time));
         match (before.last(), after.first()) {

@@ -139,6 +139,10 @@ impl Meter {
         self.values[metric as usize].swap(value, Relaxed)
     }
 
+    pub(super) fn reset_history(&self) {
+        self.history.lock().iter_mut().for_each(|(_, series)| series.reset());
+    }
+
     pub(super) fn add_all(&self, counts: &Counts) {
         for (value, &count) in self.values.iter().zip(counts) {
             if count > 0 {

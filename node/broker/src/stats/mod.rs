@@ -103,6 +103,11 @@ impl Stats {
         self.sampled_at.load(Relaxed)
     }
 
+    /// Forgets all history. Counters keep their values.
+    pub fn reset_history(&self) {
+        self.meters().iter().for_each(|(_, meter)| meter.reset_history());
+    }
+
     pub(crate) fn meter(&self, subject: Subject) -> Arc<Meter> {
         Arc::clone(self.meters.lock().entry(subject).or_default())
     }

@@ -19,6 +19,9 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /nodes/{node}/memory/relative", Monitoring, "Memory by category, in percent", relative_memory),
         Route::new("POST /nodes/{node}/maintenance", Administrator, "Drain a node", maintenance),
         Route::new("DELETE /nodes/{node}/maintenance", Administrator, "Revive a node", maintenance),
+        Route::new("DELETE /reset", Administrator, "Forget the history of statistics", reset_all),
+        Route::new("DELETE /reset/{node}", Administrator, "Forget one node's share of it", reset),
+        Route::new("GET /config/effective", Administrator, "This node's configuration, without secrets", config),
         Route::new("GET /auth/attempts/{node}", Monitoring, "Authentication attempts by protocol", attempts),
         Route::new("DELETE /auth/attempts/{node}", Administrator, "Reset those counts", reset_attempts),
         Route::new(
@@ -101,6 +104,25 @@ async fn relative_memory(call: Call) -> Result {
 async fn maintenance(call: Call) -> Result {
     run(&call, if call.head.method == Method::POST { Operation::Drain } else { Operation::Revive }).await?;
     no_content()
+}
+
+async fn reset(call: Call) -> Result {
+    run(&call, Operation::ResetHistory).await?;
+    no_content()
+}
+
+async fn reset_all(call: Call) -> Result {
+    let names: Vec<String> = call.broker.metadata().nodes().iter().map(|node| node.name.to_string()).collect();
+    for name in names {
+        if any_node::run(&*call.process, &call.actor(), &name, Operation::ResetHistory).await.is_err() {
+            call.mark_missing(vec![name]);
+        }
+    }
+    no_content()
+}
+
+async fn config(call: Call) -> Result {
+    ok(call.process.effective_config())
 }
 
 async fn attempts(call: Call) -> Result {

@@ -43,6 +43,8 @@ pub fn routes() -> Vec<Route> {
         ]),
         Route::new("DELETE /queues/{vhost}/{queue}", Management, "Delete a queue", delete)
             .query(&["if-empty:boolean?", "if-unused:boolean?"]),
+        Route::new("POST /queues/{vhost}/{queue}/actions", Administrator, "Refused: no queue is mirrored", act)
+            .body(&["action:string"]),
         Route::new("DELETE /queues/{vhost}/{queue}/contents", Management, "Purge a queue", purge),
     ]
 }
@@ -166,4 +168,9 @@ async fn purge(call: Call) -> Result {
     let queue = existing(&call).await?;
     call.broker.purge_queue_as(&call.actor(), &queue.vhost, &queue.name).await?;
     no_content()
+}
+
+async fn act(call: Call) -> Result {
+    existing(&call).await?;
+    Err(ApiError::bad_request(format!("unknown action '{}'", call.json()?.text("action")?)))
 }

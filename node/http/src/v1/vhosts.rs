@@ -25,6 +25,7 @@ pub fn routes() -> Vec<Route> {
             "protected_from_deletion:boolean?",
         ]),
         Route::new("DELETE /vhosts/{vhost}", Administrator, "Delete a virtual host", delete),
+        Route::new("POST /vhosts/{vhost}/start/{node}", Administrator, "Ensure that a node serves it", start),
         Route::new("POST /vhosts/{vhost}/deletion/protection", Administrator, "Protect from deletion", protect),
         Route::new("DELETE /vhosts/{vhost}/deletion/protection", Administrator, "Lift that protection", protect),
     ]
@@ -97,6 +98,12 @@ async fn delete(call: Call) -> Result {
         ));
     }
     vhosts::delete(&call.broker, &call.actor(), name).await?;
+    no_content()
+}
+
+/// A virtual host cannot stop on its own, so it is served wherever the node runs.
+async fn start(call: Call) -> Result {
+    call.broker.running_node(super::nodes::existing(&call)?)?;
     no_content()
 }
 

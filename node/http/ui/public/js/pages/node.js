@@ -80,6 +80,13 @@ export function maintenanceButton({ name, running, being_drained }) {
 }
 
 /** @param {Api.Node} node */
+function resetButton({ name, running }) {
+  if (!running || !hasRole("administrator")) return null;
+  const effect = "The node forgets its share of the charts' history. Counters keep their values.";
+  return confirmButton("Reset statistics", name, effect, () => remove(path`reset/${name}`));
+}
+
+/** @param {Api.Node} node */
 function memoryCard(node) {
   /** @type {[string, number][]} */
   const categories = Object.entries(node.memory ?? {}).map(([name, size]) => [
@@ -120,7 +127,7 @@ export const nodePage = async (name) => {
   const [node, cluster] = await Promise.all([get(path`nodes/${name}`, { memory: true }), get("cluster")]);
   const groups = cluster.nodes.find((member) => member.name === name);
   return [
-    heading(name, ["Node ", nodeState(node)], maintenanceButton(node)),
+    heading(name, ["Node ", nodeState(node)], resetButton(node), maintenanceButton(node)),
     nodeWarnings(node),
     when(node.running, [
       stats({
