@@ -27,7 +27,7 @@ pub async fn execute(cx: &Context, request: &[u8]) -> Result<Bytes, Fault> {
         Err(ApiError::Unauthorized(text)) if cx.settings.tuning.unauthorized_scope == ErrorScope::Session => {
             return Err(cx.fault(BrokerError::AccessRefused(text)));
         }
-        Err(error) => Response { status: error.status(), body: Document::Text(error.to_string()) },
+        Err(error) => Response { status: error.status(), body: Document::Text(error.to_string()), location: None },
         Ok(response) => response,
     };
     let (mut out, status) = (BytesMut::new(), response.status.to_string());

@@ -67,7 +67,10 @@ async fn handle(call: Call) -> Result {
         201 => with_header(reply::json(StatusCode::CREATED, &render(response.body, base)), "location", uri),
         _ => reply::json(StatusCode::OK, &render(response.body, base)),
     };
-    Ok(reply)
+    Ok(match response.location {
+        Some(path) => with_header(reply, "location", &format!("{base}{path}")),
+        None => reply,
+    })
 }
 
 fn body(call: &Call) -> Result<FieldTable> {

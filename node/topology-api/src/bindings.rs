@@ -20,8 +20,9 @@ pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result
     let (queue, exchange) = (fields.text("destination_queue")?, fields.text("destination_exchange")?);
     let (key, arguments) = (fields.text("binding_key")?.unwrap_or_default(), fields.arguments()?);
     let spec = BindingSpec { arguments, ..spec(fields.text("source")?, queue, exchange, key)? };
+    let location = Some(location(&spec, &spec.arguments));
     broker.bind(caller, spec).await.map_err(ApiError::in_body)?;
-    Ok(Response::NO_CONTENT)
+    Ok(Response { location, ..Response::NO_CONTENT })
 }
 
 pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Response, ApiError> {
@@ -115,14 +116,22 @@ fn hash(arguments: &FieldTable) -> String {
     URL_SAFE_NO_PAD.encode(&Sha256::digest(arguments.sorted().to_bytes())[..12])
 }
 
-fn describe(spec: &BindingSpec, arguments: FieldTable) -> Document {
-    let (field, kind) = match spec.kind {
-        DestinationKind::Queue => ("destination_queue", "dstq"),
-        DestinationKind::Exchange => ("destination_exchange", "dste"),
+fn location(spec: &BindingSpec, arguments: &FieldTable) -> String {
+    let kind = match spec.kind {
+        DestinationKind::Queue => "dstq",
+        DestinationKind::Exchange => "dste",
     };
     let [source, destination, key] =
         [spec.source.as_bytes(), spec.destination.as_bytes(), &spec.key].map(encode_segment);
-    let location = format!("/bindings/src={source};{kind}={destination};key={key};args={}", hash(&arguments));
+    format!("/bindings/src={source};{kind}={destination};key={key};args={}", hash(arguments))
+}
+
+fn describe(spec: &BindingSpec, arguments: FieldTable) -> Document {
+    let field = match spec.kind {
+        DestinationKind::Queue => "destination_queue",
+        DestinationKind::Exchange => "destination_exchange",
+    };
+    let location = location(spec, &arguments);
     Document::Object(vec![
         ("source", Document::text(&spec.source)),
         (field, Document::text(&spec.destination)),

@@ -37,6 +37,8 @@ pub struct Response {
     pub status: u16,
     /// Null with status 204.
     pub body: Document,
+    /// The path of a new binding.
+    pub location: Option<String>,
 }
 
 /// A response body. It keeps the distinctions that AMQP 1.0 clients depend on; JSON may drop them.
@@ -74,10 +76,10 @@ impl Document {
 
 impl Response {
     /// Status 204.
-    pub const NO_CONTENT: Response = Response { status: 204, body: Document::Null };
+    pub const NO_CONTENT: Response = Response { status: 204, body: Document::Null, location: None };
 
     fn ok(body: Document) -> Self {
-        Response { status: 200, body }
+        Response { status: 200, body, location: None }
     }
 }
 

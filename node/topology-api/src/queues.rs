@@ -46,7 +46,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     }
     let status = if declared.map_err(absent)?.created { 201 } else { 200 };
     let target = target.ok_or_else(|| no_queue(&caller.vhost, &name))?;
-    Ok(Response { status, body: describe(broker, &target).await? })
+    Ok(Response { status, body: describe(broker, &target).await?, location: None })
 }
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {

@@ -9,12 +9,13 @@ def test_queues_and_bindings(case: Case) -> None:
     for status, body in [(200, {}), (409, {"auto_delete": True}), (400, {"exclusive": True}), (400, {"typo": 1})]:
         case.expect(status, f"PUT {base}/queues/q1", body)
     case.expect(204, f"PUT {base}/exchanges/e1")
-    case.expect(
-        204,
-        f"POST {base}/bindings",
+    created = case.send(
+        "POST",
+        f"{base}/bindings",
         {"source": "e1", "destination_queue": "q1", "binding_key": "a;b", "arguments": arguments},
     )
     (binding,) = case.get(f"{base}/bindings?src=e1&dstq=q1")
+    equal((created.status, created.headers["location"]), (204, binding["location"]))
     has(binding, binding_key="a;b", arguments=arguments)
     equal(case.get(f"{base}/bindings?src=e1&dstq=q1&key=other"), [])
     for _ in range(2):
