@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::Instant;
+use warren_broker::events::EventKind;
 use warren_broker::{Broker, CloseReason};
+use warren_proto::table::FieldTable;
 
 use crate::{Actor, Process, Result};
 
@@ -95,6 +97,7 @@ async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usiz
     for connection in leaving {
         broker.sessions().close_connection(connection.id, CloseReason::Operator(REASON.to_owned()));
     }
+    broker.metadata().events().emit(EventKind::MaintenanceConnectionsClosed, FieldTable::new);
     Ok(staying.len())
 }
 

@@ -1,6 +1,6 @@
 """The event exchange."""
 
-from amqp10.case import Case, equal
+from amqp10.case import Case, both_types, equal
 from auth_server import failure, login
 
 from monitoring.tap import Tap
@@ -32,6 +32,17 @@ def test_a_lost_amqp10_client_ends_its_consumers(case: Case) -> None:
     tap.expect("consumer.created", vhost=case.vhost, queue="q")
     raw.socket.close()
     tap.expect("consumer.deleted", vhost=case.vhost, queue="q")
+
+
+@both_types
+def test_a_queue_reports_its_policy_once(case: Case) -> None:
+    tap = Tap(case)
+    case.queue(messages=1)
+    case.ctl("set_policy", "-p", case.vhost, "p", "^q", '{"max-length":9}')
+    tap.expect("queue.policy.updated", vhost=case.vhost, name="q", policy="p")
+    case.ctl("clear_policy", "-p", case.vhost, "p")
+    tap.expect("queue.policy.cleared", vhost=case.vhost, name="q")
+    equal(len(tap.matching("queue.policy.updated", vhost=case.vhost)), 1)
 
 
 def test_administration_is_reported_without_secrets(case: Case) -> None:

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
     BindingNode, Delta, DestinationKind, Exchange, MaintenanceStatus, Parameter, Permission, Policy, Queue,
     RecordChange, TopicPermission, User, Vhost, record_changes,
@@ -10,7 +11,7 @@ use warren_metastore::tree::Changes;
 use warren_proto::table::FieldTable;
 
 use super::EventKind::{self, *};
-use super::{ACTOR, Events, table, texts};
+use super::{ACTOR, Events, INTERNAL_USER, table, texts};
 use crate::field_json;
 use crate::identity::queue_type;
 
@@ -19,6 +20,23 @@ impl Events {
     pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str) {
         let command = Command { events: self, user };
         record_changes(changes).for_each(|change| command.report(&change));
+    }
+
+    /// Reports that other policies apply to a queue, if they do.
+    pub(crate) fn policies_changed(&self, queue: &QueueTarget, before: &Applied, now: &Applied) {
+        if before == now {
+            return;
+        }
+        let kind = if *now == Applied::default() { QueuePolicyCleared } else { QueuePolicyUpdated };
+        Command { events: self, user: INTERNAL_USER }.emit(kind, || {
+            let mut fields = named(&queue.vhost, &queue.name).with("type", queue_type(queue.kind));
+            for (name, policy) in [("policy", &now.policy), ("operator_policy", &now.operator_policy)] {
+                if let Some(policy) = policy {
+                    fields.push(name, &*policy.name);
+                }
+            }
+            fields
+        });
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use warren_metastore::projections::{Policies, QueueTarget, View};
+use warren_raft::machine::Role;
 
 use super::group::GroupRequest;
 use super::hosts::QueueHosts;
@@ -31,10 +32,13 @@ type Doubtful = (Arc<QueueTarget>, Arc<Policies>, Arc<Policies>);
 /// Follows policy changes. Notifies `may_grow` of each, because a policy can raise a queue's target group size.
 pub(crate) async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
     let mut changes = hosts.metadata.policies_changed();
-    let mut known = Known::new();
+    let (mut known, mut booting) = (Known::new(), true);
     loop {
         changes.mark_unchanged();
         let mut doubtful = doubtful(&hosts.metadata.projections().load(), &mut known);
+        if !std::mem::take(&mut booting) && hosts.metadata.events().is_enabled() {
+            hosts.report_policies(&doubtful);
+        }
         for (queue, ..) in doubtful.extract_if(.., |(queue, ..)| !Capabilities::of(queue.kind).replicated) {
             hosts.classic.reconfigure(queue.group);
         }
@@ -67,6 +71,20 @@ fn doubtful(view: &View, known: &mut Known) -> Vec<Doubtful> {
 }
 
 impl QueueHosts {
+    /// Each queue's event comes from the node that leads it.
+    fn report_policies(&self, doubtful: &[Doubtful]) {
+        for (queue, before, now) in doubtful {
+            let leads = match Capabilities::of(queue.kind).replicated {
+                true => self.quorum.role(queue.group) == Some(Role::Leader),
+                false => queue.home == self.me,
+            };
+            if leads {
+                let [before, now] = [before, now].map(|policies| policies.of_queue(&queue.name, queue.kind));
+                self.metadata.events().policies_changed(queue, &before, &now);
+            }
+        }
+    }
+
     /// Tells the queues with other policies than before, until this node's members of all of them have been told.
     async fn tell(&self, mut doubtful: Vec<Doubtful>) {
         loop {
