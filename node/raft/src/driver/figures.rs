@@ -40,6 +40,8 @@ pub struct DriverFigures {
     pub read_bytes: u64,
     /// Writes handed to the disk and not reported durable.
     pub writes_in_flight: u64,
+    /// The highest commit latency among leaders that are awake; not a sum.
+    pub commit_latency_ms: u64,
 }
 
 impl AddAssign for DriverFigures {
@@ -60,6 +62,7 @@ impl AddAssign for DriverFigures {
         self.receiving_bytes += other.receiving_bytes;
         self.read_bytes += other.read_bytes;
         self.writes_in_flight += other.writes_in_flight;
+        self.commit_latency_ms = self.commit_latency_ms.max(other.commit_latency_ms);
     }
 }
 
@@ -71,6 +74,7 @@ impl<M: StateMachine> Driver<M> {
         for group in self.groups.iter().flatten() {
             let (sending, sending_bytes) = group.sending_figures();
             let receiving = group.receiving.as_ref().map(|r| r.bytes());
+            let active = group.role == Role::Leader && !group.sleep.asleep;
             sum += DriverFigures {
                 groups: 1,
                 awake: u64::from(!group.sleep.asleep),
@@ -88,6 +92,7 @@ impl<M: StateMachine> Driver<M> {
                 receiving_bytes: receiving.unwrap_or_default() as u64,
                 read_bytes: 0,
                 writes_in_flight: 0,
+                commit_latency_ms: if active { group.commit_latency.millis(self.shared.now_ms) } else { 0 },
             };
         }
         sum

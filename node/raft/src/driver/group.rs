@@ -12,6 +12,7 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::applier::{Applier, Effect};
 use super::change::PendingChange;
+use super::commit_latency::CommitLatency;
 use super::election::Election;
 use super::fault::Fault;
 use super::hibernation::Sleep;
@@ -57,6 +58,7 @@ pub(crate) struct Group<M: StateMachine> {
     /// Index and bytes of entries appended and not yet committed, while leading.
     pub uncommitted: VecDeque<(u64, usize)>,
     pub uncommitted_bytes: usize,
+    pub commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
     /// The last entry that may take long to apply.
@@ -142,6 +144,7 @@ impl<M: StateMachine> Group<M> {
             appended_version: version,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
+            commit_latency: CommitLatency::default(),
             announced: 0,
             lengthy: 0,
             pending: VecDeque::new(),
@@ -245,6 +248,7 @@ impl<M: StateMachine> Group<M> {
             }
             self.update_role(shared);
             self.settle_alone(shared);
+            self.commit_latency.committed(self.raw.raft.raft_log.committed, shared.now_ms);
             self.propose_waiting(shared);
             self.ask_reads();
             self.announce_commit();
@@ -566,6 +570,7 @@ impl<M: StateMachine> Group<M> {
         self.refuse_waiting(shared);
         self.uncommitted.clear();
         self.uncommitted_bytes = 0;
+        self.commit_latency = CommitLatency::default();
         self.sending.clear();
         self.changes_lost(shared);
         if self.raw.raft.leader_id == raft::INVALID_ID {

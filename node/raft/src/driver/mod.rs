@@ -7,6 +7,7 @@
 mod alone;
 mod applier;
 mod change;
+mod commit_latency;
 mod config;
 mod election;
 mod entry_cache;

@@ -89,6 +89,9 @@ impl<M: StateMachine> Group<M> {
         let data = self.builder.finish(self.state.last_ts);
         let entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
         let outcome = self.propose_entry(entry).ok_or(Refusal::Busy);
+        if let Ok((index, _)) = &outcome {
+            self.commit_latency.appended(*index, shared.now_ms);
+        }
         let cx = self.cx(shared);
         self.state.machine.proposed(outcome, &cx);
     }
