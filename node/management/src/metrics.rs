@@ -36,10 +36,12 @@ fn escaped(text: &str) -> String {
 }
 
 /// One of a database's two sets of groups.
-struct Database {
+pub struct Database {
     name: &'static str,
-    host: HostFigures,
-    store: StoreFigures,
+    /// Its groups and their log writer.
+    pub host: HostFigures,
+    /// Its files.
+    pub store: StoreFigures,
 }
 
 type Family = (&'static str, &'static str, fn(&Database) -> u64);
@@ -77,18 +79,27 @@ const FAMILIES: &[Family] = &[
     ("warren_store_segments", "Segments of the log that hold something.", |d| d.store.segments),
 ];
 
-/// Renders all metrics.
-pub async fn render(process: &dyn Process) -> Result<String> {
-    let broker = process.broker()?;
+/// The databases of the metadata and of the queues. Looks at every group.
+pub async fn databases(broker: &Broker) -> [Database; 2] {
     let [metadata_store, queues_store] = broker.store_figures().await;
     let metadata = match broker.metadata().host() {
         Some(host) => host.figures().await,
         None => HostFigures::default(),
     };
-    let databases = [
+    [
         Database { name: "metadata", host: metadata, store: metadata_store },
         Database { name: "queues", host: broker.queues().figures().await, store: queues_store },
-    ];
+    ]
+}
+
+/// Renders all metrics.
+pub async fn render(process: &dyn Process) -> Result<String> {
+    render_with(process, &databases(process.broker()?).await)
+}
+
+/// The same, for a caller that has the [`databases`] already.
+pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<String> {
+    let broker = process.broker()?;
     let mut page = Page(String::new());
     for (name, help, value) in FAMILIES {
         page.family(name, help, databases.iter().map(|d| (format!("{{database=\"{}\"}}", d.name), value(d))));

@@ -11,11 +11,11 @@ use base64::engine::general_purpose::STANDARD;
 use tokio::sync::Semaphore;
 use warren_broker::access::Client;
 use warren_http::Peer;
-use warren_management::{Code, Error, Process, Result};
+use warren_management::{Code, Error, Process, Result, metrics};
 
 use crate::page::Page;
 use crate::selection::{Registry, Selection};
-use crate::{clients, node, queues, raft, topology, traffic};
+use crate::{clients, node, queues, raft, streams, topology, traffic};
 
 /// Pages that are built at a time. One with every object can have tens of megabytes.
 static SCRAPES: Semaphore = Semaphore::const_new(2);
@@ -106,10 +106,11 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         return Ok(page.text);
     }
     let led = broker.local_queue_stats(None).await;
+    let databases = metrics::databases(&broker).await;
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
         traffic::write(&mut page, broker.stats());
-        page.merge(&warren_management::metrics::render(&*process).await?);
+        page.merge(&metrics::render_with(&*process, &databases)?);
     }
     let write_objects = move || {
         let _permit = permit;
@@ -122,7 +123,8 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         clients::write(&mut page, &selection, &broker);
         queues::write(&mut page, &selection, &broker, led);
         topology::write_traffic(&mut page, &selection, &broker);
-        raft::write(&mut page, &selection, &broker);
+        streams::write_lag(&mut page, &selection, &broker);
+        raft::write(&mut page, &selection, &broker, &databases);
         page.text
     };
     tokio::task::spawn_blocking(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))

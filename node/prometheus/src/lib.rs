@@ -10,6 +10,7 @@ mod page;
 mod queues;
 mod raft;
 mod selection;
+mod streams;
 mod topology;
 mod traffic;
 

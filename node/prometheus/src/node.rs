@@ -76,18 +76,21 @@ pub fn write_identity(page: &mut Page, broker: &Broker, registry: Registry) {
 
 pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, broker: &Broker) {
     let (limits, runtime) = (broker.alarms().figures(), tokio::runtime::Handle::current().metrics());
+    let (sockets_used, sockets_max) = warren_management::stats::client_sockets();
     if selection.has_family("connection_churn_metrics") {
         page.meters("", CHURN, &[(String::new(), broker.stats().node())]);
     }
     if selection.has_family("node_coarse_metrics") {
         let open = std::fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64);
         page.single("process_open_fds", "Open file descriptors.", open);
+        page.single("process_open_tcp_sockets", "Sockets of clients.", sockets_used as u64);
         page.single("process_resident_memory_bytes", "Memory of the process.", process.resident_memory());
         page.single("disk_space_available_bytes", "Free disk space.", limits.disk_free);
         page.single("erlang_processes_used", "Asynchronous tasks.", runtime.num_alive_tasks() as u64);
     }
     if selection.has_family("node_metrics") {
         page.single("process_max_fds", "Limit of file descriptors.", getrlimit(Resource::Nofile).current);
+        page.single("process_max_tcp_sockets", "Limit of client sockets.", sockets_max as u64);
         page.single("resident_memory_limit_bytes", "Memory above which the alarm is set.", limits.memory_limit);
         page.single("disk_space_available_limit_bytes", "Free space below which the alarm is set.", limits.disk_limit);
         page.single("erlang_scheduler_run_queue", "Tasks that wait for a thread.", runtime.global_queue_depth() as u64);
@@ -97,6 +100,8 @@ pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, brok
         let logs = [Some(broker.queues().stats()), broker.metadata().host().map(|host| host.stats())];
         let (syncs, bytes) =
             logs.iter().flatten().fold((0, 0), |(syncs, bytes), log| (syncs + log.syncs, bytes + log.bytes));
+        page.single("io_read_bytes_total", "Bytes that the process read from disks.", disk_read_bytes());
+        page.single("io_write_ops_total", "Writes to the Raft logs; each is synced.", Some(syncs));
         page.single("io_sync_ops_total", "Syncs of the Raft logs.", Some(syncs));
         page.single("io_write_bytes_total", "Bytes written to the Raft logs.", Some(bytes));
     }
@@ -108,6 +113,11 @@ pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, brok
         ];
         page.table(logins, &protocols(broker.stats()));
     }
+}
+
+fn disk_read_bytes() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
 }
 
 pub fn write_totals(page: &mut Page, broker: &Broker, queues_led: usize) {

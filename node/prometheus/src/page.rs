@@ -40,12 +40,19 @@ impl Page {
         self.names.insert(name)
     }
 
-    pub fn sample(&mut self, name: &str, labels: impl Display, value: u64) {
+    pub fn sample(&mut self, name: &str, labels: impl Display, value: impl Display) {
         let _ = writeln!(self.text, "{}{name}{labels} {value}", self.prefix);
     }
 
     pub fn metric<L: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (L, u64)>) {
         if self.header(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help) {
+            samples.into_iter().for_each(|(labels, value)| self.sample(name, labels, value));
+        }
+    }
+
+    /// A gauge with fractions.
+    pub fn gauge<L: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (L, f64)>) {
+        if self.header(name, "gauge", help) {
             samples.into_iter().for_each(|(labels, value)| self.sample(name, labels, value));
         }
     }

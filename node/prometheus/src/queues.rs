@@ -4,6 +4,7 @@ use warren_broker::Broker;
 use warren_broker::identity::queue_type;
 use warren_broker::queue::protocol::QueueStats;
 use warren_broker::stats::{Metric, Subject};
+use warren_management::stats::consumer_capacity;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
@@ -24,6 +25,9 @@ const SIZES: &[Column<QueueStats>] = &[
     ("queue_messages_persistent", "Messages that survive a restart.", |q| messages(q).saturating_sub(q.transient)),
     ("queue_messages_persistent_bytes", "Size of persistent bodies.", |q| bytes(q).saturating_sub(q.transient_bytes)),
     ("queue_messages_ram", "Messages in memory.", |q| q.in_memory),
+    ("queue_messages_ready_ram", "Ready messages in memory.", |q| q.in_memory.min(q.ready)),
+    ("queue_messages_unacked_ram", "Other messages in memory.", |q| q.in_memory.saturating_sub(q.ready)),
+    ("queue_process_memory_bytes", "Memory that the queue's messages take.", |q| q.memory_bytes),
     ("queue_messages_ram_bytes", "Size of the messages in memory.", |q| q.memory_bytes),
 ];
 const SEGMENTS: &[Column<u64>] = &[("stream_segments", "Segments of the replica here.", |segments| *segments)];
@@ -43,6 +47,9 @@ pub fn labels_of(selection: &Selection, queue: &QueueTarget) -> Option<String> {
 }
 
 pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(GroupId, QueueStats)>) {
+    if selection.has_family("queue_metrics") {
+        write_capacity(page, selection, broker, &led);
+    }
     let view = broker.metadata().projections().load();
     let row = |(group, stats)| Some((labels_of(selection, view.queue_of_group(group)?)?, stats));
     let rows: Vec<_> = led.into_iter().filter_map(row).collect();
@@ -72,6 +79,24 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
         if selection.has_family(family) {
             page.meters(stem, &[("messages_published_total", "Messages routed to the queue.", routed)], &meters);
         }
+    }
+}
+
+/// The aggregate is the mean over the queues with consumers.
+fn write_capacity(page: &mut Page, selection: &Selection, broker: &Broker, led: &[(GroupId, QueueStats)]) {
+    let view = broker.metadata().projections().load();
+    let row = |(group, stats): &(GroupId, QueueStats)| {
+        let queue = view.queue_of_group(*group)?;
+        labels_of(selection, queue).zip(consumer_capacity(broker, queue, stats))
+    };
+    let counted = led.iter().filter(|(_, stats)| !selection.is_aggregated() || !stats.consumers.is_empty());
+    let mut rows: Vec<(String, f64)> = counted.filter_map(row).collect();
+    if selection.is_aggregated() {
+        let sum = rows.iter().fold(0.0, |sum, (_, capacity)| sum + capacity);
+        rows = vec![(String::new(), sum / rows.len().max(1) as f64)];
+    }
+    for name in ["queue_consumer_capacity", "queue_consumer_utilisation"] {
+        page.gauge(name, "Share of the last minute in which no message waited for a consumer.", rows.iter().cloned());
     }
 }
 

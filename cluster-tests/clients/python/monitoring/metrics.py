@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 
 from amqp10.case import Case, becomes, both_types, equal
 
-SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+)')
+SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+(?:\.\d+)?)')
 LINT_ONLY = 3
 
 
@@ -19,7 +19,7 @@ def get(case: Case, path: str, node: int = 0, method: str = "GET") -> tuple[int,
         return response.status, response.read().decode()
 
 
-def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, int]:
+def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, float]:
     """The samples of a page, which must be well-formed and have nothing twice."""
     status, text = get(case, path, node)
     equal(status, 200)
@@ -30,7 +30,7 @@ def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, int]:
         elif not line.startswith("# HELP"):
             match = SAMPLE.fullmatch(line)
             assert match and match[1] not in samples and line.startswith(families[-1]), line
-            samples[match[1]] = int(match[2])
+            samples[match[1]] = float(match[2])
     equal(len(families), len(set(families)))
     if tool := os.environ.get("PROMTOOL"):
         checked = subprocess.run([tool, "check", "metrics"], input=text.encode(), capture_output=True, check=False)
@@ -38,7 +38,7 @@ def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, int]:
     return samples
 
 
-def totals(case: Case, names: list[str]) -> list[int]:
+def totals(case: Case, names: list[str]) -> list[float]:
     pages = [scrape(case, node=node) for node in range(len(case.nodes))]
     return [sum(page[f"rabbitmq_{name}"] for page in pages) for name in names]
 
@@ -101,3 +101,22 @@ def test_the_detailed_endpoint_has_only_what_is_asked_for(case: Case) -> None:
 def test_a_stream_has_segments(case: Case) -> None:
     case.queue(messages=1, queue_type="stream")
     becomes(lambda: scrape(case, "/per-object").get(f'rabbitmq_stream_segments{{vhost="{case.vhost}",queue="q"}}'), 1)
+
+
+def test_raft_has_its_old_names_and_its_new_ones(case: Case) -> None:
+    names = ["raft_log_commit_index", 'raft_bytes_written{module="ra_log_wal",ra_system="quorum_queues"}']
+    before = totals(case, names)
+    case.queue(messages=3, queue_type="quorum")
+    becomes(lambda: all(new > old for old, new in zip(before, totals(case, names), strict=True)), True)
+    page = scrape(case, "/per-object")
+    equal(
+        page['rabbitmq_raft_max_commit_latency_seconds{ra_system="quorum_queues"}'],
+        page["rabbitmq_raft_entry_commit_latency_seconds"],
+    )
+
+
+def test_a_waiting_consumer_has_full_capacity(case: Case) -> None:
+    case.queue()
+    case.channel.basic_consume("q", print)
+    name = f'rabbitmq_queue_consumer_capacity{{vhost="{case.vhost}",queue="q"}}'
+    becomes(lambda: scrape(case, "/per-object").get(name), 1)

@@ -19,7 +19,7 @@ use warren_broker::stats::{Meter, Metric, Subject};
 use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, peers};
 
-pub use node::{rates_mode, reset_logins};
+pub use node::{client_sockets, rates_mode, reset_logins};
 pub use queues::consumer_capacity;
 pub use reading::{CHURN, DEPTHS, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 

@@ -56,6 +56,12 @@ pub fn rates_mode(broker: &Broker) -> &'static str {
     if broker.stats().is_enabled() { "basic" } else { "none" }
 }
 
+/// The sockets that clients use, and their limit.
+pub fn client_sockets() -> (usize, usize) {
+    let sockets = ConnectionLimit::clients();
+    (sockets.used(), sockets.max())
+}
+
 fn usage(process: &dyn Process, broker: &Broker) -> Value {
     let (limits, sockets) = (broker.alarms().figures(), ConnectionLimit::clients());
     let alarm = |wanted| broker.alarms().own().iter().any(|resource| resource == wanted);
