@@ -92,17 +92,17 @@ fn drained_queues_leave_no_alarm() {
 }
 
 #[test]
-fn a_huge_message_costs_four_times_its_size_and_no_election() {
-    let size = scaled(32, 128);
-    // For buffers, and in ordinary runs for a flush that happens to begin before the confirm.
-    let slack = scaled(32 + size, 32);
+fn a_huge_message_costs_less_than_four_times_its_size_and_no_election() {
+    let size = scaled(64, 128);
     let cluster = start(3, 2048);
     load(&cluster, "publish", 1, 10).pass();
     let (idle, term) = (cluster.iter().map(peak).max().unwrap(), wait_for("the term", SOON, || terms(&cluster)));
+    // At full size the idle process fits in as well.
+    let most = scaled(idle, 0) + 4 * size - 1;
     load(&cluster, "publish", 1, size * MIB).pass();
-    assert_peaks(&cluster, idle + 4 * size + slack);
+    assert_peaks(&cluster, most);
     load(&cluster, "consume", 2, 0).arg("--node", 1).pass();
-    assert_peaks(&cluster, idle + 4 * size + slack);
+    assert_peaks(&cluster, most);
     assert_eq!(terms(&cluster), Some(term));
     assert!(cluster.iter().all(|node| !node.log().contains("peer is down")));
 }

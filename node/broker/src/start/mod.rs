@@ -61,6 +61,8 @@ impl Broker {
 
         progress("recovering");
         let (meta_store, queue_store) = stores::open(&boot.config, boot.sessions.budget()).await?;
+        let flags = Arc::downgrade(&boot.flags);
+        queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));

@@ -4,6 +4,7 @@ use std::collections::hash_map::Entry as Slot;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rocksdb::{ColumnFamily, WriteBatch};
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::GroupId;
@@ -11,7 +12,7 @@ use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment, Stor
 
 use super::index::{self, Index, Run, Staging};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
-use super::{RocksStore, Segment, Writer, ranges, values};
+use super::{RocksStore, Segment, Writer, ranges, split, values};
 use crate::log_store::{Entry, GroupRecord, SnapshotMeta, StoreError, Write};
 
 /// Bytes of one chunk of a snapshot in `snap`.
@@ -29,12 +30,15 @@ pub(super) struct Batch<'a> {
     /// What closed segments hold of a group changed.
     rows: FxHashSet<(u32, GroupId)>,
     value: Vec<u8>,
+    /// The data of split entries, to be written before the batch.
+    parts: Vec<(EntryKey, Bytes)>,
 }
 
 impl RocksStore {
     pub(super) fn write_all(&self, writes: &[Write]) -> Result<(), StoreError> {
         self.in_batch(|store, batch| {
             batch.reserve(
+                store,
                 writes.iter().flat_map(|write| if let Write::Append(_, entries) = write { &entries[..] } else { &[] }),
             );
             writes.iter().try_for_each(|write| match write {
@@ -60,7 +64,7 @@ impl RocksStore {
 
     pub(super) fn stage_entries(&self, group: GroupId, snapshot: u64, entries: &[Entry]) -> Result<(), StoreError> {
         self.in_batch(|store, batch| {
-            batch.reserve(entries);
+            batch.reserve(store, entries);
             batch.stage(store, group, snapshot, entries)
         })
     }
@@ -82,7 +86,7 @@ impl RocksStore {
             batch.close_segment(self);
         }
         let filled = fill(self, &mut batch).and_then(|()| batch.finish(self));
-        let Batch { batch, changed, .. } = match filled {
+        let Batch { batch, changed, parts, .. } = match filled {
             Ok(()) => batch,
             Err(error) => {
                 let why = error.to_string();
@@ -90,6 +94,7 @@ impl RocksStore {
                 return Err(error);
             }
         };
+        parts.iter().try_for_each(|(key, data)| self.write_parts(&mut writer, key, data))?;
         self.commit(&mut writer, batch)?;
         self.publish(changed);
         Ok(())
@@ -105,6 +110,7 @@ impl RocksStore {
             changed: FxHashMap::default(),
             rows: FxHashSet::default(),
             value: Vec::new(),
+            parts: Vec::new(),
         })
     }
 
@@ -122,8 +128,12 @@ impl RocksStore {
 
 impl Batch<'_> {
     /// Sizes a batch that is still empty for these entries: growing later would hold them twice.
-    fn reserve<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) {
-        let bytes: usize = entries.into_iter().map(|entry| entry.data.len() + 2 * ENTRY_KEY).sum();
+    fn reserve<'e>(&mut self, store: &RocksStore, entries: impl IntoIterator<Item = &'e Entry>) {
+        let bytes: usize = entries
+            .into_iter()
+            .filter(|entry| !store.splits(entry))
+            .map(|entry| entry.data.len() + 2 * ENTRY_KEY)
+            .sum();
         if self.batch.is_empty() {
             self.batch = WriteBatch::with_capacity_bytes(bytes + bytes / 8);
         }
@@ -152,17 +162,22 @@ impl Batch<'_> {
     }
 
     /// Writes an entry into the open segment.
-    pub fn put_entry(&mut self, group: GroupId, entry: &Entry, staged: u64) -> Run {
+    pub fn put_entry(&mut self, store: &RocksStore, group: GroupId, entry: &Entry, staged: u64) -> Run {
         let segment = self.writer.open;
         let key = EntryKey { segment, group, index: entry.index, term: entry.term, staged };
         self.value.clear();
-        values::put_entry(entry.kind, &entry.data, &mut self.value);
+        if store.splits(entry) {
+            self.value = split::head(entry);
+            self.parts.push((key, entry.data.clone()));
+        } else {
+            values::put_entry(entry.kind, &entry.data, &mut self.value);
+        }
         let mut buf = [0; ENTRY_KEY + 8];
         self.batch.put_cf(self.log, key.encode(&mut buf), &self.value);
         let count = self.writer.segments.entry(segment).or_default();
         count.entries += 1;
         count.alive += 1;
-        count.bytes += (ENTRY_KEY + self.value.len()) as u64;
+        count.bytes += (ENTRY_KEY + values::ENTRY_HEADER + entry.data.len()) as u64;
         if self.value.len() > CHUNK {
             // Freed before the memtable makes its copy.
             self.value = Vec::new();
@@ -241,7 +256,7 @@ impl Batch<'_> {
         }
         let mut runs: Vec<Run> = Vec::with_capacity(1);
         for entry in entries {
-            let run = self.put_entry(group, entry, 0);
+            let run = self.put_entry(store, group, entry, 0);
             index::push(&mut runs, run);
         }
         self.writer.open_groups.insert(group);
@@ -448,7 +463,7 @@ impl Batch<'_> {
         for entry in entries {
             // A transfer that starts again sends the same committed entries again.
             if entry.index <= snapshot && !staging.contains(entry.index) {
-                staging.insert(self.put_entry(group, entry, snapshot));
+                staging.insert(self.put_entry(store, group, entry, snapshot));
             }
         }
         self.writer.open_groups.insert(group);

@@ -7,6 +7,7 @@
 //!
 //! - [`index`]: where each entry of a group is, in memory.
 //! - [`batch`]: one write of the driver as one RocksDB batch.
+//! - [`split`]: a huge entry as many values.
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments, dropping dead ones, copying what a sparse one still holds.
 //! - [`quarantine`]: setting a group's data aside.
@@ -21,6 +22,7 @@ mod quarantine;
 mod ranges;
 mod read;
 mod recovery;
+mod split;
 mod upkeep;
 mod values;
 mod wal_room;
@@ -135,6 +137,7 @@ pub struct RocksStore {
     /// Held while [`LogStore::maintain`] runs.
     upkeep: Mutex<()>,
     on_damage: OnceLock<OnDamage>,
+    may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     db: DB,
     /// Given back once the database is closed.
     _lock: File,
@@ -185,6 +188,7 @@ impl RocksStore {
             groups: RwLock::new(recovered.groups),
             upkeep: Mutex::new(()),
             on_damage: OnceLock::new(),
+            may_split: OnceLock::new(),
             db,
             _lock: lock,
         };

@@ -11,7 +11,7 @@ use super::index::{Index, Run};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::ranges::Ranges;
 use super::values::{self, corrupt};
-use super::{RocksStore, family, read_error, recovery};
+use super::{RocksStore, family, read_error, recovery, split};
 use crate::log_store::{Entry, GroupRecord, HardState, Membership, SnapshotMeta, StoreError};
 
 /// How often a read starts again because the log changed under it.
@@ -107,13 +107,18 @@ impl RocksStore {
         let mut iterator = self.db.raw_iterator_cf_opt(self.family(keys::LOG)?, options);
         iterator.seek(keys::entries_from(run.segment, group, first));
         while let Some((key, value)) = iterator.item() {
+            if split::is_part(key) {
+                iterator.next();
+                continue;
+            }
             let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
             // Entries that were superseded after their segment closed have keys too.
-            if key.term == run.term && key.staged == run.staged {
-                let (kind, data) = values::entry(Bytes::copy_from_slice(value))?;
-                if !take(Entry { index: key.index, term: key.term, kind, data }) {
-                    return Ok(());
-                }
+            if key.term == run.term
+                && key.staged == run.staged
+                && let Some(entry) = self.load_entry(&key, value)?
+                && !take(entry)
+            {
+                return Ok(());
             }
             iterator.next();
         }
@@ -134,11 +139,12 @@ impl RocksStore {
                 wanted.iter().map(|(_, key)| key.encode(&mut [0; ENTRY_KEY + 8]).to_vec()).collect();
             let found = self.db.batched_multi_get_cf(self.family(keys::LOG)?, &keys, false);
             for ((at, key), value) in wanted.into_iter().zip(found) {
-                let Some(value) = value.map_err(read_error)? else {
+                if let Some(value) = value.map_err(read_error)? {
+                    out[at] = self.load_entry(&key, &value)?;
+                }
+                if out[at].is_none() {
                     return Ok(Outcome::Missing(key.index));
-                };
-                let (kind, data) = values::entry(Bytes::copy_from_slice(&value))?;
-                out[at] = Some(Entry { index: key.index, term: key.term, kind, data });
+                }
             }
             Ok(Outcome::Done(out))
         })?;

@@ -16,7 +16,7 @@ use super::index::{self, Index, MAX_INDEX, Run};
 use super::keys::{self, EntryKey};
 use super::read::{group_ids, read_live, stored_snapshot};
 use super::values::{self, corrupt};
-use super::{Segment, family, read_error, write_error};
+use super::{Segment, family, read_error, split, write_error};
 use crate::log_store::StoreError;
 
 /// What a store starts with.
@@ -169,8 +169,12 @@ fn scan_open(
     iterator.seek(keys::segment_start(open));
     let mut count = Segment::default();
     while let Some((key, value)) = iterator.item() {
-        count.entries += 1;
         count.bytes += (key.len() + value.len()) as u64;
+        if split::is_part(key) {
+            iterator.next();
+            continue;
+        }
+        count.entries += 1;
         let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
         if value.first() != Some(&values::VERSION) {
             return Err(corrupt(format_args!("entry {} of group {} has an unknown version", key.index, key.group)));

@@ -1,6 +1,7 @@
 //! The store on real directories: what is written comes back, now and after a restart.
 
 mod damage;
+mod huge;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

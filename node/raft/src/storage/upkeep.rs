@@ -405,7 +405,7 @@ fn copy_run(
         return Ok(Copied::Unreadable(values::corrupt(missing)));
     }
     for entry in &entries {
-        batch.put_entry(group, entry, run.staged);
+        batch.put_entry(store, group, entry, run.staged);
     }
     batch.bury(group, &run, index.alive_within(run.first, done));
     batch.note_row(segment, group);
