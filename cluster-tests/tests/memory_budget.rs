@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use warren_cluster_tests::process::peak_mebibytes;
-use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for};
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(120);
@@ -83,8 +83,12 @@ fn drained_queues_leave_no_alarm() {
     assert_peaks(&cluster, 256);
 
     let memory: Value = serde_json::from_str(&cluster[0].ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
-    let limits = memory["budget"].as_object().unwrap().values().map(|part| part["limit"].as_u64().unwrap());
-    assert_eq!(limits.sum::<u64>() / MIB, 76, "half the watermark: {memory}");
+    let parts = memory["budget"].as_object().unwrap();
+    let limit_of = |name: &str| parts[name]["limit"].as_u64().unwrap();
+    let bursts = ["intake"].map(limit_of);
+    assert_eq!(bursts.map(|limit| limit / MIB), [19]);
+    let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
+    assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());
     assert!((1..=limit).contains(&used), "{memory}");
     assert_eq!(memory["budget"]["publishes"]["used"], 0);
@@ -125,6 +129,19 @@ fn a_backlog_that_expires_at_once_is_dead_lettered_within_memory() {
     let cluster = start(1, 256);
     load(&cluster, "expire", scaled(200, 2000), MIB).pass();
     assert_peaks(&cluster, 256);
+}
+
+#[test]
+fn large_messages_that_arrive_at_once_stay_within_memory() {
+    let (total, mqtt) = (scaled(256, 512), Claim::new());
+    let cluster = Setup::new()
+        .line(&format!("total_memory_available_override_value = {total}MiB"))
+        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", mqtt.amqp(0)))
+        .http()
+        .start(1);
+    let program = Program::python("large_publishers.py").arg("--ports", cluster.ports());
+    program.arg("--mqtt", mqtt.amqp(0)).arg("--http", cluster.http_port(0)).arg("--size", scaled(4, 8) * MIB).pass();
+    assert_peaks(&cluster, total);
 }
 
 #[test]

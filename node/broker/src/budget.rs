@@ -3,7 +3,11 @@
 //! The shares are fixed so that no part can starve another that it depends on: publishes complete only while replication and
 //! the log make progress. A cache that is full evicts, and a buffer that is full makes its source wait.
 
+use std::sync::Arc;
+
 use warren_raft::meter::Meter;
+
+use crate::intake::Intake;
 
 /// The smallest budget. Below it batches are too small to be of use.
 pub const MIN_BYTES: u64 = 48 << 20;
@@ -83,13 +87,26 @@ pub struct Budget {
     pub publishes: Meter,
     /// What [`Part::Deliveries`] uses.
     pub deliveries: Meter,
+    /// Large messages on their way in.
+    pub intake: Arc<Intake>,
 }
 
 impl Budget {
     pub(crate) fn new(total: u64) -> Self {
         let total = usize::try_from(total).unwrap_or(usize::MAX);
         let meter = |part: Part| Meter::new(part.share_of(total));
-        Budget { total, publishes: meter(Part::Publishes), deliveries: meter(Part::Deliveries) }
+        Budget {
+            total,
+            publishes: meter(Part::Publishes),
+            deliveries: meter(Part::Deliveries),
+            intake: Intake::new(total),
+        }
+    }
+
+    /// Sizes the room for bursts. It is empty most of the time, so it follows the watermark and takes no share from the caches.
+    pub(crate) fn with_watermark(self, watermark: u64) -> Self {
+        let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
+        Budget { intake: Intake::new(eighth), ..self }
     }
 
     /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.

@@ -25,6 +25,7 @@ mod fault_injection;
 pub mod feature_flags;
 pub mod field_json;
 pub mod identity;
+pub mod intake;
 #[cfg(test)]
 mod layering;
 pub mod legacy_store;

@@ -108,7 +108,8 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     };
     auth::require(&user, route.role)?;
     let mut call = Call::new(api, route, segments, head, peer, user)?;
-    call.body = body::read(body, limit).await?;
+    let (bytes, _inflow) = body::read(body, limit, &api.broker.sessions().budget().intake).await?;
+    call.body = bytes;
     call.check_vhost().await?;
     let missing = Arc::clone(&call.missing_nodes);
     let finished = tokio::time::timeout(HANDLER_TIMEOUT, tokio::spawn((route.handler)(call))).await;

@@ -1,5 +1,6 @@
 //! Request bodies: reading them within limits, and typed access to their fields.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -8,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
 use warren_broker::field_json;
+use warren_broker::intake::{Inflow, Intake};
 use warren_proto::table::FieldTable;
 
 use crate::{ApiError, Result};
@@ -24,20 +26,24 @@ const MAX_VALUES: usize = 100_000;
 pub const MAX_NAME: usize = 255;
 
 /// Reads a body. One above `limit` is read to its end and dropped, so that the client gets to see the error.
-pub async fn read(mut body: Body, limit: usize) -> Result<Bytes> {
+/// It counts against the intake until the [`Inflow`] is dropped.
+pub async fn read(mut body: Body, limit: usize, intake: &Arc<Intake>) -> Result<(Bytes, Inflow)> {
     let reading = async {
-        let (mut kept, mut total) = (BytesMut::new(), 0);
+        let (mut kept, mut total, mut inflow) = (BytesMut::new(), 0, Inflow::default());
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(ApiError::bad_request)?.into_data().unwrap_or_default();
             total += data.len();
             if total <= limit {
                 kept.extend_from_slice(&data);
+                while !inflow.admit(intake, total) {
+                    inflow.retry().await;
+                }
             }
         }
         if total > limit {
             return Err(ApiError::bad_request(format!("Exceeded HTTP request body size limit of {limit} bytes")));
         }
-        Ok(kept.freeze())
+        Ok((kept.freeze(), inflow))
     };
     let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time");
     tokio::time::timeout(READ_TIMEOUT, reading).await.map_err(late)?

@@ -30,5 +30,8 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         Part::LogWrites => host.backlog_bytes,
         Part::Deliveries => budget.deliveries.used() as u64,
     };
-    Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 })).into()
+    let shares = Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 }));
+    let bursts = [("intake", budget.intake.used(), budget.intake.limit())];
+    let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
+    shares.into_iter().chain(bursts).collect()
 }

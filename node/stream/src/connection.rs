@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use warren_broker::access::{Permission, Revoked, Watch};
+use warren_broker::intake::Inflow;
 use warren_broker::session::registry::Sessions;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent};
@@ -84,6 +85,7 @@ pub struct Connection {
     calls: JoinSet<FrameWriter>,
     /// A request that has to wait. Nothing is read meanwhile.
     held: Option<Request>,
+    inflow: Inflow,
     access: Watch,
     /// Of the metadata, when the streams in use were last checked.
     generation: u64,
@@ -106,6 +108,7 @@ impl Connection {
             notices,
             calls: JoinSet::new(),
             held: None,
+            inflow: Inflow::default(),
             access: Watch::default(),
             generation: 0,
             _registered: Registered(Arc::clone(&cx)),
@@ -124,10 +127,13 @@ impl Connection {
             self.session.flush();
             self.write_confirms();
             self.recorder.flush();
+            let incomplete = if self.held.is_none() { self.transport.buffered_bytes() } else { 0 };
+            let admitted = self.inflow.admit(&self.cx.broker.sessions().budget().intake, incomplete);
             let delivers = self.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {
-                result = self.transport.exchange(self.held.is_none()) => result?,
+                result = self.transport.exchange(admitted && self.held.is_none()) => result?,
+                () = self.inflow.retry() => {}
                 Some(event) = self.events.recv() => self.event(event)?,
                 Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
                 Some(response) = self.calls.join_next() => self.transport.send(response.map_err(io::Error::from)?),
@@ -230,7 +236,7 @@ impl Connection {
         if transport.output.is_empty() && transport.last_write.elapsed() >= heartbeat / 2 {
             transport.send(FrameWriter::new(key::HEARTBEAT));
         }
-        if self.held.is_some() {
+        if self.held.is_some() || self.inflow.is_waiting() {
             // Its heartbeats are not read, so taking ours counts instead.
             transport.last_read = transport.last_read.max(transport.last_write);
         }

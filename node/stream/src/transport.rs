@@ -74,7 +74,17 @@ impl Transport {
 
     /// The next request that has been read.
     pub fn buffered(&mut self) -> Result<Option<Request>, FrameError> {
-        split_frame(&mut self.input, self.frame_max)?.map(Request::decode).transpose()
+        let frame = split_frame(&mut self.input, self.frame_max)?;
+        if frame.as_ref().is_some_and(|frame| frame.len() > 4 * MAX_READ) {
+            // What follows would keep the frame's memory.
+            self.input = self.input[..].into();
+        }
+        frame.map(Request::decode).transpose()
+    }
+
+    /// Bytes that were read and not taken.
+    pub fn buffered_bytes(&self) -> usize {
+        self.input.len()
     }
 
     pub async fn request(&mut self) -> Result<Request, End> {

@@ -100,6 +100,14 @@ impl<M> Assembly<M> {
         !matches!(self.state, State::Method)
     }
 
+    /// Bytes that have arrived of an incomplete body.
+    pub fn received(&self) -> usize {
+        match &self.state {
+            State::Body { body, .. } => body.len(),
+            State::Method | State::Header(_) => 0,
+        }
+    }
+
     /// Called for each method: an error if a header or body is due instead.
     pub fn expect_method(&self) -> Result<(), ProtocolError> {
         match self.state {

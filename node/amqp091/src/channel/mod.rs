@@ -129,6 +129,11 @@ impl Channel {
         self.wait.is_none() && self.session.is_blocked()
     }
 
+    /// Bytes that have arrived of an incomplete message.
+    pub fn incomplete_bytes(&self) -> usize {
+        self.assembly.received()
+    }
+
     /// Takes a frame.
     pub fn frame(
         &mut self,

@@ -48,6 +48,8 @@ pub struct Link {
     limits: FrameLimits,
     /// Nothing is read, whatever room there is.
     paused: bool,
+    /// The same, but what the peer sent before it closed the socket is still read afterwards.
+    pub throttled: bool,
     /// The peer is gone: nothing is read or written any more.
     ended: bool,
     /// `connection.close-ok` was sent, so closing the socket is up to the client.
@@ -90,6 +92,7 @@ impl Link {
             unsent_deliveries: 0,
             limits: FrameLimits::new(frame_max),
             paused: false,
+            throttled: false,
             ended: false,
             client_closes: false,
             heartbeat: Heartbeat::new(0, Instant::now()),
@@ -116,7 +119,7 @@ impl Link {
     /// Whether anything is read: it is not paused, and there is room to read ahead.
     pub fn can_read(&self) -> bool {
         let unread = self.unread();
-        !self.paused && !self.ended && (unread.len() < READ_AHEAD || self.limits.needs_more(unread))
+        !self.paused && !self.throttled && !self.ended && (unread.len() < READ_AHEAD || self.limits.needs_more(unread))
     }
 
     /// Reads nothing from now on, or goes on reading. Meanwhile the peer's silence means nothing, and heartbeats are sent.

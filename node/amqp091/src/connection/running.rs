@@ -19,6 +19,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
 use warren_broker::access::Watch;
 use warren_broker::alarms::Resources;
+use warren_broker::intake::Inflow;
 use warren_broker::{Broker, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
 use warren_proto::amqp091::{
     ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames, Method,
@@ -101,6 +102,9 @@ pub struct Running {
     heartbeat: u16,
     /// Frames that were received and are not handled yet, because a queue or the client is slow.
     held: Option<(Frame, Frames)>,
+    /// Channels with an incomplete message, oldest first.
+    assembling: Vec<u16>,
+    inflow: Inflow,
     /// Channels that the current batch touched.
     touched: Vec<u16>,
     /// Channels of which a queue wants no more publishes for now.
@@ -176,6 +180,8 @@ impl Running {
             channel_max: tuning.channel_max,
             heartbeat: tuning.heartbeat,
             held: None,
+            assembling: Vec::new(),
+            inflow: Inflow::default(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
             short: Resources::NONE,
@@ -213,6 +219,7 @@ impl Running {
             {
                 return Err(error.into());
             }
+            self.throttle()?;
             self.events.pause_deliveries(self.link.is_clogged());
             let may_reply = !self.link.is_full();
             tokio::select! {
@@ -245,6 +252,7 @@ impl Running {
                     self.resume()?;
                 }
                 () = blocked::over(&mut self.blocked) => self.resume()?,
+                () = self.inflow.retry() => {}
                 () = timer.as_mut() => {
                     self.tick()?;
                     self.end_faulty()?;
@@ -434,6 +442,9 @@ impl Running {
         for number in self.touched.drain(..) {
             if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
                 channel.end_batch(&self.context, &mut self.link.egress);
+                if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
+                    self.assembling.push(number);
+                }
                 match channel.is_blocked() {
                     true => self.blocking.insert(number),
                     false => self.blocking.remove(&number),

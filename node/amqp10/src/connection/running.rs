@@ -2,12 +2,14 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 use warren_broker::access::{Revoked, Watch};
+use warren_broker::intake::Inflow;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{Broker, EventReceiver, Hold, SessionEvent, operations};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
@@ -52,6 +54,7 @@ pub struct Running {
     events: EventReceiver,
     idle_timeout: Option<Duration>,
     access: Watch,
+    inflow: Inflow,
     /// Time to the next tick; zero if something has happened since the last.
     pause: Duration,
 }
@@ -85,6 +88,7 @@ impl Running {
             events,
             idle_timeout,
             access: Watch::default(),
+            inflow: Inflow::default(),
             pause: Duration::ZERO,
         }
     }
@@ -117,6 +121,7 @@ impl Running {
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
                 Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
+                () = self.inflow.retry() => {}
                 () = &mut timer => {
                     if is_due(self.deadlines()[1]) {
                         // After a stall of this process, the timer can win against frames that wait in the socket.
@@ -209,9 +214,12 @@ impl Running {
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.egress.len();
         self.events.pause_deliveries(unsent >= HIGH_WATER);
+        let incomplete = self.cx.partial_bytes.load(Relaxed) + self.transport.buffered_bytes();
+        let admitted = self.inflow.admit(&self.cx.broker.sessions().budget().intake, incomplete);
         // Credit counts messages, so it is no bound on memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
-        let held = self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
+        let held = !admitted
+            || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
         self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
         if held {

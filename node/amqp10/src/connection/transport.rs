@@ -110,6 +110,11 @@ impl Transport {
         (self.input.split_to(self.input.len() - rest.len()).freeze(), result)
     }
 
+    /// Bytes that were read and not taken.
+    pub fn buffered_bytes(&self) -> usize {
+        self.input.len()
+    }
+
     async fn read_more(&mut self) -> Result<(), End> {
         self.socket.readable().await.map_err(End::Lost)?;
         tokio::task::consume_budget().await;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
+use warren_raft::meter::Charge;
 
 use super::Session;
 use super::confirms::{Cause, Resolved, Token, Unroutable};
@@ -86,16 +87,26 @@ impl Session {
         let confirm = token.and_then(|token| self.confirms.track(token, queues as u32));
         let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
+        let charge = self.broker.sessions().budget().intake.charge(message.len());
         for target in others {
-            self.enqueue_at(target, message.clone(), confirm);
+            self.enqueue_at(target, message.clone(), confirm, charge.clone());
         }
-        self.enqueue_at(last, message, confirm);
+        self.enqueue_at(last, message, confirm, charge);
     }
 
-    fn enqueue_at(&mut self, target: &Arc<QueueTarget>, message: QueuedMessage, confirm: Option<u64>) {
+    fn enqueue_at(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        message: QueuedMessage,
+        confirm: Option<u64>,
+        charge: Option<Arc<Charge>>,
+    ) {
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
         if !client.gone && client.takes_publishes() {
             client.publish(message, confirm);
+            if let Some(charge) = charge {
+                client.hold_until_answered(charge);
+            }
         } else if let Some(number) = confirm {
             // A deleted queue counts as having accepted the message.
             let cause = match (client.gone, client.is_away()) {

@@ -48,6 +48,8 @@ struct PendingPublish {
     /// The confirm that is owed, if any.
     confirm: Option<u64>,
     message: QueuedMessage,
+    /// Counts a large message against the intake.
+    _charge: Option<Arc<Charge>>,
 }
 
 /// How far the queue knows its publisher.
@@ -263,8 +265,15 @@ impl QueueClient {
     /// Adds a publish to the next request.
     pub fn publish(&mut self, message: QueuedMessage, confirm: Option<u64>) {
         self.pending_bytes += message.len();
-        self.pending.push_back(PendingPublish { confirm, message });
+        self.pending.push_back(PendingPublish { confirm, message, _charge: None });
         self.unsent += 1;
+    }
+
+    /// Keeps `charge` for as long as the latest publish is pending.
+    pub(super) fn hold_until_answered(&mut self, charge: Arc<Charge>) {
+        if let Some(publish) = self.pending.back_mut() {
+            publish._charge = Some(charge);
+        }
     }
 
     /// Adds the answer to a delivery to the next request; answers of one kind to one consumer become one command.

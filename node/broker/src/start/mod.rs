@@ -245,7 +245,7 @@ fn budget(config: &NodeConfig) -> Budget {
     if bytes > watermark / 2 {
         tracing::warn!(bytes, watermark, "memory budget exceeds half the watermark; caches alone may set the alarm");
     }
-    Budget::new(bytes)
+    Budget::new(bytes).with_watermark(watermark)
 }
 
 fn open_flags(identity: &NodeIdentity, config: &NodeConfig) -> Result<FeatureFlags, FlagsError> {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use warren_broker::access::Watch;
+use warren_broker::intake::Inflow;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::Claim;
 use warren_broker::{Broker, Delivered, EventReceiver, Publisher, Session};
@@ -65,6 +66,7 @@ struct Connection {
 
     publisher: Publisher,
     has_published: bool,
+    inflow: Inflow,
     /// The client's topic aliases, from 1.
     aliases: Vec<Option<Arc<str>>>,
     last_publish: Option<Box<publish::Prepared>>,

@@ -222,6 +222,7 @@ impl Connection {
             session,
             events,
             has_published: false,
+            inflow: Default::default(),
             aliases: Vec::new(),
             last_publish: None,
             acks: Default::default(),

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use warren_broker::access::{Permission, Revoked};
+use warren_broker::intake::LARGE;
 use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{CloseReason, Hold, Output, SessionEvent};
 use warren_proto::amqp091::FrameSink;
@@ -59,6 +60,7 @@ impl Connection {
                 }
                 order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
                 Ok(()) = alarms.changed(), if self.has_published => Wake::Flush,
+                () = self.inflow.retry() => Wake::Flush,
                 () = &mut timer => Wake::Tick,
             };
             if !reading {
@@ -87,6 +89,10 @@ impl Connection {
 
     async fn handle_input(&mut self) -> Result<(), End> {
         while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
+            if frame.body.len() > LARGE {
+                // What follows would keep the packet's memory.
+                self.transport.input = self.transport.input[..].into();
+            }
             match frame.packet(self.version)? {
                 Packet::Publish(publish) => self.publish(&publish, &frame.body)?,
                 Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
@@ -173,9 +179,11 @@ impl Connection {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self, alarm: bool) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
+        let admitted = self.inflow.admit(&self.mqtt.broker.sessions().budget().intake, self.transport.input.len());
         let hold = match self.has_published {
             true if alarm => Hold::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
+            _ if !admitted => Hold::Queues,
             _ => Hold::Nothing,
         };
         self.registration.connection.set_hold(hold);

@@ -35,6 +35,8 @@ impl Running {
     async fn close_handshake(&mut self, end: End) -> Result<(), LinkError> {
         // The client's reply comes behind what it published.
         self.link.pause(false);
+        self.link.throttled = false;
+        self.inflow.release();
         // In a task of its own: it must finish even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
         let end = match end {

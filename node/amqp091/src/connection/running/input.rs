@@ -1,9 +1,9 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
 use warren_broker::Hold;
-use warren_proto::amqp091::{BasicPublish, ConnectionUnblocked, Frame, Frames};
+use warren_proto::amqp091::{BasicPublish, ConnectionUnblocked, Frame, Frames, ProtocolError, ReplyCode};
 
-use super::{End, FLUSH_AT, Running, method_of};
+use super::{End, FLUSH_AT, Running, Slot, method_of};
 use crate::connection::blocked::{self, Blocked};
 
 impl Running {
@@ -44,6 +44,32 @@ impl Running {
             if self.held.is_none() {
                 self.received()?;
             }
+        }
+        Ok(())
+    }
+
+    /// Stops reading while the node has no room for more of this connection's incomplete messages.
+    pub(super) fn throttle(&mut self) -> Result<(), End> {
+        let mut bodies = 0;
+        self.assembling.retain(|number| {
+            let Some(Slot::Open(channel)) = self.channels.get(number) else { return false };
+            bodies += channel.incomplete_bytes();
+            channel.incomplete_bytes() > 0
+        });
+        // Behind held frames, unread bytes are read-ahead and not one large frame.
+        let frame = if self.held.is_none() && self.late.is_empty() { self.link.unread().len() } else { 0 };
+        let intake = &self.context.broker.sessions().budget().intake;
+        let throttled = !self.inflow.admit(intake, bodies + frame);
+        if bodies as u64 > self.context.settings.max_message_size
+            && intake.is_overdrawn()
+            && let Some(newest) = self.assembling.pop()
+        {
+            let text =
+                format!("no memory for {bodies} bytes of incomplete messages; publish on fewer channels at once");
+            self.fault(newest, ProtocolError::new(ReplyCode::ContentTooLarge, text).in_method(BasicPublish::IDS))?;
+        }
+        if std::mem::replace(&mut self.link.throttled, throttled) != throttled {
+            self.note_holding();
         }
         Ok(())
     }
@@ -111,7 +137,7 @@ impl Running {
 
     pub(super) fn note_holding(&mut self) {
         self.holding = !self.short.is_empty() || !self.blocking.is_empty();
-        let hold = match (&self.blocked, self.blocking.is_empty()) {
+        let hold = match (&self.blocked, self.blocking.is_empty() && !self.link.throttled) {
             (Some(_), _) => Hold::Alarm,
             (None, false) => Hold::Queues,
             (None, true) => Hold::Nothing,

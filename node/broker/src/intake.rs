@@ -1,0 +1,245 @@
+//! Bounds the memory of large messages, from their first bytes on any connection until their queues have answered.
+//!
+//! Below the limit all connections read. At the limit they take turns: half-received messages free nothing, so one of them must
+//! be allowed to finish. Only bytes that have arrived count, not those that a header announces.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use warren_raft::meter::{Charge, Meter};
+
+/// Messages up to this size are neither counted nor held back.
+pub const LARGE: usize = 256 << 10;
+/// A connection loses its turn if it takes longer than this to receive another [`LARGE`] bytes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a waiting connection checks, per place in the queue and at the least.
+const POLL_STEP: Duration = Duration::from_millis(2);
+const MAX_POLL: Duration = Duration::from_millis(200);
+
+/// The large messages on their way into a node.
+#[derive(Debug)]
+pub struct Intake {
+    incomplete: Meter,
+    unconfirmed: Meter,
+    turns: Mutex<Turns>,
+}
+
+#[derive(Debug, Default)]
+struct Turns {
+    /// Tickets in ascending order. The first has the turn.
+    queue: VecDeque<u64>,
+    last_ticket: u64,
+    /// When the first last made progress, and the bytes that it held then.
+    progress: Option<(Instant, usize)>,
+}
+
+impl Turns {
+    fn remove(&mut self, position: usize) {
+        self.queue.remove(position);
+        self.progress.take_if(|_| position == 0);
+    }
+}
+
+impl Intake {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Intake { incomplete: Meter::new(limit), unconfirmed: Meter::new(limit), turns: Mutex::default() })
+    }
+
+    /// Bytes in use.
+    pub fn used(&self) -> usize {
+        self.incomplete.used() + self.unconfirmed.used()
+    }
+
+    /// Bytes from which connections take turns.
+    pub fn limit(&self) -> usize {
+        self.incomplete.limit()
+    }
+
+    /// Whether a connection that interleaves messages must give some up. Not reading would keep all of them from finishing.
+    pub fn is_overdrawn(&self) -> bool {
+        self.incomplete.used() / 4 > self.limit()
+    }
+
+    /// Counts a complete message, if it is large, until all of its queues have dropped the charge.
+    #[inline]
+    pub(crate) fn charge(&self, bytes: usize) -> Option<Arc<Charge>> {
+        (bytes > LARGE).then(|| Arc::new(self.unconfirmed.charge(bytes)))
+    }
+
+    /// Whether the turn may pass on from a connection that still holds `bytes`. Each time leaves more incomplete messages behind.
+    fn may_preempt(&self, bytes: usize) -> bool {
+        self.incomplete.used().saturating_sub(bytes) / 2 < self.limit()
+    }
+}
+
+/// One connection's use of the [`Intake`].
+#[derive(Debug, Default)]
+pub struct Inflow(Option<Box<Claim>>);
+
+impl Inflow {
+    /// Notes the bytes of incomplete messages that the connection holds. Returns whether it may read more.
+    #[inline]
+    pub fn admit(&mut self, intake: &Arc<Intake>, incomplete: usize) -> bool {
+        if incomplete <= LARGE {
+            self.release();
+            return true;
+        }
+        let claim = self.0.get_or_insert_with(|| {
+            Box::new(Claim {
+                intake: Arc::clone(intake),
+                charge: intake.incomplete.charge(0),
+                ticket: None,
+                wait: None,
+            })
+        });
+        claim.wait = claim.update(incomplete);
+        claim.wait.is_none()
+    }
+
+    /// Returns whether `bytes` may be read from disk, and if so counts them.
+    pub(crate) fn reserve(&mut self, intake: &Arc<Intake>, bytes: usize) -> bool {
+        let admitted = self.admit(intake, bytes.min(LARGE + 1));
+        if admitted && let Some(claim) = &mut self.0 {
+            claim.charge.set(bytes);
+        }
+        admitted
+    }
+
+    /// Gives up the bytes and the turn.
+    #[inline]
+    pub fn release(&mut self) {
+        self.0 = None;
+    }
+
+    /// Whether the latest [`admit`](Self::admit) said no.
+    pub fn is_waiting(&self) -> bool {
+        self.0.as_ref().is_some_and(|claim| claim.wait.is_some())
+    }
+
+    /// Completes when a waiting connection should ask again, and never for another. Cancel safe.
+    pub async fn retry(&self) {
+        match self.0.as_ref().and_then(|claim| claim.wait) {
+            // Boxed to keep the tasks of idle connections small.
+            Some(wait) => Box::pin(tokio::time::sleep(wait)).await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Claim {
+    intake: Arc<Intake>,
+    charge: Charge,
+    ticket: Option<u64>,
+    wait: Option<Duration>,
+}
+
+impl Claim {
+    /// Returns how long to wait, if at all.
+    fn update(&mut self, bytes: usize) -> Option<Duration> {
+        let before = self.charge.bytes();
+        self.charge.set(bytes);
+        if bytes < before && self.intake.may_preempt(0) {
+            // A message is complete, and the next has begun.
+            self.leave();
+        }
+        let intake = &self.intake;
+        if intake.used() < intake.limit() {
+            return None;
+        }
+        let (mut turns, now) = (intake.turns.lock(), Instant::now());
+        let position = match self.ticket.and_then(|ticket| turns.queue.binary_search(&ticket).ok()) {
+            Some(position) => position,
+            // A silent client needs no turn until it sends again.
+            None if bytes == before => return None,
+            None => {
+                turns.last_ticket += 1;
+                self.ticket = Some(turns.last_ticket);
+                turns.queue.extend(self.ticket);
+                turns.queue.len() - 1
+            }
+        };
+        let (since, held) = *turns.progress.get_or_insert((now, 0));
+        if position == 0 {
+            let queues_lag = intake.unconfirmed.is_spent();
+            if queues_lag || bytes.abs_diff(held) >= LARGE {
+                turns.progress = Some((now, bytes));
+            }
+            return queues_lag.then_some(POLL_STEP);
+        }
+        if now.duration_since(since) >= STALL_TIMEOUT && intake.may_preempt(held) {
+            turns.remove(0);
+        }
+        Some(MAX_POLL.min(POLL_STEP * position as u32))
+    }
+
+    fn leave(&mut self) {
+        let Some(ticket) = self.ticket.take() else { return };
+        let mut turns = self.intake.turns.lock();
+        if let Ok(position) = turns.queue.binary_search(&ticket) {
+            turns.remove(position);
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: usize = 16 * LARGE;
+
+    async fn is_admitted(inflow: &mut Inflow, intake: &Arc<Intake>, bytes: usize) -> bool {
+        let asking = async {
+            while !inflow.admit(intake, bytes) {
+                inflow.retry().await;
+            }
+        };
+        tokio::time::timeout(10 * STALL_TIMEOUT, asking).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn half_received_messages_all_finish_within_the_limit_and_one_message() {
+        let (intake, size) = (Intake::new(LIMIT), 3 * LIMIT);
+        let mut connections: Vec<(Inflow, usize)> = (0..8).map(|_| Default::default()).collect();
+        for _ in 0..8 * size / LARGE {
+            connections.retain_mut(|(inflow, received)| {
+                *received += if inflow.admit(&intake, *received) { LARGE } else { 0 };
+                *received < size
+            });
+            assert!(intake.used() <= LIMIT + size + 8 * LARGE);
+        }
+        assert_eq!((connections.len(), intake.used()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unconfirmed_messages_hold_back_large_ones_only() {
+        let (intake, mut inflow) = (Intake::new(LIMIT), Inflow::default());
+        let unconfirmed = intake.charge(LIMIT);
+        assert!(inflow.admit(&intake, LARGE));
+        assert!(!is_admitted(&mut inflow, &intake, 2 * LARGE).await);
+        drop(unconfirmed);
+        assert!(inflow.admit(&intake, 2 * LARGE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_clients_lose_their_turn_until_they_hold_too_much() {
+        let (intake, mut last) = (Intake::new(LIMIT), Inflow::default());
+        let mut stalled: [Inflow; 3] = Default::default();
+        for inflow in &mut stalled {
+            assert!(is_admitted(inflow, &intake, 2 * LARGE).await);
+            assert!(inflow.admit(&intake, LIMIT));
+        }
+        assert!(!is_admitted(&mut last, &intake, 2 * LARGE).await);
+        stalled[0].release();
+        assert!(is_admitted(&mut last, &intake, 2 * LARGE).await);
+    }
+}
