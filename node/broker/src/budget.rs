@@ -114,6 +114,11 @@ impl Budget {
         (watermark / 2).clamp(MIN_BYTES, BYTES_PER_SHARD * shards.max(2) as u64)
     }
 
+    /// Bytes that may wait for all peers. A message counts once for each of its two usual followers, which share it.
+    pub fn peer_lanes(&self) -> usize {
+        self.intake.limit().saturating_mul(2)
+    }
+
     /// The bytes of one part.
     pub fn share(&self, part: Part) -> usize {
         part.share_of(self.total)

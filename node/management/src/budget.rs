@@ -31,7 +31,9 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         Part::Deliveries => budget.deliveries.used() as u64,
     };
     let shares = Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 }));
-    let bursts = [("intake", budget.intake.used(), budget.intake.limit())];
+    let waiting = broker.transport().waiting().into_iter().flat_map(|(_, lanes)| lanes).sum::<usize>();
+    let bursts =
+        [("intake", budget.intake.used(), budget.intake.limit()), ("peer_lanes", waiting, budget.peer_lanes())];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
     shares.into_iter().chain(bursts).collect()
 }

@@ -178,6 +178,7 @@ impl Boot {
         transport.on_call(calls.clone());
 
         let sessions = Arc::new(Sessions::new(me, random_u64()).with_budget(budget(&config)));
+        transport.limit_waiting(sessions.budget().peer_lanes());
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);

@@ -64,6 +64,11 @@ struct Bounds {
 /// is gone pins nothing.
 pub(crate) const HOLD: Duration = Duration::from_secs(2);
 
+/// What may wait in a lane although the node's limit is reached: a slow peer must not shut out the others.
+const GUARANTEED_BYTES: usize = 4 << 20;
+/// Frames up to this size, such as acknowledgements, are subject only to the lane's own bounds.
+const SMALL_FRAME: usize = 256;
+
 /// Frames on their way into one lane of one peer.
 pub(crate) struct Outbox {
     lane: Lane,
@@ -109,6 +114,11 @@ impl Outbox {
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
         }
+    }
+
+    /// Whether the frame needs room within the limit that all lanes share.
+    pub(crate) fn needs_shared_room(&self, frame: &Frame) -> bool {
+        self.waiting_bytes() >= GUARANTEED_BYTES && frame.encoded_len() > SMALL_FRAME
     }
 
     /// Takes a frame, or gives it back: the lane is full, or has had no stream for [`HOLD`].

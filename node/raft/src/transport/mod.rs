@@ -32,7 +32,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -176,6 +176,8 @@ pub(crate) struct Inner {
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
     detectors: Mutex<HashMap<NodeId, Arc<Mutex<Detector>>>>,
     handlers: RwLock<[Option<FrameHandler>; 4]>,
+    /// Bytes that may wait in the lanes of all peers together.
+    waiting_limit: AtomicUsize,
     throttles: [std::sync::OnceLock<Throttle>; 4],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     #[cfg(feature = "test-service")]
@@ -232,6 +234,7 @@ impl Transport {
             inlets: Mutex::default(),
             detectors: Mutex::default(),
             handlers: RwLock::new([const { None }; 4]),
+            waiting_limit: AtomicUsize::new(usize::MAX),
             throttles: Default::default(),
             call_handler: RwLock::default(),
             #[cfg(feature = "test-service")]
@@ -318,10 +321,18 @@ impl Transport {
         if is_lost() {
             return Err(frame);
         }
-        match self.inner.links.read().get(&peer) {
-            Some(link) => link.lanes[lane.number()].push(frame),
-            None => Err(frame),
+        let links = self.inner.links.read();
+        let Some(outbox) = links.get(&peer).map(|link| &link.lanes[lane.number()]) else { return Err(frame) };
+        let waiting = || links.values().flat_map(|link| &link.lanes).map(|lane| lane.waiting_bytes()).sum::<usize>();
+        if outbox.needs_shared_room(&frame) && waiting() >= self.inner.waiting_limit.load(Ordering::Relaxed) {
+            return Err(frame);
         }
+        outbox.push(frame)
+    }
+
+    /// Limits the bytes that wait in the lanes of all peers together. Each lane can still take a few MiB.
+    pub fn limit_waiting(&self, bytes: usize) {
+        self.inner.waiting_limit.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets who takes a lane's frames. Lanes other than control are refused to peers until theirs is set, and frames on

@@ -473,3 +473,22 @@ async fn nodes_that_do_not_go_together_refuse_each_other_with_the_reason() {
         transport.shutdown().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peers_share_one_limit_and_none_is_shut_out() {
+    let a = Transport::start(config(A, free_address())).unwrap();
+    a.limit_waiting(10 << 20);
+    let large = frame(vec![0; 1 << 20]);
+    let taken = [B, "c@localhost"].map(|name| {
+        // A link that nothing dials or drains.
+        let peer = NodeId::of_name(name);
+        let link = super::Link::new(peer, name.to_owned(), String::new(), a.inner.stop.child_token());
+        link.lanes[Lane::Append.number()].opened();
+        a.inner.links.write().insert(peer, Arc::new(link));
+        let taken = (0..100).take_while(|_| a.send(peer, Lane::Append, large.clone()).is_ok()).count();
+        assert!(a.send(peer, Lane::Append, frame(vec![0; 8])).is_ok());
+        taken
+    });
+    assert_eq!(taken, [10, 4]);
+    a.shutdown().await;
+}
