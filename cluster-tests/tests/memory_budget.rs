@@ -132,6 +132,13 @@ fn a_backlog_that_expires_at_once_is_dead_lettered_within_memory() {
 }
 
 #[test]
+fn dead_letters_that_wait_for_their_target_stay_on_disk() {
+    let cluster = start(1, 256);
+    load(&cluster, "keep", scaled(100, 600), 2 * MIB).arg("--queues", scaled(10, 100)).pass();
+    assert_peaks(&cluster, 256);
+}
+
+#[test]
 fn large_messages_that_arrive_at_once_stay_within_memory() {
     let (total, mqtt) = (scaled(256, 512), Claim::new());
     let cluster = Setup::new()

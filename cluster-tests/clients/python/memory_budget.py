@@ -100,6 +100,21 @@ def expire(run: Scenario) -> None:
     run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
 
 
+def keep(run: Scenario) -> None:
+    """Several queues keep dead letters for an exchange that appears later."""
+    channel, body = declare(run, "q"), body_of(run.options.size)
+    at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+    to_late = {"x-dead-letter-exchange": "late", "x-message-ttl": 0}
+    for queue in (f"source{n}" for n in range(run.options.queues)):
+        channel.queue_declare(queue, durable=True, arguments=QUORUM | at_least_once | to_late)
+        channel.queue_bind(queue, "amq.fanout")
+    for _ in range(run.options.count // run.options.queues):
+        channel.basic_publish("amq.fanout", "", body, PERSISTENT)
+    channel.exchange_declare("late", "fanout")
+    channel.queue_bind("q", "late")
+    consume(run)
+
+
 class Mixed:
     """Publishers and consumers on all nodes, which move on when theirs is killed."""
 
@@ -169,7 +184,7 @@ def mixed(run: Scenario) -> None:
     run.equal("confirmed and not received", len(load.confirmed.keys() - load.received), 0)
 
 
-CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, mixed)}
+CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, keep, mixed)}
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -15,19 +15,23 @@ use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Handout};
-use crate::queue_rpc::protocol::{Body, Delivery};
+use crate::intake::{Inflow, LARGE};
+use crate::queue_rpc::protocol::{Body, Delivery, Room};
 use crate::session::Session;
 
-/// A message in the window.
+/// A message in the window. Only the session holds its body, until the targets answer; a retry reads it again.
 struct InFlight {
     kept: Kept,
-    rewritten: Rewritten,
     confirmed: Vec<GroupId>,
     /// Publishes of the latest attempt that are not resolved.
     pending: usize,
     /// Whether a target refused the latest attempt.
     refused: bool,
     tried_at: Instant,
+}
+
+fn in_log(kept: &Kept) -> Body {
+    Body::InLog(kept.reference, kept.annotations.clone())
 }
 
 /// A body cannot be read on this node now.
@@ -37,12 +41,15 @@ pub(super) struct Forwarder {
     shared: Arc<DeadLetters>,
     pub source: Source,
     pub session: Session,
+    pub inflow: Inflow,
     /// To be settled at the queue.
     pub finished: MsgIds,
     to: Option<DeadLetter>,
     may_park: bool,
     /// Handed out and not yet tried.
     fresh: VecDeque<(Kept, Body)>,
+    /// Have a place in the window, and wait for memory.
+    ready: BTreeMap<u64, (InFlight, Body)>,
     window: BTreeMap<u64, InFlight>,
     parked: Parked,
     /// Message id and target by confirm tag.
@@ -59,10 +66,12 @@ impl Forwarder {
             shared,
             source,
             session,
+            inflow: Inflow::default(),
             finished: MsgIds::new(),
             to: None,
             may_park: false,
             fresh: VecDeque::new(),
+            ready: BTreeMap::new(),
             window: BTreeMap::new(),
             parked: Parked::default(),
             publishes: FxHashMap::default(),
@@ -72,7 +81,7 @@ impl Forwarder {
     }
 
     pub fn has_work(&self) -> bool {
-        !self.window.is_empty() || !self.parked.is_empty() || self.session.is_waiting()
+        !self.window.is_empty() || !self.ready.is_empty() || !self.parked.is_empty() || self.session.is_waiting()
     }
 
     fn window_size(&self) -> usize {
@@ -91,56 +100,71 @@ impl Forwarder {
         }
     }
 
-    /// Fills the window once; parked messages go first, since they are older. Returns whether it took any.
+    /// Fills the window once, and publishes as far as memory allows. Returns whether it published any.
     pub async fn fill_window(&mut self) -> Result<bool, Unreadable> {
-        let room = self.window_size().saturating_sub(self.window.len());
+        self.take_next();
+        let waiting = self.ready.len();
+        while !self.ready.is_empty() && !self.session.is_blocked() {
+            let mut room = Room::new(LARGE);
+            let sizes = self.ready.values().map(|(message, _)| message.kept.size).take_while(|size| room.take(*size));
+            let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size as usize));
+            if !self.inflow.reserve(&self.source.router.sessions().budget().intake, bytes) {
+                return Ok(self.ready.len() < waiting);
+            }
+            self.publish_ready(count).await?;
+            self.session.flush();
+            self.inflow.release();
+        }
+        self.inflow.release();
+        Ok(self.ready.len() < waiting)
+    }
+
+    /// Gives out the free places of the window; parked messages go first, since they are older.
+    fn take_next(&mut self) {
+        let room = self.window_size().saturating_sub(self.window.len() + self.ready.len());
         if room == 0 {
-            return Ok(false);
+            return;
         }
-        let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, Instant::now());
-        let mut next: Vec<_> =
-            swept.into_iter().map(|kept| (kept.clone(), Body::InLog(kept.reference, kept.annotations))).collect();
-        if next.is_empty() {
-            next.extend(self.fresh.drain(..room.min(self.fresh.len())));
+        let now = Instant::now();
+        let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, now);
+        let fresh = if swept.is_empty() { room.min(self.fresh.len()) } else { 0 };
+        for (kept, body) in swept.iter().map(|kept| (kept.clone(), in_log(kept))).chain(self.fresh.drain(..fresh)) {
+            let message = InFlight { kept, confirmed: Vec::new(), pending: 0, refused: false, tried_at: now };
+            self.ready.insert(message.kept.msg_id, (message, body));
         }
-        let took = !next.is_empty();
-        let delivery = |(kept, body): (Kept, Body)| {
-            (
-                kept.clone(),
-                Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body },
-            )
-        };
-        let (kept, deliveries): (Vec<_>, Vec<_>) = next.into_iter().map(delivery).unzip();
-        let (mut kept, mut deliveries) = (kept.into_iter(), deliveries.into_iter());
+    }
+
+    /// Reads and publishes the oldest `count` messages that are ready.
+    async fn publish_ready(&mut self, count: usize) -> Result<(), Unreadable> {
+        let (mut messages, mut deliveries) = (Vec::new(), Vec::new());
+        for (msg_id, (message, body)) in std::iter::from_fn(|| self.ready.pop_first()).take(count) {
+            deliveries.push(Delivery { msg_id, acquired_count: 0, delivery_count: message.kept.delivery_count, body });
+            messages.push(message);
+        }
+        let (mut messages, mut deliveries) = (messages.into_iter(), deliveries.into_iter());
         while !deliveries.as_slice().is_empty() {
-            for (delivery, kept) in self.source.load(&mut deliveries).await.ok_or(Unreadable)?.iter().zip(&mut kept) {
+            let loaded = self.source.load(&mut deliveries).await.ok_or(Unreadable)?;
+            for (delivery, message) in loaded.iter().zip(&mut messages) {
                 let (body, to) = stored(delivery).zip(self.to.as_ref()).ok_or(Unreadable)?;
-                match self.source.rewritten(body, kept.reason, to) {
-                    Some(rewritten) => self.publish(InFlight {
-                        kept,
-                        rewritten,
-                        confirmed: Vec::new(),
-                        pending: 0,
-                        refused: false,
-                        tried_at: Instant::now(),
-                    }),
+                match self.source.rewritten(body, message.kept.reason, to) {
+                    Some(rewritten) => self.publish(message, &rewritten),
                     // No worker will ever be able to parse it.
-                    None => self.give_up(kept, DropCause::Unreadable),
+                    None => self.give_up(message.kept, DropCause::Unreadable),
                 }
             }
         }
-        Ok(took)
+        Ok(())
     }
 
     /// Publishes a message to those of its targets that have not confirmed it.
-    fn publish(&mut self, mut message: InFlight) {
+    fn publish(&mut self, mut message: InFlight, rewritten: &Rewritten) {
         let kept = message.kept.clone();
-        match self.source.route(&message.rewritten, kept.reason) {
+        match self.source.route(rewritten, kept.reason) {
             // Then no other message of the queue has a route either, and parking gains nothing.
-            Route::NoExchange => self.warn_of_no_route(&message),
+            Route::NoExchange => self.warn_of_no_route(rewritten),
             Route::Queues { queues, cycles } => {
                 for queue in queues.iter().filter(|queue| !message.confirmed.contains(&queue.group)) {
-                    let copy = queued(&message.rewritten.message, kept.delivery_count);
+                    let copy = queued(&rewritten.message, kept.delivery_count);
                     let tag = self.session.publish(std::slice::from_ref(queue), copy);
                     self.publishes.extend(tag.map(|tag| (tag, (kept.msg_id, queue.group))));
                     message.pending += 1;
@@ -152,7 +176,7 @@ impl Forwarder {
                     if cycles {
                         return self.give_up(kept, DropCause::Cycle);
                     }
-                    self.warn_of_no_route(&message);
+                    self.warn_of_no_route(rewritten);
                     if self.may_park {
                         return self.parked.park(kept);
                     }
@@ -162,10 +186,10 @@ impl Forwarder {
         self.window.insert(kept.msg_id, InFlight { refused: false, tried_at: Instant::now(), ..message });
     }
 
-    fn warn_of_no_route(&mut self, message: &InFlight) {
+    fn warn_of_no_route(&mut self, rewritten: &Rewritten) {
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
-            let (queue, vhost, message) = (&*self.source.name, &*self.source.vhost, &message.rewritten.message);
+            let (queue, vhost, message) = (&*self.source.name, &*self.source.vhost, &rewritten.message);
             let (exchange, routing_key) = (message.exchange(), message.routing_key_str());
             tracing::warn!(queue, vhost, exchange, routing_key, "dead letters have no route; keeping them");
         }
@@ -215,8 +239,9 @@ impl Forwarder {
         let due = self
             .window
             .extract_if(.., |_, message| message.pending == 0 && (changed || message.tried_at.elapsed() >= interval));
-        for (_, message) in due.collect::<Vec<_>>() {
-            self.publish(message);
+        for (msg_id, message) in due {
+            let body = in_log(&message.kept);
+            self.ready.insert(msg_id, (message, body));
         }
     }
 }

@@ -17,6 +17,8 @@ pub(crate) struct Kept {
     pub msg_id: u64,
     pub reason: DeadReason,
     pub reference: Reference,
+    /// In bytes.
+    pub size: u32,
     pub delivery_count: u32,
     pub annotations: Option<Annotations>,
 }
@@ -72,6 +74,7 @@ mod tests {
                 msg_id,
                 reason: DeadReason::Expired,
                 reference: Reference(1),
+                size: 0,
                 delivery_count: 0,
                 annotations: None,
             });

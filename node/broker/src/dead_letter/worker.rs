@@ -90,6 +90,7 @@ async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::Unbou
                 forwarder.session.tick(&mut unused);
                 forwarder.retry();
             }
+            () = forwarder.inflow.retry() => {}
             () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();

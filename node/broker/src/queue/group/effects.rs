@@ -9,7 +9,10 @@ use warren_raft::machine::{GroupCx, Role};
 use super::QuorumMachine;
 use super::delivery::Bodies;
 use crate::dead_letter::{Handout, Kept, Treatment, Worker};
-use crate::queue::protocol::QueueEvent;
+use crate::queue::protocol::{Body, QueueEvent};
+
+/// Larger dead letters wait for their worker in the log.
+const EAGER_BYTES: u32 = 8 << 10;
 
 impl QuorumMachine {
     /// Carries out what the machine asked for. Each member delivers to the sessions of its own node; all else, also
@@ -101,10 +104,14 @@ impl QuorumMachine {
                 msg_id: m.msg_id,
                 reason,
                 reference: m.reference,
+                size: m.size,
                 delivery_count: m.delivery_count,
                 annotations: m.annotations.clone(),
             };
-            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), bodies.body(m))).collect();
+            let mut body = |m: &Delivered| {
+                if m.size <= EAGER_BYTES { bodies.body(m) } else { Body::InLog(m.reference, m.annotations.clone()) }
+            };
+            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), body(m))).collect();
             worker.deliver(Handout { session, to: to.clone(), may_park: self.version >= MV3, messages });
         }
     }
