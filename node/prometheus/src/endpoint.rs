@@ -110,6 +110,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
         traffic::write(&mut page, broker.stats());
+        streams::write_errors(&mut page, &broker);
         page.merge(&metrics::render_with(&*process, &databases)?);
     }
     let write_objects = move || {

@@ -45,7 +45,7 @@ pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
 
 async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>, slots: Arc<Semaphore>) {
     let (peer, deadline) = (socket.peer_addr(), socket.opened_at() + settings.handshake_timeout);
-    let mut transport = Transport::new(socket, settings.initial_frame_max as usize);
+    let mut transport = Transport::new(socket, settings.initial_frame_max as usize, Arc::clone(broker.stats()));
     let handshake = Box::pin(Handshake { transport: &mut transport, broker, settings, slots }.run());
     let opened = tokio::time::timeout_at(deadline, handshake).await;
     match opened {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncWriteExt, Interest};
 use warren_broker::Traffic;
+use warren_broker::stats::Stats;
 use warren_net::Socket;
 use warren_proto::amqp091::{Egress, FrameSink};
 use warren_proto::stream::{Code, FrameError, FrameWriter, Request, split_frame};
@@ -42,6 +43,7 @@ pub struct Transport {
     pub frame_max: usize,
     pub last_read: Instant,
     pub last_write: Instant,
+    stats: Arc<Stats>,
     input: BytesMut,
     read_size: usize,
 }
@@ -55,9 +57,10 @@ fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
 }
 
 impl Transport {
-    pub fn new(socket: Socket, frame_max: usize) -> Self {
+    pub fn new(socket: Socket, frame_max: usize, stats: Arc<Stats>) -> Self {
         Transport {
             socket,
+            stats,
             traffic: Arc::default(),
             output: Egress::new(),
             frame_max,
@@ -69,6 +72,9 @@ impl Transport {
     }
 
     pub fn send(&mut self, frame: FrameWriter) {
+        if let Some(code) = frame.error() {
+            self.stats.count_stream_error(code as u16);
+        }
         self.output.put_body(&frame.finish());
     }
 

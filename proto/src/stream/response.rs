@@ -71,7 +71,7 @@ pub enum Code {
 /// Builds a frame field by field.
 #[derive(Debug)]
 #[must_use]
-pub struct FrameWriter(Vec<u8>);
+pub struct FrameWriter(Vec<u8>, Option<Code>);
 
 impl FrameWriter {
     /// Begins a frame of version 1.
@@ -81,7 +81,7 @@ impl FrameWriter {
 
     /// Begins a frame.
     pub fn versioned(key: u16, version: u16) -> Self {
-        FrameWriter(Vec::with_capacity(32)).u32(0).u16(key).u16(version)
+        FrameWriter(Vec::with_capacity(32), None).u32(0).u16(key).u16(version)
     }
 
     /// Begins the response to a call.
@@ -119,8 +119,16 @@ impl FrameWriter {
     }
 
     /// Appends a response code.
-    pub fn code(self, code: Code) -> Self {
+    pub fn code(mut self, code: Code) -> Self {
+        if code != Code::Ok {
+            self.1 = Some(code);
+        }
         self.u16(code as u16)
+    }
+
+    /// The last code in the frame that is not `Ok`.
+    pub fn error(&self) -> Option<Code> {
+        self.1
     }
 
     /// Appends a string, cut to the longest that the protocol has.

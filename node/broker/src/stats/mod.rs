@@ -57,13 +57,21 @@ pub struct Stats {
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
     sampled_at: AtomicU64,
+    stream_errors: Mutex<FxHashMap<u16, u64>>,
 }
 
 impl Stats {
     pub(crate) fn new(enabled: bool) -> Self {
         let node = Arc::<Meter>::default();
         let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
-        Stats { enabled, node, meters, protocols: Default::default(), sampled_at: AtomicU64::new(0) }
+        Stats {
+            enabled,
+            node,
+            meters,
+            protocols: Default::default(),
+            sampled_at: AtomicU64::new(0),
+            stream_errors: Mutex::default(),
+        }
     }
 
     /// Whether messages are counted and history is kept.
@@ -86,6 +94,16 @@ impl Stats {
         let stats = self.protocol(protocol);
         let counter = if succeeded { &stats.logins_succeeded } else { &stats.logins_failed };
         counter.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a frame of the stream protocol that reports an error.
+    pub fn count_stream_error(&self, code: u16) {
+        *self.stream_errors.lock().entry(code).or_default() += 1;
+    }
+
+    /// The frames sent with this response code.
+    pub fn stream_errors(&self, code: u16) -> u64 {
+        self.stream_errors.lock().get(&code).copied().unwrap_or_default()
     }
 
     /// A subject's meter, if anything was counted for it.
