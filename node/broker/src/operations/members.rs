@@ -259,6 +259,7 @@ impl Broker {
                     let moved = self.queues.transfer_leadership(group, None, TRANSFER_TIME).await;
                     return Err(moved.map_or(Refused::Again, |()| Refused::Moved));
                 }
+                let _guard = self.guard_history(group, MemberUid(uid)).await?;
                 Ok(self.queues.change_members(group, vec![MemberChange::Remove(MemberUid(uid))]).await?)
             }
             Order::Transfer { to } => {

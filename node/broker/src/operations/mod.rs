@@ -20,6 +20,7 @@ pub(crate) mod queue;
 pub mod reconcile;
 pub mod rules;
 pub mod stream;
+mod stream_history;
 pub mod vhost;
 
 use std::sync::Arc;

@@ -1,15 +1,12 @@
-//! Creating and deleting streams and super streams, and keeping their history when a replica leaves.
+//! Creating and deleting streams and super streams.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, QueueKind};
-use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, FieldValue, TableRef, ValueRef};
 
-use super::members::{MemberError, REMOVE_TIME};
 use super::{BindingSpec, Context, ExchangeSpec, QueueSpec, clean_name, rules};
 use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, no_exchange};
@@ -18,7 +15,6 @@ use crate::node::Broker;
 /// The default limit on a super stream's partitions.
 pub const MAX_PARTITIONS: usize = 1000;
 const PARTITION_ORDER: &str = "x-stream-partition-order";
-const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
 /// One stream of a super stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,34 +190,5 @@ impl Broker {
             binding_key: String::from_utf8_lossy(&b.key).into_owned(),
         };
         Ok(bindings.iter().map(partition).collect())
-    }
-
-    /// Before a stream's replica is removed: waits until a majority of the others have all that it has. A new replica
-    /// votes before it has copied the history. For one that does not reply, a single complete replica is enough.
-    pub(super) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
-        let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
-        let others: Vec<NodeId> =
-            target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect();
-        if target.kind != QueueKind::Stream || others.is_empty() {
-            return Ok(());
-        }
-        let (own, needed) = match streams.status(leaving, target.group).await.and_then(|status| status.extent) {
-            Some(own) => (own, others.len() / 2 + 1),
-            None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, 1),
-        };
-        while Instant::now() < deadline {
-            let mut complete = 0;
-            for node in &others {
-                let Some(status) = streams.status(*node, target.group).await else { continue };
-                complete += usize::from(
-                    status.missing_bytes == 0 && status.extent.unwrap_or_default().next_offset >= own.next_offset,
-                );
-            }
-            if complete >= needed {
-                return Ok(());
-            }
-            tokio::time::sleep(CATCH_UP_POLL).await;
-        }
-        Err(MemberError::HistoryIncomplete)
     }
 }

@@ -142,6 +142,7 @@ impl Broker {
         if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
             return Err(MemberError::Timeout);
         }
+        self.await_history(&target, self.me).await?;
         let local = self.quarantine.store.member(queue.group);
         if local.is_none_or(|local| local == own.uid) {
             let new = records::Member { uid: MemberUid(random_u64()), joined: true, ..*own };

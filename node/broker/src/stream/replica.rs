@@ -33,6 +33,8 @@ pub(crate) struct Replica {
     pub store: Store,
     /// The offset after the last readable message.
     pub end: watch::Sender<u64>,
+    /// Held by the leader while it removes a member.
+    pub removal: Arc<tokio::sync::Mutex<()>>,
     pub(super) repairing: AtomicBool,
 }
 
@@ -100,7 +102,13 @@ impl Streams {
     /// Registers an empty replica.
     pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
         let store = Store::new(self.directory_of(group));
-        let replica = Arc::new(Replica { group, store, end: watch::Sender::new(0), repairing: AtomicBool::new(false) });
+        let replica = Arc::new(Replica {
+            group,
+            store,
+            end: watch::Sender::new(0),
+            removal: Arc::default(),
+            repairing: AtomicBool::new(false),
+        });
         self.replicas.lock().insert(group, Arc::clone(&replica));
         replica
     }
@@ -112,7 +120,7 @@ impl Streams {
         replica.end.send_replace(STOPPED);
     }
 
-    pub(super) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.replicas.lock().get(&group).cloned()
     }
 
@@ -161,6 +169,11 @@ impl Streams {
     pub fn local_status(&self, group: GroupId) -> Option<StreamReplicaStatus> {
         let readers = self.readers.lock().get(&group).copied().unwrap_or(0);
         Some(StreamReplicaStatus { readers, ..self.replica(group)?.store.status() })
+    }
+
+    /// Whether this node has a replica of the stream that lacks part of its history.
+    pub fn is_incomplete(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|replica| !replica.store.marked().is_empty())
     }
 
     /// The streams with a replica on this node.

@@ -1,0 +1,67 @@
+//! Keeps a stream's history when a replica leaves.
+//!
+//! A Raft snapshot lists a stream's segments without their bytes, so a replica that is new or was away votes while it
+//! still copies them. That is safe for the entries that it acknowledges, but a majority of voters says nothing about how
+//! many copies of the history there are. Whatever removes a replica has to count those.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::OwnedMutexGuard;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, MemberUid, NodeId};
+
+use super::members::{MemberError, REMOVE_TIME, Refused};
+use crate::node::Broker;
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(200);
+
+impl Broker {
+    /// Waits until a majority of the other replicas have all that the leaving one has. If it does not reply, one is enough.
+    pub(crate) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
+        let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
+        let others: Vec<NodeId> =
+            target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect();
+        if target.kind != QueueKind::Stream || others.is_empty() {
+            return Ok(());
+        }
+        let (own, needed) = match streams.status(leaving, target.group).await.and_then(|status| status.extent) {
+            Some(own) => (own, others.len() / 2 + 1),
+            None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, 1),
+        };
+        while self.complete_replicas(target.group, &others, own.next_offset).await < needed {
+            if Instant::now() >= deadline {
+                return Err(MemberError::HistoryIncomplete);
+            }
+            tokio::time::sleep(CATCH_UP_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// On the leader: checks that a complete replica stays, and holds other removals off while the result lives.
+    /// Concurrent removals may each have counted on the other's replica.
+    pub(super) async fn guard_history(
+        &self,
+        group: GroupId,
+        leaving: MemberUid,
+    ) -> Result<Option<OwnedMutexGuard<()>>, Refused> {
+        let streams = self.router.streams();
+        let Some(replica) = streams.replica(group) else { return Ok(None) };
+        let guard = replica.removal.clone().try_lock_owned().map_err(|_| Refused::Again)?;
+        let status = self.queues.status(group).ok_or(Refused::Again)?;
+        let staying: Vec<NodeId> =
+            status.membership.members.iter().filter(|m| m.uid != leaving).map(|m| m.node).collect();
+        let end = *replica.end.borrow();
+        if self.complete_replicas(group, &staying, end).await > 0 { Ok(Some(guard)) } else { Err(Refused::Again) }
+    }
+
+    /// How many of the nodes have every message below an offset.
+    async fn complete_replicas(&self, group: GroupId, nodes: &[NodeId], end: u64) -> usize {
+        let mut complete = 0;
+        for node in nodes {
+            let Some(status) = self.router.streams().status(*node, group).await else { continue };
+            complete += usize::from(status.missing_bytes == 0 && status.extent.unwrap_or_default().next_offset >= end);
+        }
+        complete
+    }
+}
