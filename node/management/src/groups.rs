@@ -117,6 +117,9 @@ pub struct Replica {
     pub last_index: Option<u64>,
     /// Whether it votes.
     pub voter: Option<bool>,
+    /// Whether it lacks part of a stream's history.
+    #[serde(default)]
+    pub incomplete: bool,
 }
 
 /// The machine versions of one queue replica.
@@ -147,6 +150,7 @@ pub fn local_replicas(broker: &Broker) -> Vec<Replica> {
             effective: status.version.0,
             last_index: Some(status.last_index),
             voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
+            incomplete: broker.router().streams().is_incomplete(status.group),
             supported: (status.supported.0.0, status.supported.1.0),
         })
         .collect()

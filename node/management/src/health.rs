@@ -85,7 +85,9 @@ pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
         });
     }
     for queue in Selector::default().select(broker) {
-        let online = |node| replicas.on(queue.group, node).is_some_and(|replica| replica.state.is_online());
+        let online = |node| {
+            replicas.on(queue.group, node).is_some_and(|replica| replica.state.is_online() && !replica.incomplete)
+        };
         if broker.queues().status(queue.group).is_some_and(|status| needs(&status.membership.members, me, online)) {
             found.push(Affected::queue(&queue));
         }
@@ -112,7 +114,10 @@ pub async fn leaderless_queues(broker: &Broker, selector: &Selector, vhost: Opti
 pub fn syncing_replicas(broker: &Broker) -> Vec<Affected> {
     let role = |group| broker.queues().status(group).and_then(|status| Some(status.membership.member(status.me)?.role));
     let mut queues = Selector::default().select(broker);
-    queues.retain(|queue| matches!(role(queue.group), Some(MemberRole::Promotable { .. })));
+    let streams = broker.router().streams();
+    queues.retain(|queue| {
+        matches!(role(queue.group), Some(MemberRole::Promotable { .. })) || streams.is_incomplete(queue.group)
+    });
     queues.iter().map(|queue| Affected::queue(queue)).collect()
 }
 

@@ -30,7 +30,7 @@ pub struct GroupName {
 pub enum Health {
     /// It has no leader or no majority.
     Unavailable,
-    /// A member is offline.
+    /// A member is offline, or lacks part of a stream's history.
     Degraded,
     /// All members are online.
     Healthy,
@@ -49,6 +49,14 @@ pub struct Member {
     pub lag: Option<u64>,
     #[serde(skip)]
     last_index: Option<u64>,
+    #[serde(skip)]
+    incomplete: bool,
+}
+
+impl Member {
+    fn is_intact(&self) -> bool {
+        self.state.is_online() && !self.incomplete
+    }
 }
 
 /// A group with its members.
@@ -79,13 +87,14 @@ impl Group {
         let online = members.iter().filter(|member| member.voter && member.state.is_online()).count();
         let health = if leader.is_none() || online < quorum {
             Health::Unavailable
-        } else if members.iter().all(|member| member.state.is_online()) {
+        } else if members.iter().all(Member::is_intact) {
             Health::Healthy
         } else {
             Health::Degraded
         };
         let max_lag = members.iter().filter_map(|member| member.lag).max().unwrap_or_default();
-        Group { id, leader, health, max_lag, members, at_minimum: online <= quorum }
+        let intact = members.iter().filter(|member| member.voter && member.is_intact()).count();
+        Group { id, leader, health, max_lag, members, at_minimum: intact <= quorum }
     }
 }
 
@@ -123,6 +132,7 @@ pub async fn groups(broker: &Broker) -> Vec<Group> {
         voter: log.as_ref().is_none_or(|log| log.membership == "voter"),
         lag: None,
         last_index: log.map(|log| log.last_log_index),
+        incomplete: false,
     };
     let id = GroupName { vhost: None, name: "metadata".to_owned(), kind: "metadata" };
     let mut groups = vec![Group::new(id, metadata.into_iter().map(member).collect())];
@@ -140,6 +150,7 @@ fn of_queue(broker: &Broker, replicas: &Replicas, queue: &QueueTarget) -> Group 
             voter: replica.and_then(|replica| replica.voter).unwrap_or(true),
             lag: None,
             last_index: replica.and_then(|replica| replica.last_index),
+            incomplete: replica.is_some_and(|replica| replica.incomplete),
         }
     };
     let id = GroupName { vhost: Some(queue.vhost.to_string()), name: queue.name.to_string(), kind: queue.kind.name() };
