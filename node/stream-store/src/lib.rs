@@ -15,6 +15,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use read::Chunks;
+pub use read::{Chunks, READ_BYTES};
 pub use repair::Repair;
 pub use store::Store;

@@ -8,50 +8,69 @@ use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkError};
 
 use crate::Store;
-use crate::files::{Files, INDEX, Indexed, SEGMENT};
+use crate::files::{Files, INDEX, Indexed, SEGMENT, is_transient};
 
-/// Bytes of one read, unless its only chunk is larger.
-const READ_BYTES: u64 = 1 << 20;
+/// The most bytes of one read, unless its only chunk is larger.
+pub const READ_BYTES: u64 = 1 << 20;
+/// Covers any chunk's header, which has its size.
+const MIN_READ_BYTES: u64 = 4096;
 
 /// Verified, consecutive chunks of one segment.
 #[derive(Debug)]
 pub struct Chunks {
-    /// Empty at the end of the stream.
+    /// Empty at the end of the stream, and for a discarded segment.
     pub chunks: Vec<Chunk>,
     /// Where to go on.
     pub next: StreamCursor,
+    /// The size of the allocation that the chunks share.
+    pub buffer_bytes: usize,
 }
 
 impl Chunks {
+    fn none(next: StreamCursor) -> Self {
+        Chunks { chunks: Vec::new(), next, buffer_bytes: 0 }
+    }
+
     /// The form for another node.
     pub fn encode(&self) -> StreamChunks {
         let stored: Vec<&[u8]> = self.chunks.iter().map(|chunk| &chunk.stored()[..]).collect();
-        StreamChunks { stored: stored.concat().into(), next: Some(self.next) }
+        StreamChunks { stored: stored.concat().into(), next: Some(self.next), lost: false }
     }
 
     /// Verifies what another node sent.
-    pub fn decode(StreamChunks { mut stored, next }: StreamChunks) -> Option<Self> {
+    pub fn decode(StreamChunks { mut stored, next, .. }: StreamChunks) -> Option<Self> {
+        let buffer_bytes = stored.len();
         let chunks = std::iter::from_fn(|| Chunk::split_from(&mut stored).ok()).collect();
-        stored.is_empty().then_some(Chunks { chunks, next: next? })
+        stored.is_empty().then_some(Chunks { chunks, next: next?, buffer_bytes })
     }
 }
 
 impl Store {
     /// Reads from the cursor, or from the oldest chunk if retention has passed it. A failure marks the segment.
-    pub fn read(&self, cursor: &StreamCursor) -> io::Result<Chunks> {
+    pub fn read(&self, cursor: &StreamCursor, max_bytes: u64) -> io::Result<Chunks> {
         loop {
-            let Some(segment) = self.segment_at(cursor) else {
-                return Ok(Chunks { chunks: Vec::new(), next: *cursor });
-            };
-            let error = match self.files.read(&segment, cursor) {
-                Ok(chunks) => return Ok(chunks),
-                Err(error) => error,
+            let Some(segment) = self.segment_at(cursor) else { return Ok(Chunks::none(*cursor)) };
+            if segment.chunks == 0 {
+                return Ok(Chunks::none(StreamCursor { position: None, ..segment.end() }));
+            }
+            // The index may have holes beyond the verified prefix.
+            let verified = self.state.lock().marked.get(&segment.first_offset).copied();
+            let verified = verified.filter(|v| v.chunks > 0 && !precedes(v.next_offset, v.last_timestamp_ms, cursor));
+            let error = match self.files.read(&verified.unwrap_or(segment), cursor, max_bytes.min(READ_BYTES)) {
+                Err(error) if !is_transient(&error) => error,
+                outcome => return outcome,
             };
             if self.state.lock().segment(segment.first_offset).is_some() {
-                self.mark(segment.first_offset, &error)?;
+                self.mark(segment.first_offset, verified.is_some(), &error)?;
                 return Err(error);
             }
         }
+    }
+
+    /// Whether only another replica can help a read that has failed. An index, for one, is rebuilt locally.
+    pub fn lacks(&self, cursor: &StreamCursor, error: &io::Error) -> bool {
+        !is_transient(error)
+            && self.segment_at(cursor).is_some_and(|segment| self.state.lock().stalled.contains(&segment.first_offset))
     }
 
     fn segment_at(&self, cursor: &StreamCursor) -> Option<StreamSegment> {
@@ -66,12 +85,14 @@ fn precedes(next_offset: u64, timestamp_ms: u64, cursor: &StreamCursor) -> bool 
 
 impl Files {
     /// Reads at least one chunk, and stops before one that is corrupt.
-    pub fn read(&self, segment: &StreamSegment, cursor: &StreamCursor) -> io::Result<Chunks> {
+    pub fn read(&self, segment: &StreamSegment, cursor: &StreamCursor, max_bytes: u64) -> io::Result<Chunks> {
         let (mut offset, mut position) = self.locate(segment, cursor)?;
-        let mut stored = self.read_bytes(segment, position, READ_BYTES)?;
+        let mut stored = self.read_bytes(segment, position, max_bytes.max(MIN_READ_BYTES))?;
+        let mut buffer_bytes = stored.len();
         let mut parsed = Chunk::split_from(&mut stored);
         if let Err(ChunkError::Truncated(len)) = parsed {
             stored = self.read_bytes(segment, position, len as u64)?;
+            buffer_bytes = stored.len();
             parsed = Chunk::split_from(&mut stored);
         }
         let mut chunks = Vec::new();
@@ -83,7 +104,7 @@ impl Files {
         if chunks.is_empty() {
             return Err(io::Error::other(format!("the chunk at byte {position} is missing or corrupt")));
         }
-        Ok(Chunks { chunks, next: StreamCursor { offset, timestamp_ms: 0, position: Some(position) } })
+        Ok(Chunks { chunks, next: StreamCursor { offset, timestamp_ms: 0, position: Some(position) }, buffer_bytes })
     }
 
     fn read_bytes(&self, segment: &StreamSegment, position: u64, len: u64) -> io::Result<Bytes> {

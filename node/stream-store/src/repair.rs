@@ -6,7 +6,8 @@ use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::Chunk;
 
 use crate::Store;
-use crate::files::{MARK, SEGMENT, if_exists};
+use crate::files::{MARK, SEGMENT, if_exists, is_transient};
+use crate::read::READ_BYTES;
 
 /// The outcome of a step of repair.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,30 +26,48 @@ impl Store {
         self.state.lock().marked.keys().copied().collect()
     }
 
-    pub(crate) fn mark(&self, first: u64, error: &io::Error) -> io::Result<()> {
+    /// The segments whose repair waits for another replica, and where.
+    pub fn holes(&self) -> Vec<(StreamSegment, StreamCursor)> {
+        let state = self.state.lock();
+        state
+            .stalled
+            .iter()
+            .filter_map(|first| Some((state.segment(*first)?, state.marked.get(first)?.end())))
+            .collect()
+    }
+
+    /// Has a segment repaired. A repair under way starts over if it `had_verified` the place of the error.
+    pub(crate) fn mark(&self, first: u64, had_verified: bool, error: &io::Error) -> io::Result<()> {
         self.if_open(|| {
             let mut state = self.state.lock();
-            if state.segment(first).is_none() || state.marked.contains_key(&first) {
+            if state.segment(first).is_none() || (state.marked.contains_key(&first) && !had_verified) {
                 return Ok(());
             }
             tracing::error!(file = %self.files.path(first, SEGMENT).display(), %error, "stream segment is corrupt");
             state.marked.insert(first, StreamSegment::starting_at(first));
+            state.stalled.remove(&first);
+            state.generation += 1;
             self.files.open_to_write(first, MARK).map(drop)
         })
     }
 
-    /// The verified prefix of a marked segment, the whole of it, and the count of restores.
+    /// The verified prefix of a marked segment, the whole of it, and the generation.
     fn progress(&self, first: u64) -> Option<(StreamSegment, StreamSegment, u64)> {
         let state = self.state.lock();
-        Some((*state.marked.get(&first)?, state.segment(first)?, state.restores))
+        Some((*state.marked.get(&first)?, state.segment(first)?, state.generation))
     }
 
     /// Verifies the next part of a marked segment, and removes the mark at its end.
     pub fn verify(&self, first: u64) -> io::Result<Repair> {
-        let Some((verified, segment, restores)) = self.progress(first) else { return Ok(Repair::Done) };
+        let Some((verified, segment, generation)) = self.progress(first) else { return Ok(Repair::Done) };
         if verified.next_offset < segment.next_offset {
-            let Ok(read) = self.files.read(&segment, &verified.end()) else {
-                return Ok(Repair::Missing(verified.end()));
+            let read = match self.files.read(&segment, &verified.end(), READ_BYTES) {
+                Ok(read) => read,
+                Err(error) if is_transient(&error) => return Err(error),
+                Err(_) => {
+                    self.state.lock().stalled.insert(first);
+                    return Ok(Repair::Missing(verified.end()));
+                }
             };
             self.if_open(|| self.advance(&verified, &read.chunks))?;
             if read.next.offset < segment.next_offset {
@@ -58,7 +77,7 @@ impl Store {
         self.files.sync(first)?;
         self.files.sync_directory()?;
         let mut state = self.state.lock();
-        if state.restores != restores {
+        if state.generation != generation {
             return Ok(Repair::Progressed);
         }
         state.marked.remove(&first);
@@ -78,7 +97,11 @@ impl Store {
 
     fn advance(&self, verified: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
         let longer = self.files.write_index(verified, chunks)?;
-        self.state.lock().marked.entry(verified.first_offset).and_modify(|prefix| *prefix = longer);
+        let mut state = self.state.lock();
+        state.stalled.remove(&verified.first_offset);
+        if let Some(prefix) = state.marked.get_mut(&verified.first_offset).filter(|prefix| **prefix == *verified) {
+            *prefix = longer;
+        }
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use warren_proto::peer::{StreamCursor, StreamReplicaStatus, StreamSegment};
 use warren_proto::stream::Chunk;
 
 use crate::files::{Files, MARK};
+use crate::read::READ_BYTES;
 
 /// One replica's files. One thread appends, trims and restores, one repairs, and any may read.
 pub struct Store {
@@ -27,16 +28,20 @@ pub(crate) struct State {
     pub segments: Vec<StreamSegment>,
     /// The verified prefix of each marked segment, by first offset.
     pub marked: BTreeMap<u64, StreamSegment>,
-    /// Counts restores, each of which may add holes.
-    pub restores: u64,
+    /// The marked segments whose repair has come to a hole.
+    pub stalled: BTreeSet<u64>,
+    /// Counts the events that may have added holes to marked segments.
+    pub generation: u64,
 }
 
 impl State {
+    /// A segment that has files.
     pub fn segment(&self, first_offset: u64) -> Option<StreamSegment> {
         self.segments
             .binary_search_by_key(&first_offset, |segment| segment.first_offset)
             .ok()
             .map(|at| self.segments[at])
+            .filter(|segment| segment.chunks > 0)
     }
 }
 
@@ -95,6 +100,19 @@ impl Store {
         let mut state = self.state.lock();
         state.segments.retain(|segment| segment.first_offset >= offset);
         state.marked.retain(|first, _| *first >= offset);
+        state.stalled.retain(|first| *first >= offset);
+    }
+
+    /// Deletes a segment's chunks. Reads skip its offsets.
+    pub fn discard(&self, first: u64) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if let Some(segment) = state.segments.iter_mut().find(|segment| segment.first_offset == first) {
+            (segment.bytes, segment.chunks) = (0, 0);
+        }
+        state.marked.remove(&first);
+        state.stalled.remove(&first);
+        drop(state);
+        self.if_open(|| self.files.remove(|segment| segment == first))
     }
 
     /// Deletes the files of the segments below an offset, which takes long for large ones.
@@ -107,14 +125,15 @@ impl Store {
     pub fn restore(&self, segments: Vec<StreamSegment>) -> io::Result<()> {
         let Some(last) = segments.last().copied() else { return Ok(()) };
         self.if_open(|| {
-            self.files.remove(|first| first > last.first_offset)?;
+            let discarded: BTreeSet<u64> = segments.iter().filter(|s| s.chunks == 0).map(|s| s.first_offset).collect();
+            self.files.remove(|first| first > last.first_offset || discarded.contains(&first))?;
             let last_chunk = StreamCursor { offset: last.last_chunk, ..StreamCursor::default() };
             let mut state = self.state.lock();
             let mut marked = BTreeMap::new();
-            for segment in &segments {
+            for segment in segments.iter().filter(|segment| segment.chunks > 0) {
                 let first = segment.first_offset;
-                let intact =
-                    self.files.cut(segment)? && (*segment != last || self.files.read(segment, &last_chunk).is_ok());
+                let intact = self.files.cut(segment)?
+                    && (*segment != last || self.files.read(segment, &last_chunk, READ_BYTES).is_ok());
                 if !intact || self.files.path(first, MARK).exists() {
                     self.files.open_to_write(first, MARK)?;
                     let verified = state.marked.get(&first).copied().or_else(|| state.segment(first));
@@ -122,7 +141,7 @@ impl Store {
                 }
             }
             let has_marks = !marked.is_empty();
-            *state = State { segments, marked, restores: state.restores + 1 };
+            *state = State { segments, marked, stalled: BTreeSet::new(), generation: state.generation + 1 };
             drop(state);
             // The next append hides a hole from the check of file sizes.
             if has_marks { self.files.sync_directory() } else { Ok(()) }

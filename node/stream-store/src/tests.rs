@@ -4,7 +4,7 @@ use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::{ChunkBuilder, Entry};
 
 use crate::files::{INDEX, SEGMENT};
-use crate::{Repair, Store};
+use crate::{READ_BYTES, Repair, Store};
 
 /// Appends chunks of two messages, whose time is ten times their offset.
 fn append(store: &Store, mut segment: StreamSegment, chunks: usize) -> StreamSegment {
@@ -19,14 +19,21 @@ fn append(store: &Store, mut segment: StreamSegment, chunks: usize) -> StreamSeg
 }
 
 fn first_read(store: &Store, offset: u64, timestamp_ms: u64) -> Option<u64> {
-    Some(store.read(&StreamCursor { offset, timestamp_ms, position: None }).ok()?.chunks.first()?.first_offset())
+    Some(
+        store
+            .read(&StreamCursor { offset, timestamp_ms, position: None }, READ_BYTES)
+            .ok()?
+            .chunks
+            .first()?
+            .first_offset(),
+    )
 }
 
 fn repair(store: &Store, from: &Store) {
     assert_eq!(store.marked(), [0]);
     while store.status().missing_bytes > 0 {
         if let Repair::Missing(cursor) = store.verify(0).unwrap() {
-            assert!(store.fill(0, from.read(&cursor).unwrap().chunks).unwrap());
+            assert!(store.fill(0, from.read(&cursor, READ_BYTES).unwrap().chunks).unwrap());
         }
     }
     for kind in [SEGMENT, INDEX] {
@@ -74,4 +81,26 @@ fn a_torn_tail_is_cut_and_corruption_is_repaired_instead_of_served() {
         assert_eq!(first_read(&bad, 2, 0), None);
         repair(&bad, &good);
     }
+}
+
+#[test]
+fn a_chunk_is_lacking_once_repair_stops_at_it_and_skipped_once_discarded() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::new(directory.path().join("a"));
+    let segment = append(&store, StreamSegment::default(), 3);
+    let file = store.files.open_to_write(0, SEGMENT).unwrap();
+    // The second loss is in the part that was verified after the first.
+    for kept in [2, 1] {
+        file.set_len(segment.bytes / 3 * kept).unwrap();
+        let cursor = StreamCursor { offset: 2 * kept, ..StreamCursor::default() };
+        let error = store.read(&cursor, READ_BYTES).unwrap_err();
+        assert!(!store.lacks(&cursor, &error));
+        while store.verify(0).unwrap() == Repair::Progressed {}
+        assert!(store.lacks(&cursor, &error));
+        assert_eq!((store.holes()[0].1.offset, first_read(&store, 0, 0)), (cursor.offset, Some(0)));
+    }
+    store.discard(0).unwrap();
+    assert_eq!(store.read(&StreamCursor::default(), READ_BYTES).unwrap().next.offset, 6);
+    store.restore(vec![StreamSegment { bytes: 0, chunks: 0, ..segment }]).unwrap();
+    assert!(store.marked().is_empty() && !store.files.path(0, SEGMENT).exists());
 }

@@ -134,10 +134,10 @@ async fn resolve(cx: &Context, stream: &str, offset: OffsetSpec) -> Result<u64, 
         return Ok(cursor.offset);
     }
     let mut reader = Reader::new(router.streams(), target.group, cursor);
-    let read = tokio::time::timeout(warren_broker::node::QUEUE_TIMEOUT, reader.next())
-        .await
-        .map_err(|_| Code::StreamNotAvailable)?;
-    read.and_then(|chunks| Some(chunks.first()?.first_offset())).ok_or(Code::NoOffset)
+    match tokio::time::timeout(warren_broker::node::QUEUE_TIMEOUT, reader.fill()).await {
+        Ok(Ok(())) => Ok(reader.offset()),
+        Ok(Err(_)) | Err(_) => Err(Code::StreamNotAvailable),
+    }
 }
 
 async fn stats(cx: &Context, stream: &str) -> Result<Vec<(&'static str, u64)>, Code> {

@@ -17,7 +17,7 @@ use warren_proto::stream::{ChunkFilter, Code, FrameWriter, OffsetSpec, Propertie
 use crate::connection::Connection;
 use crate::context::{Context, MAX_REFERENCE, code};
 use crate::registration::Registration;
-use crate::subscription::{Event, Notice, Subscription};
+use crate::subscription::{Event, Notice, Subscription, WINDOW_BYTES};
 
 /// A subscription. Dropping it ends the task.
 pub struct Handle {
@@ -53,12 +53,19 @@ pub struct Subscriptions {
     /// The client reads version 2 of `Deliver`.
     pub deliver_v2: bool,
     last_serial: u32,
+    window: Arc<Semaphore>,
     notify: mpsc::Sender<Notice>,
 }
 
 impl Subscriptions {
     pub fn new(notify: mpsc::Sender<Notice>) -> Self {
-        Subscriptions { by_id: BTreeMap::new(), deliver_v2: false, last_serial: 0, notify }
+        Subscriptions {
+            by_id: BTreeMap::new(),
+            deliver_v2: false,
+            last_serial: 0,
+            window: Arc::new(Semaphore::new(WINDOW_BYTES)),
+            notify,
+        }
     }
 }
 
@@ -116,6 +123,7 @@ impl Connection {
             offset,
             filter: filter(&properties),
             credit: Arc::clone(&credit),
+            window: Arc::clone(&all.window),
             notify: all.notify.clone(),
         };
         let task = tokio::spawn(subscription.run(correlation, Registration::new(&cx.broker, &target, consumer)))
@@ -178,7 +186,7 @@ impl Connection {
                     self.subscriptions.by_id.remove(&id);
                 }
             }
-            Event::Chunk { chunk, committed } => {
+            Event::Chunk { chunk, committed, .. } => {
                 let (head, bytes) = match self.subscriptions.deliver_v2 {
                     true => (FrameWriter::versioned(key::DELIVER, 2).u8(id).u64(committed), chunk.delivered()),
                     false => (FrameWriter::new(key::DELIVER).u8(id), chunk.delivered()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use warren_broker::stream::Reader;
 use warren_broker::{BrokerError, QueueRouter};
 use warren_metastore::projections::QueueTarget;
@@ -14,6 +14,8 @@ use crate::registration::Registration;
 
 /// A client that does not answer `ConsumerUpdate` for so long loses its subscription, so that its group goes on.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes of chunks on their way to one connection, unless a single one is larger.
+pub const WINDOW_BYTES: usize = 1 << 20;
 
 /// What a subscription has for its connection.
 pub struct Notice {
@@ -24,7 +26,7 @@ pub struct Notice {
 
 pub enum Event {
     Subscribed { correlation: u32, code: Code },
-    Chunk { chunk: Chunk, committed: u64 },
+    Chunk { chunk: Chunk, committed: u64, _room: OwnedSemaphorePermit },
     Update { active: bool, reply: oneshot::Sender<Option<OffsetSpec>> },
     Ended,
 }
@@ -38,6 +40,8 @@ pub struct Subscription {
     pub filter: ChunkFilter,
     /// One permit for each chunk.
     pub credit: Arc<Semaphore>,
+    /// One permit for each of [`WINDOW_BYTES`].
+    pub window: Arc<Semaphore>,
     pub notify: mpsc::Sender<Notice>,
 }
 
@@ -100,17 +104,28 @@ impl Subscription {
         tokio::time::timeout(UPDATE_TIMEOUT, exchange).await.ok()?
     }
 
-    /// Runs until the stream is deleted. Cancelling it costs no credit.
+    /// Runs until the stream is deleted or a chunk is lost. Cancelling it costs no credit.
     async fn deliver(&self, mut reader: Reader) -> Option<()> {
         loop {
             drop(self.credit.acquire().await);
-            let mut chunks = reader.next().await?;
+            reader.fill().await.ok()?;
             let local = self.router.streams().local_status(self.target.group).and_then(|status| status.extent);
-            let committed = local.unwrap_or_default().last_chunk.max(chunks.last()?.first_offset());
-            chunks.retain(|chunk| self.filter.matches(chunk.bloom()));
-            for chunk in chunks {
-                let credit = self.credit.acquire().await.ok()?;
-                self.say(Event::Chunk { chunk, committed }).await?;
+            let committed = local.unwrap_or_default().last_chunk;
+            while let Some(next) = reader.front() {
+                if !self.filter.matches(next.bloom()) {
+                    reader.pop();
+                    continue;
+                }
+                let bytes = next.stored().len().min(WINDOW_BYTES) as u32;
+                let turn = async {
+                    let credit = self.credit.acquire().await.ok()?;
+                    let room = Arc::clone(&self.window).acquire_many_owned(bytes).await.ok()?;
+                    Some((credit, room, self.notify.reserve().await.ok()?))
+                };
+                let (credit, room, slot) = reader.wait_for(turn).await?;
+                let Some(chunk) = reader.pop() else { break };
+                let event = Event::Chunk { committed: committed.max(chunk.first_offset()), chunk, _room: room };
+                slot.send(Notice { id: self.id, serial: self.serial, event });
                 credit.forget();
             }
         }

@@ -10,7 +10,7 @@ const MAX_CHUNKS: u64 = 256_000;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Segments {
-    /// Oldest first. None is empty, and the last is never deleted.
+    /// Oldest first. Each has offsets, and the last is never deleted.
     pub list: VecDeque<StreamSegment>,
     /// All of them as one.
     pub extent: StreamSegment,
@@ -19,13 +19,23 @@ pub(super) struct Segments {
 impl Segments {
     /// Places a chunk. Returns its segment as it was before.
     pub fn push(&mut self, chunk: &Chunk, segment_bytes: u64) -> StreamSegment {
-        let open = self.list.pop_back_if(|last| last.bytes < segment_bytes && last.chunks < MAX_CHUNKS);
+        let open = self.list.pop_back_if(|last| last.bytes < segment_bytes && (1..MAX_CHUNKS).contains(&last.chunks));
         let before = open.unwrap_or_else(|| StreamSegment::starting_at(chunk.first_offset()));
         let mut segment = before;
         segment.push(chunk);
         self.list.push_back(segment);
         self.extent.push(chunk);
         before
+    }
+
+    /// Turns a segment into a gap in the offsets. Returns whether there is such a segment.
+    pub fn discard(&mut self, first_offset: u64) -> bool {
+        let Some(segment) = self.list.iter_mut().find(|segment| segment.first_offset == first_offset) else {
+            return false;
+        };
+        self.extent.bytes -= std::mem::take(&mut segment.bytes);
+        self.extent.chunks -= std::mem::take(&mut segment.chunks);
+        true
     }
 
     pub fn expires_at(&self, config: &StreamConfig) -> Option<u64> {
@@ -38,7 +48,8 @@ impl Segments {
         let count = self.list.len();
         while self.list.len() > 1 {
             let oldest = self.list[0];
-            let surplus = config.max_bytes.is_some_and(|max| self.extent.bytes - oldest.bytes >= max);
+            let surplus =
+                oldest.chunks == 0 || config.max_bytes.is_some_and(|max| self.extent.bytes - oldest.bytes >= max);
             if !surplus && self.expires_at(config).is_none_or(|at| at > now_ms) {
                 break;
             }

@@ -33,6 +33,8 @@ pub enum Effect {
     },
     /// Delete the segments below this offset.
     Trim(u64),
+    /// Delete the segment that begins at this offset.
+    Discard(u64),
     /// The outcome of publishes.
     Enqueued {
         /// The publisher.
@@ -110,6 +112,9 @@ impl Stream {
         let (session, effects) = (SessionRef::from(session), &mut round.replies);
         match &operation {
             Operation::Configure(config) => self.config = *config,
+            Operation::DiscardSegment(first) => {
+                round.writes.extend(self.segments.discard(*first).then_some(Effect::Discard(*first)))
+            }
             Operation::StoreOffset(offset) => self.offsets.set(&offset.reference, offset.value, round.timestamp_ms),
             Operation::Subscribe(consumer) => self.consumers.add(session, consumer, effects),
             Operation::Unsubscribe(tag) => self.consumers.remove(|of, c| of == session && c.tag == *tag, effects),

@@ -83,3 +83,17 @@ fn a_full_table_forgets_the_least_recently_updated_reference() {
     }
     assert!(table.get("0").is_none() && table.get("1").is_some() && table.get("busy").is_some());
 }
+
+#[test]
+fn a_discarded_segment_keeps_its_offsets_and_takes_no_more_chunks() {
+    let stream = &mut Stream::new(StreamConfig { segment_bytes: 100, ..Default::default() });
+    for seq in 1..=3 {
+        publish(stream, seq, "", [0]);
+    }
+    let discard = |first| StreamCommand { operation: Some(Operation::DiscardSegment(first)), ..Default::default() };
+    apply(stream, 3, |out| encode_control(&discard(2), out));
+    assert_eq!(publish(stream, 4, "", [0]), 4);
+    assert_eq!(stream.segments().iter().map(|segment| segment.chunks).collect::<Vec<_>>(), [2, 0, 1]);
+    apply(stream, 4, |out| encode_control(&discard(0), out));
+    assert_eq!(stream.extent().first_offset, 3);
+}

@@ -63,6 +63,9 @@ impl Channel {
                         BasicCancel { consumer_tag, nowait: true }.write_frame(self.number, egress.buffer());
                     }
                 }
+                Output::Failed { reason, .. } => {
+                    outcome = Err(ProtocolError::new(ReplyCode::PreconditionFailed, reason))
+                }
                 Output::TimedOut { tag, queue, count } => match tag.and_then(|tag| ShortStr::from_bytes(tag).ok()) {
                     Some(consumer_tag) if context.cancel_notify => {
                         tracing::warn!(

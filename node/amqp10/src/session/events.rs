@@ -94,6 +94,9 @@ impl Session {
                         self.fail(handle, deleted(queue), io)?;
                     }
                 }
+                Output::Failed { tag, reason } => {
+                    self.fail(handle_of(&tag), Fault::new(condition::PRECONDITION_FAILED, reason), io)?;
+                }
                 Output::TimedOut { tag: Some(tag), queue, count } => {
                     let text = format!("{count} deliveries from queue '{}' exceeded the consumer timeout", queue.name);
                     self.fail(handle_of(&tag), Fault::new(condition::PRECONDITION_FAILED, text), io)?;

@@ -35,6 +35,13 @@ pub enum Output {
         /// The consumer's tag.
         tag: Bytes,
     },
+    /// A consumer ended because its stream cannot be read.
+    Failed {
+        /// The consumer's tag.
+        tag: Bytes,
+        /// What to tell the client.
+        reason: String,
+    },
     /// Messages were held too long and are the queue's again. Their consumer ended.
     TimedOut {
         /// The consumer's tag; `None` if a `basic.get` held one.

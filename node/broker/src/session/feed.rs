@@ -1,9 +1,10 @@
 //! The task that feeds one consumer from a stream.
 //!
 //! One batch of deliveries is on its way to the session at a time, and is kept until the session has taken it. A consumer
-//! that does not read therefore costs one read of the stream and three batches, whatever its credit.
+//! that does not read therefore costs two batches, whatever its credit, or three if its connection is blocked.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -16,10 +17,12 @@ use super::credit::CreditGrant;
 use crate::metadata::now_ms;
 use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
-use crate::stream::{ReadOptions, Reader};
+use crate::stream::{ReadError, ReadOptions, Reader};
 
 /// Messages examined before other tasks get a turn.
 const SCAN_BUDGET: usize = 1024;
+/// A batch ends at this size if it has as many messages as the consumer takes at once.
+const SMALL_BATCH: usize = 16 << 10;
 
 /// What the session wants. Deliveries are numbered from 0.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,7 +40,8 @@ pub(super) struct Demand {
 #[derive(Debug)]
 pub(super) enum Report {
     Attached,
-    Unavailable,
+    /// The consumer has to end, for this reason.
+    Failed(String),
     /// The reply to the grant of this number.
     State {
         grant: u64,
@@ -98,8 +102,9 @@ pub(super) struct Feeder {
 
 impl Feeder {
     pub async fn attach_and_run(self) {
-        let Ok(reader) = self.router.read_stream(&self.target, self.options.offset).await else {
-            return self.report(Report::Unavailable).await;
+        let reader = match self.router.read_stream(&self.target, self.options.offset).await {
+            Ok(reader) => reader,
+            Err(error) => return self.report(Report::Failed(error.to_string())).await,
         };
         self.report(Report::Attached).await;
         self.run(reader).await;
@@ -107,42 +112,58 @@ impl Feeder {
 
     pub async fn run(self, reader: Reader) {
         let ((batches, scanned), start) = (mpsc::channel(1), reader.offset());
-        tokio::select! {
-            _ = self.scan(reader, batches) => {}
-            _ = self.serve(start, scanned) => {}
+        let mut serving = pin!(self.serve(start, scanned));
+        let error = tokio::select! {
+            error = self.scan(reader, batches) => error,
+            _ = &mut serving => return,
+        };
+        if let Some(lost @ ReadError::Lost(_)) = error
+            && serving.await.is_some()
+        {
+            let reason = format!("stream '{}' in vhost '{}': {lost}", self.target.name, self.target.vhost);
+            self.report(Report::Failed(reason)).await;
         }
     }
 
-    async fn scan(&self, mut reader: Reader, batches: mpsc::Sender<Batch>) -> Option<()> {
-        let start = reader.offset();
+    async fn scan(&self, mut reader: Reader, batches: mpsc::Sender<Batch>) -> Option<ReadError> {
+        let (mut next_offset, prefetch) = (reader.offset(), self.demand.borrow().limit);
         loop {
-            let chunks = reader.next().await?;
-            let (mut arena, mut messages, mut bytes, mut examined) = (BytesMut::new(), VecDeque::new(), 0, 0);
-            let now = now_ms();
-            for chunk in &chunks {
-                if !self.options.chunks.matches(chunk.bloom()) {
-                    continue;
-                }
-                for (offset, record) in chunk.messages() {
-                    if offset >= start
-                        && let Some(container) = self.select(offset, record, now, &mut arena)
-                    {
+            let turn = async {
+                tokio::task::yield_now().await;
+                batches.reserve().await
+            };
+            let slot = reader.wait_for(turn).await.ok()?;
+            if let Err(error) = reader.fill().await {
+                return Some(error);
+            }
+            let window = self.demand.borrow().grant.map_or(prefetch, |(_, grant)| grant.credit.into());
+            let batch = self.batch(&mut reader, next_offset, window as usize);
+            next_offset = batch.next_offset;
+            slot.send(batch);
+        }
+    }
+
+    /// Converts buffered messages from an offset on, for a consumer that takes `window` of them at once.
+    fn batch(&self, reader: &mut Reader, start: u64, window: usize) -> Batch {
+        let (mut arena, mut messages, mut bytes, mut examined) = (BytesMut::new(), VecDeque::new(), 0, 0);
+        let now = now_ms();
+        while let Some(chunk) = reader.front() {
+            if self.options.chunks.matches(chunk.bloom()) {
+                for (offset, record) in chunk.messages().skip_while(|(offset, _)| *offset < start) {
+                    let limit = if messages.len() < window { DELIVERY_BYTES } else { SMALL_BATCH };
+                    if bytes >= limit || examined == SCAN_BUDGET {
+                        return Batch { messages, next_offset: offset };
+                    }
+                    examined += 1;
+                    if let Some(container) = self.select(offset, record, now, &mut arena) {
                         bytes += container.len();
                         messages.push_back(container);
                     }
-                    examined += 1;
-                    if bytes >= DELIVERY_BYTES || examined == SCAN_BUDGET {
-                        batches
-                            .send(Batch { messages: std::mem::take(&mut messages), next_offset: offset + 1 })
-                            .await
-                            .ok()?;
-                        (bytes, examined) = (0, 0);
-                        tokio::task::yield_now().await;
-                    }
                 }
             }
-            batches.send(Batch { messages, next_offset: reader.offset() }).await.ok()?;
+            reader.pop();
         }
+        Batch { messages, next_offset: reader.offset() }
     }
 
     fn select(&self, offset: u64, record: &[u8], now_ms: u64, arena: &mut BytesMut) -> Option<Bytes> {
@@ -152,11 +173,13 @@ impl Feeder {
         wanted.then(|| record.container(&self.target.name, offset, arena))
     }
 
+    /// Runs until the session has taken the last batch; `None` if the consumer ends first.
     async fn serve(&self, start: u64, mut scanned: mpsc::Receiver<Batch>) -> Option<()> {
         let (mut demands, mut ready) = (self.demand.clone(), Batch { messages: VecDeque::new(), next_offset: start });
         let (mut sent, mut in_flight, mut losses) = (0, Vec::new(), 0);
         // The latest grant, and while it waits for a reply, where the stream ended when it came.
         let (mut granted, mut end) = (0, None);
+        let mut scanning = true;
         loop {
             let demand = *demands.borrow_and_update();
             let (number, grant) = demand.grant.unwrap_or_default();
@@ -177,9 +200,15 @@ impl Feeder {
                 self.deliver(sent - in_flight.len() as u64, &in_flight);
             }
             losses = demand.losses;
+            if !scanning && demand.taken == sent {
+                return Some(());
+            }
             tokio::select! {
                 changed = demands.changed() => changed.ok()?,
-                batch = scanned.recv(), if ready.messages.is_empty() => ready = batch?,
+                batch = scanned.recv(), if scanning && ready.messages.is_empty() => match batch {
+                    Some(batch) => ready = batch,
+                    None => scanning = false,
+                },
             }
         }
     }

@@ -75,9 +75,9 @@ impl Session {
                     });
                 }
             }),
-            Ok(Report::Unavailable) => {
+            Ok(Report::Failed(reason)) => {
                 self.remove_consumer(&tag);
-                out.push(Output::Cancelled { tag });
+                out.push(Output::Failed { tag, reason });
             }
             Err(_) => {}
         }

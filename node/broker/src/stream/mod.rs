@@ -4,6 +4,7 @@
 //! local replica, or from another where there is none or it has a hole.
 
 mod clients;
+mod loss;
 mod options;
 mod peers;
 mod reader;
@@ -11,8 +12,9 @@ mod repair;
 mod replica;
 
 pub use clients::{ClientInfo, ClientRole, Clients, Endpoint, ListedClient};
+pub use loss::Hole;
 pub use options::ReadOptions;
-pub use reader::Reader;
+pub use reader::{ReadError, Reader};
 pub(crate) use replica::Replica;
 pub use replica::Streams;
 pub use warren_queues::stream::Operation;

@@ -10,11 +10,13 @@ use warren_proto::peer::{StreamChunks, StreamCursor, StreamRead, StreamReplicaSt
 use warren_raft::transport::{CallTarget, Replies};
 use warren_stream_store::Chunks;
 
+use super::loss::{Hole, Miss};
 use super::{ClientInfo, Endpoint, Streams};
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 const READ: &str = "streams/read";
 const STATUS: &str = "streams/status";
+const HOLES: &str = "streams/holes";
 const ENDPOINTS: &str = "streams/endpoints";
 const CLIENTS: &str = "streams/clients";
 
@@ -31,6 +33,10 @@ impl Streams {
         calls.register(STATUS, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
             reply(u64::decode(payload).ok().and_then(|group| streams.local_status(GroupId(group))), &replies).await;
         });
+        calls.register(HOLES, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
+            let holes = u64::decode(payload).map(|group| streams.local_holes(GroupId(group))).unwrap_or_default();
+            reply_json(&holes, &replies).await;
+        });
         calls.register(ENDPOINTS, Callers::Nodes, Arc::downgrade(self), |streams, _, replies| async move {
             reply_json(&streams.clients.endpoints(), &replies).await;
         });
@@ -40,12 +46,15 @@ impl Streams {
     }
 
     async fn serve_read(self: &Arc<Self>, payload: Bytes) -> Option<StreamChunks> {
-        let StreamRead { group, cursor, wait } = StreamRead::decode(payload).ok()?;
+        let StreamRead { group, cursor, wait, max_bytes } = StreamRead::decode(payload).ok()?;
         let (replica, cursor) = (self.replica(GroupId(group))?, cursor?);
         if wait {
             let _ = tokio::time::timeout(LONG_POLL, replica.reaches(cursor.offset)).await;
         }
-        Some(self.read(&replica, cursor).await?.encode())
+        Some(match self.read(&replica, cursor, max_bytes).await {
+            Ok(read) => read.encode(),
+            Err(miss) => StreamChunks { lost: miss == Miss::Lost, ..StreamChunks::default() },
+        })
     }
 
     async fn call(&self, node: NodeId, method: &str, payload: Vec<u8>, timeout: Duration) -> Option<Bytes> {
@@ -56,20 +65,40 @@ impl Streams {
     }
 
     /// Reads from the first other replica that has chunks at the cursor, beginning with the last known leader.
-    pub(super) async fn fetch(&self, group: GroupId, cursor: StreamCursor, wait: bool) -> Option<Chunks> {
-        let queue = self.metadata.queue_of_group(group)?;
+    pub(super) async fn fetch(
+        &self,
+        group: GroupId,
+        cursor: StreamCursor,
+        max_bytes: u64,
+        wait: bool,
+    ) -> Result<Chunks, Miss> {
+        let queue = self.metadata.queue_of_group(group).ok_or(Miss::Pending)?;
         let mut nodes: Vec<_> =
             queue.members.iter().map(|m| m.node).filter(|node| *node != self.transport.me()).collect();
         nodes.sort_by_key(|node| Some(*node) != queue.leader);
+        let request = StreamRead { group: group.0, cursor: Some(cursor), wait, max_bytes };
+        let mut miss = Miss::Lost;
         for node in nodes {
-            let request = StreamRead { group: group.0, cursor: Some(cursor), wait };
-            let reply = self.call(node, READ, request.encode_to_vec(), READ_TIMEOUT).await;
-            match reply.and_then(|reply| Chunks::decode(StreamChunks::decode(reply).ok()?)) {
-                Some(read) if !read.chunks.is_empty() => return Some(read),
-                _ => {}
+            match self.fetch_from(node, request).await {
+                Ok(read) => return Ok(read),
+                Err(there) => miss = miss.max(there),
             }
         }
-        None
+        Err(miss)
+    }
+
+    async fn fetch_from(&self, node: NodeId, request: StreamRead) -> Result<Chunks, Miss> {
+        let reply = self.call(node, READ, request.encode_to_vec(), READ_TIMEOUT).await.ok_or(Miss::Unreachable)?;
+        let reply = StreamChunks::decode(reply).map_err(|_| Miss::Pending)?;
+        if reply.lost { Err(Miss::Lost) } else { Chunks::decode(reply).ok_or(Miss::Pending) }
+    }
+
+    /// The holes of a node's replica; `None` if it does not reply.
+    pub(super) async fn holes(&self, node: NodeId, group: GroupId) -> Option<Vec<Hole>> {
+        if node == self.transport.me() {
+            return Some(self.local_holes(group));
+        }
+        serde_json::from_slice(&self.call(node, HOLES, group.0.encode_to_vec(), QUERY_TIMEOUT).await?).ok()
     }
 
     /// The status of a node's replica; `None` if it has none or does not reply.

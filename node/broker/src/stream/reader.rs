@@ -1,59 +1,146 @@
 //! Follows a stream from a cursor.
+//!
+//! A reader's buffer is a cache within the memory budget. While the reader waits for its consumer it gives the buffer
+//! up, at once if the budget had no room for it, and reads it again later. No reader ever waits for another's memory.
 
+use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use tokio::time::timeout;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::StreamCursor;
 use warren_proto::stream::Chunk;
-use warren_stream_store::Chunks;
+use warren_raft::meter::Charge;
+use warren_stream_store::{Chunks, READ_BYTES};
 
 use super::Streams;
+use super::loss::Miss;
 
 /// Pause after no replica had anything.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The size of a read while the budget is spent. Any reader may keep this much.
+const SMALL_READ: u64 = 64 << 10;
+/// How long a buffer is kept for a consumer that takes nothing.
+const KEEP_FOR: Duration = Duration::from_secs(1);
+/// How long what a reader has waited for is held while it reads its buffer again.
+const REFILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads committed chunks in order. It needs no leader, and outlives any replica.
+/// Why a reader cannot go on.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The stream is gone.
+    #[error("the stream is deleted")]
+    Deleted,
+    /// Every replica has reported that it lacks the chunk at this offset.
+    #[error("offset {0} is missing or corrupt on every replica: start behind it, or run discard_lost_segments")]
+    Lost(u64),
+}
+
+/// What is left of one read; never empty.
+struct Buffer {
+    chunks: VecDeque<Chunk>,
+    /// Whether it may be kept during a wait.
+    admitted: bool,
+    _charge: Charge,
+}
+
+/// Reads committed chunks in order. It needs no leader, and outlives any replica. All calls are cancel safe.
 pub struct Reader {
     streams: Arc<Streams>,
     group: GroupId,
+    /// The place behind the buffer.
     cursor: StreamCursor,
+    buffer: Option<Buffer>,
 }
 
 impl Reader {
     /// A reader whose first chunk holds the cursor's offset.
     pub fn new(streams: &Arc<Streams>, group: GroupId, cursor: StreamCursor) -> Self {
         *streams.readers.lock().entry(group).or_default() += 1;
-        Reader { streams: Arc::clone(streams), group, cursor }
+        Reader { streams: Arc::clone(streams), group, cursor, buffer: None }
     }
 
     /// The next offset to be read.
     pub fn offset(&self) -> u64 {
-        self.cursor.offset
+        self.front().map_or(self.cursor.offset, Chunk::first_offset)
     }
 
-    /// Waits for the next chunks, about 1 MiB at most. `None` once the stream is deleted. Cancel safe.
-    pub async fn next(&mut self) -> Option<Vec<Chunk>> {
-        while self.streams.metadata.has_queue(self.group) {
-            if let Some(Chunks { chunks, next }) = self.attempt().await {
-                self.cursor = next;
-                return Some(chunks);
+    /// The next chunk, if it is in the buffer.
+    pub fn front(&self) -> Option<&Chunk> {
+        self.buffer.as_ref()?.chunks.front()
+    }
+
+    /// Takes the next chunk from the buffer.
+    pub fn pop(&mut self) -> Option<Chunk> {
+        let chunk = self.buffer.as_mut()?.chunks.pop_front();
+        self.buffer.take_if(|buffer| buffer.chunks.is_empty());
+        chunk
+    }
+
+    /// Waits until the buffer has chunks, or the reader has skipped a discarded segment.
+    pub async fn fill(&mut self) -> Result<(), ReadError> {
+        if self.buffer.is_none() {
+            let Chunks { chunks, next, buffer_bytes } = self.read().await?;
+            let budget = &self.streams.budget;
+            let admitted = !budget.is_spent() || buffer_bytes as u64 <= SMALL_READ;
+            self.buffer = (!chunks.is_empty()).then(|| Buffer {
+                chunks: chunks.into(),
+                admitted,
+                _charge: budget.charge(buffer_bytes),
+            });
+            self.cursor = next;
+        }
+        Ok(())
+    }
+
+    async fn read(&self) -> Result<Chunks, ReadError> {
+        let (streams, offset) = (&self.streams, self.cursor.offset);
+        while streams.metadata.has_queue(self.group) {
+            if let Some(replica) = streams.replica(self.group) {
+                replica.reaches(offset).await;
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            let max_bytes = if streams.budget.is_spent() { SMALL_READ } else { READ_BYTES };
+            match streams.read_any(self.group, self.cursor, max_bytes).await {
+                Ok(read) => return Ok(read),
+                Err(Miss::Lost) => {
+                    let stream = streams.metadata.queue_of_group(self.group).map(|queue| queue.name.to_string());
+                    tracing::error!(stream, group = %self.group, error = %ReadError::Lost(offset), "stream reader failed");
+                    return Err(ReadError::Lost(offset));
+                }
+                Err(Miss::Unreachable | Miss::Pending) => tokio::time::sleep(RETRY_AFTER).await,
+            }
         }
-        None
+        Err(ReadError::Deleted)
     }
 
-    async fn attempt(&self) -> Option<Chunks> {
-        if let Some(replica) = self.streams.replica(self.group)
-            && replica.reaches(self.cursor.offset).await
-            && let Some(read) = self.streams.read(&replica, self.cursor).await
-            && !read.chunks.is_empty()
-        {
-            return Some(read);
+    /// Waits for something that is up to the consumer. Afterwards the buffer may be empty, or begin at a later chunk if
+    /// retention has passed it.
+    pub async fn wait_for<T>(&mut self, consumer: impl Future<Output = T>) -> T {
+        let mut consumer = pin!(consumer);
+        let early = match &self.buffer {
+            None => return consumer.await,
+            Some(buffer) if buffer.admitted => timeout(KEEP_FOR, &mut consumer).await.ok(),
+            Some(_) => consumer.as_mut().now_or_never(),
+        };
+        if let Some(outcome) = early {
+            return outcome;
         }
-        let long_poll = self.streams.long_polls.try_acquire();
-        self.streams.fetch(self.group, self.cursor, long_poll.is_ok()).await
+        self.release();
+        let outcome = consumer.await;
+        // The caller's next `fill` meets an error again.
+        let _ = timeout(REFILL_TIMEOUT, self.fill()).await;
+        outcome
+    }
+
+    /// Drops the buffer and goes back to its beginning.
+    fn release(&mut self) {
+        self.cursor.offset = self.offset();
+        let unread = self.buffer.take().into_iter().flat_map(|buffer| buffer.chunks);
+        let bytes: u64 = unread.map(|chunk| chunk.stored().len() as u64).sum();
+        self.cursor.position = self.cursor.position.and_then(|position| position.checked_sub(bytes));
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use warren_stream_store::Repair;
+use warren_stream_store::{READ_BYTES, Repair};
 
 use super::{Replica, Streams};
 
@@ -55,7 +55,8 @@ impl Streams {
                 Repair::Progressed => continue,
                 Repair::Missing(cursor) => cursor,
             };
-            let chunks = self.fetch(replica.group, cursor, false).await.map(|read| read.chunks).unwrap_or_default();
+            let chunks =
+                self.fetch(replica.group, cursor, READ_BYTES, false).await.map(|read| read.chunks).unwrap_or_default();
             self.copied_bytes.fetch_add(chunks.iter().map(|chunk| chunk.stored().len() as u64).sum(), Relaxed);
             if !replica.run(move |store| store.fill(segment, chunks)).await? {
                 return Err(io::Error::other(format!("no reachable replica has offset {}", cursor.offset)));

@@ -12,14 +12,18 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus};
+use warren_raft::meter::Meter;
 use warren_raft::transport::Transport;
 use warren_stream_store::{Chunks, Store};
 
 use super::Clients;
+use super::loss::Miss;
 use crate::metadata::Metadata;
 
 /// Disk reads of about 1 MiB at once; each takes a thread.
-const MAX_READS: usize = 32;
+const MAX_READS: usize = 16;
+/// Reads at other nodes at once, besides long polls.
+const MAX_FETCHES: usize = 16;
 /// Steps of repair at once, each with one read in memory.
 const MAX_REPAIRS: usize = 4;
 /// Readers that wait at other nodes, which take a limited number of calls. Further ones poll.
@@ -39,9 +43,9 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Waits until the offset is readable. False if the replica stopped.
-    pub(super) async fn reaches(&self, offset: u64) -> bool {
-        self.end.subscribe().wait_for(|end| *end > offset).await.is_ok_and(|end| *end != STOPPED)
+    /// Waits until the offset is readable or the replica has stopped.
+    pub(super) async fn reaches(&self, offset: u64) {
+        let _ = self.end.subscribe().wait_for(|end| *end > offset).await;
     }
 
     /// Runs a blocking call of the store.
@@ -61,6 +65,9 @@ pub struct Streams {
     reads: Semaphore,
     pub(super) repairs: Semaphore,
     pub(super) long_polls: Semaphore,
+    pub(super) fetches: Semaphore,
+    /// Counts the readers' buffers.
+    pub(super) budget: Meter,
     pub(super) readers: Mutex<FxHashMap<GroupId, u64>>,
     pub(super) copied_bytes: AtomicU64,
     pub(super) transport: Transport,
@@ -77,6 +84,7 @@ impl Streams {
         directory: PathBuf,
         metadata: Metadata,
         transport: Transport,
+        budget: Meter,
         write_failed: fn(io::Error) -> !,
     ) -> Self {
         Streams {
@@ -85,6 +93,8 @@ impl Streams {
             reads: Semaphore::new(MAX_READS),
             repairs: Semaphore::new(MAX_REPAIRS),
             long_polls: Semaphore::new(MAX_LONG_POLLS),
+            fetches: Semaphore::new(MAX_FETCHES),
+            budget,
             readers: Mutex::default(),
             copied_bytes: AtomicU64::new(0),
             transport,
@@ -160,9 +170,21 @@ impl Streams {
     }
 
     /// Reads a local replica. A failure starts its repair.
-    pub(super) async fn read(self: &Arc<Self>, replica: &Arc<Replica>, cursor: StreamCursor) -> Option<Chunks> {
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        cursor: StreamCursor,
+        max_bytes: u64,
+    ) -> Result<Chunks, Miss> {
         let _permit = self.reads.acquire().await;
-        replica.run(move |store| store.read(&cursor)).await.inspect_err(|_| self.repair(replica)).ok()
+        match replica.run(move |store| store.read(&cursor, max_bytes)).await {
+            Ok(read) if read.next == cursor => Err(Miss::Pending),
+            Ok(read) => Ok(read),
+            Err(error) => {
+                self.repair(replica);
+                Err(if replica.store.lacks(&cursor, &error) { Miss::Lost } else { Miss::Pending })
+            }
+        }
     }
 
     /// The status of this node's replica.

@@ -148,7 +148,7 @@ impl Connection {
         for output in outputs {
             match output {
                 Output::Deliver(delivery) => self.backlog.push_back(delivery),
-                Output::Cancelled { .. } => return Err(queue_deleted()),
+                Output::Cancelled { .. } | Output::Failed { .. } => return Err(queue_deleted()),
                 Output::TimedOut { .. } => {
                     return Err(Fault::new(
                         Reason::IMPLEMENTATION_SPECIFIC_ERROR,

@@ -124,7 +124,9 @@ impl Local {
                     message: Message::parse(delivered.container)?,
                 })),
                 Output::Credit { .. } => {}
-                Output::Cancelled { .. } | Output::TimedOut { .. } => return Err(Error::Cancelled),
+                Output::Cancelled { .. } | Output::Failed { .. } | Output::TimedOut { .. } => {
+                    return Err(Error::Cancelled);
+                }
             }
         }
         let Some(resolved) = self.session.take_confirms() else { return Ok(()) };

@@ -129,6 +129,9 @@ impl StateMachine for StreamMachine {
                     replica.store.append(&after, chunk).unwrap_or_else(|error| (self.streams.write_failed)(error));
                 }
                 Effect::Trim(offset) => self.streams.trim(&replica, offset),
+                Effect::Discard(first) => {
+                    replica.store.discard(first).unwrap_or_else(|error| (self.streams.write_failed)(error))
+                }
                 _ if !entry.live || cx.role != Role::Leader => {}
                 Effect::Enqueued { session, first_seq, last_seq, in_sequence } => {
                     let outcome = if in_sequence { EnqueueOutcome::Enqueued } else { EnqueueOutcome::OutOfSequence };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Record;
-use warren_proto::stream::{Chunk, OffsetSpec};
+use warren_proto::stream::OffsetSpec;
 
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, Delivery, Room};
@@ -20,8 +20,9 @@ pub async fn peek(streams: &Arc<Streams>, stream: &QueueTarget, skip: usize, cou
     let mut reader = Reader::new(streams, stream.group, OffsetSpec::Offset(first).resolve(&extent));
     let (mut messages, mut room) = (Vec::new(), Room::new(PEEK_BYTES));
     while reader.offset() < wanted.end {
-        let chunks = tokio::time::timeout(QUEUE_TIMEOUT, reader.next()).await.ok()??;
-        for (offset, record) in chunks.iter().flat_map(Chunk::messages).filter(|(offset, _)| wanted.contains(offset)) {
+        tokio::time::timeout(QUEUE_TIMEOUT, reader.fill()).await.ok()?.ok()?;
+        let Some(chunk) = reader.pop() else { continue };
+        for (offset, record) in chunk.messages().filter(|(offset, _)| wanted.contains(offset)) {
             if !room.take(record.len() as u32) {
                 return Some(messages);
             }
