@@ -203,6 +203,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         // Streams.
         "stream_status" => streams::status(broker, request).await,
         "restart_stream" => streams::restart(broker, request).await,
+        "list_lost_segments" => streams::lost(broker, request).await,
+        "discard_lost_segments" => streams::discard_lost(broker, request).await,
         "add_super_stream" => streams::add_super(broker, request).await,
         "delete_super_stream" => streams::delete_super(broker, request).await,
         "list_stream_tracking" => streams::tracking(broker, request).await,

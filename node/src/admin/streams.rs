@@ -5,6 +5,7 @@ use warren_broker::Broker;
 use warren_broker::access::Principal;
 use warren_broker::operations::Context;
 use warren_broker::operations::stream::Partition;
+use warren_broker::stream::Operation;
 use warren_management::streams::{self, Side};
 use warren_management::wire::Request;
 use warren_management::{Listing, Result, connections, members};
@@ -27,6 +28,24 @@ pub async fn restart(broker: &Broker, request: &Request) -> Outcome {
     let node = request.non_empty("preferred-leader-node").or(best.map(|replica| replica.node.as_str()));
     let node = node.ok_or_else(|| unavailable("the stream has no other running replica"))?;
     reply(members::transfer_leadership(broker, OPERATOR, &stream, node).await)
+}
+
+pub async fn lost(broker: &Broker, request: &Request) -> Outcome {
+    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    rows(broker.router().streams().lost_segments(&stream).await.0)
+}
+
+pub async fn discard_lost(broker: &Broker, request: &Request) -> Outcome {
+    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let (lost, certain) = broker.router().streams().lost_segments(&stream).await;
+    if !certain && !request.flag("force") {
+        return Err(unavailable("a replica that is down may have the data: start it, or give --force"));
+    }
+    for hole in &lost {
+        broker.router().call_stream(broker.nobody(), &stream, Operation::DiscardSegment(hole.first_offset)).await?;
+        tracing::warn!(stream = %stream.name, vhost = %stream.vhost, segment = hole.first_offset, "stream segment discarded");
+    }
+    rows(lost)
 }
 
 pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {

@@ -64,7 +64,9 @@ pub enum MemberError {
     #[error("non_voters_found: a member of the queue has not caught up yet")]
     NonVoters,
     /// Removing the replica could lose a stream's history.
-    #[error("too few of the stream's other replicas are running and complete: see stream_status")]
+    #[error(
+        "too few of the stream's other replicas are running and complete: see stream_status, and discard_lost_segments if missing_bytes does not fall"
+    )]
     HistoryIncomplete,
     /// Leadership can go to a voter only.
     #[error("the queue has no voting member on that node")]

@@ -4,6 +4,7 @@ use super::{Command, Kind, Tool, command};
 
 const STREAMS: &[Tool] = &[Tool::Streams];
 const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
+const LOST: Kind = listing(&["first_offset", "last_offset", "lost_offset"]);
 const SELECTION: &[&str] = &["vhost-pattern", "queue-pattern", "errors-only"];
 
 const fn listing(columns: &'static [&'static str]) -> Kind {
@@ -64,6 +65,15 @@ pub const COMMANDS: &[Command] = &[
         .options(&["preferred-leader-node"])
         .within(60)
         .about("Moves a stream's leader, without disconnecting its clients"),
+    command("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
+        .of(STREAMS)
+        .within(600)
+        .about("Lists the segments with a chunk that no running replica has"),
+    command("discard_lost_segments", &["queue"], "Discarding lost segments of stream {queue} ...", LOST)
+        .of(STREAMS)
+        .options(&["force"])
+        .within(600)
+        .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one"),
     command(
         "coordinator_status",
         &[],
