@@ -48,9 +48,8 @@ impl Broker {
         let streams = self.router.streams();
         let Some(replica) = streams.replica(group) else { return Ok(None) };
         let guard = replica.removal.clone().try_lock_owned().map_err(|_| Refused::Again)?;
-        let status = self.queues.status(group).ok_or(Refused::Again)?;
-        let staying: Vec<NodeId> =
-            status.membership.members.iter().filter(|m| m.uid != leaving).map(|m| m.node).collect();
+        let members = self.queues.members(group).await.unwrap_or_default();
+        let staying: Vec<NodeId> = members.iter().filter(|m| m.uid != leaving).map(|m| m.node).collect();
         let end = *replica.end.borrow();
         if self.complete_replicas(group, &staying, end).await > 0 { Ok(Some(guard)) } else { Err(Refused::Again) }
     }
