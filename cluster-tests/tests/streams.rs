@@ -14,7 +14,8 @@ fn describe(node: &Node, stream: u16, http: u16) -> Value {
     let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
     let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
     let ctl = json!(["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()]);
-    json!({"name": node.name(), "pid": node.pid(), "ctl": ctl, "stream": stream, "http": http})
+    let files = node.database("streams");
+    json!({"name": node.name(), "pid": node.pid(), "ctl": ctl, "stream": stream, "http": http, "files": files})
 }
 
 /// Nodes that serve the stream protocol on the claim's AMQP ports.
@@ -63,7 +64,15 @@ fn await_identical(cluster: &Cluster) {
 
 #[test]
 fn clients_of_all_protocols_publish_and_replay() {
-    suite("over_amqp091,over_amqp10,frames,over_http,over_rstream");
+    suite("over_amqp091,over_amqp10,frames,over_http,lost_chunks,memory,over_rstream");
+}
+
+#[test]
+fn idle_streams_cost_little() {
+    if std::env::var_os("WARREN_TEST_FULL_SIZE").is_none() {
+        return println!("SKIPPED: needs WARREN_TEST_FULL_SIZE");
+    }
+    suite("idle");
 }
 
 #[test]
@@ -90,6 +99,19 @@ fn replicas_end_identical_after_crashes_corruption_and_replacement() {
     }
     cluster.restart(0);
     log(&cluster[0], 3000, 3010).pass();
+    await_identical(&cluster);
+
+    // Only a replica that is down has the first segment.
+    cluster[2].stop(Stop::Kill);
+    let first = files(&cluster[0]).into_keys().find(|path| path.extension() == Some("segment".as_ref())).unwrap();
+    for index in [0, 1] {
+        fs::remove_file(cluster[index].database("streams").join(&first)).unwrap();
+    }
+    let waiting = log(&cluster[0], 3010, 3010).start();
+    wait_for("the hole", LIMIT, || cluster[0].ctl_rows(&["list_lost_segments", "log"])?.pop());
+    assert_eq!(cluster[0].ctl(&["discard_lost_segments", "log"]).status.code(), Some(69));
+    cluster.restart(2);
+    waiting.pass();
     await_identical(&cluster);
 
     cluster[0].ctl_ok(&["delete_member", "log", cluster[2].name()]);
