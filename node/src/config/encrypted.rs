@@ -4,8 +4,6 @@ use super::problem::Problem;
 use super::syntax::Assignment;
 use crate::secrets::Scheme;
 
-/// Octets of a file with a passphrase, at most.
-const MAX_FILE: u64 = 64 * 1024;
 /// What stands before an encrypted value.
 const PREFIX: &str = "encrypted:";
 /// The keys that say how values are decrypted begin with this.
@@ -63,11 +61,8 @@ fn passphrase(value: &str) -> Result<Option<String>, String> {
             passphrase => Ok(Some(passphrase.to_owned())),
         };
     };
-    let wrong = |error: std::io::Error| format!("cannot read the passphrase in `{path}`: {error}");
-    if std::fs::metadata(path).map_err(wrong)?.len() > MAX_FILE {
-        return Err(format!("`{path}` is longer than {MAX_FILE} bytes"));
-    }
-    let text = std::fs::read_to_string(path).map_err(wrong)?;
+    let text =
+        super::files::read(path.as_ref()).map_err(|why| format!("cannot read the passphrase in `{path}`: {why}"))?;
     Ok(Some(text.lines().next().unwrap_or_default().to_owned()))
 }
 
@@ -102,6 +97,15 @@ mod tests {
             assert!(problems.is_empty(), "{problems:?}");
             assert_eq!(values[0], ("default_pass".to_owned(), "guest".to_owned()));
             assert_eq!(values.len(), 2);
+        }
+    }
+
+    #[test]
+    fn a_passphrase_file_may_come_from_any_editor() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for content in [&b"ab\r"[..], b"\xef\xbb\xbfab\r\n", b"\xff\xfea\0b\0\r\0\n\0"] {
+            std::fs::write(&file, content).unwrap();
+            assert_eq!(passphrase(&format!("file:{}", file.path().display())), Ok(Some("ab".to_owned())));
         }
     }
 

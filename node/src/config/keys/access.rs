@@ -7,12 +7,7 @@ use crate::config::{auth, passwords, value};
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("auth_failure_delay", |d, _, v| set(&mut d.settings.amqp091.auth_failure_delay, value::milliseconds(v))),
     ("default_user", |d, _, v| name(&mut d.settings.defaults.user, v)),
-    ("default_pass", |d, _, v| {
-        if v.starts_with("encrypted:") {
-            return Err("encrypted values are not supported yet".to_owned());
-        }
-        set(&mut d.settings.defaults.pass, Ok(v.to_owned()))
-    }),
+    ("default_pass", |d, _, v| set(&mut d.settings.defaults.pass, Ok(v.to_owned()))),
     ("credential_validator.validation_backend|min_length|regexp", |d, key, v| d.validator.set(key, v)),
     ("password_hashing_module", passwords::hashing),
     ("default_vhost", |d, _, v| name(&mut d.settings.defaults.vhost, v)),
