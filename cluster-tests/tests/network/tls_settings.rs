@@ -31,6 +31,19 @@ fn keys_are_read_in_the_formats_that_openssl_writes() {
 }
 
 #[test]
+fn pem_files_are_read_as_editors_and_shells_save_them() {
+    let (pki, cluster) = (Pki::new(), Setup::new().lay_out(1));
+    use_tls(&cluster[0], &format!("ssl_options.certfile = {}\n", pki.path("both.pem")));
+    pki.join("both.pem", &["server.pem", "server.key"]);
+    let pem = std::fs::read_to_string(pki.path("both.pem")).unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for content in [utf16, pem.replace('\n', "\r").into_bytes(), pem.replace('\n', " \n  ").into_bytes()] {
+        std::fs::write(pki.path("both.pem"), content).unwrap();
+        assert_exit(&cluster[0].ctl(&["check_config", "warren.conf"]), 0, "is valid");
+    }
+}
+
+#[test]
 fn a_protection_that_cannot_be_given_stops_the_boot_at_any_log_level() {
     let pki = Pki::new();
     pki.openssl("pkcs8 -topk8 -in server.key -out locked.key -passout pass:bunnies");

@@ -62,7 +62,9 @@ pub(super) fn read(path: &Path) -> Result<String, TlsError> {
     if read.map_err(|error| TlsError::file(path, error))? as u64 > MAX_FILE {
         return Err(TlsError::file(path, format!("it is larger than {MAX_FILE} bytes")));
     }
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+    // PEM is ASCII, so this undoes UTF-16 and byte order marks, also in files that were joined from several.
+    bytes.retain(|byte| (1..0x80).contains(byte));
+    Ok(String::from_utf8_lossy(&bytes).split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
 /// At least one.
