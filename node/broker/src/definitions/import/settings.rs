@@ -176,6 +176,6 @@ impl Run<'_> {
 fn priority(value: &Value) -> Result<i64, String> {
     match value {
         Value::Null => Ok(0),
-        other => other.as_i64().ok_or_else(|| format!("its priority {other} is not a number")),
+        other => other.as_i64().ok_or_else(|| format!("its priority {other} is not an integer")),
     }
 }
