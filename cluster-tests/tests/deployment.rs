@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -198,6 +199,32 @@ fn the_installed_names_run_and_the_packaged_configuration_is_valid() {
     let run = |name: &str, words: &[&str]| Command::new(prefix.path().join(name)).args(words).output().unwrap();
     expect(run("bin/rabbitmqctl", &["check_config", &format!("{packaging}/warren.conf")]), 0, "is valid");
     expect(run("bin/rabbitmq-plugins", &["help"]), 0, "is_enabled");
+}
+
+#[test]
+fn a_node_starts_reloads_and_stops_as_its_systemd_unit_expects() {
+    let mut cluster = Setup::new().lay_out(1);
+    let path = cluster.folder().join("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(LIMIT)).unwrap();
+    let await_state = |state: &[u8]| {
+        let mut message = [0; 256];
+        while !message.starts_with(state) {
+            manager.recv(&mut message).unwrap();
+        }
+    };
+    cluster[0].set_variable("NOTIFY_SOCKET", path.to_str().unwrap());
+    cluster[0].start();
+    await_state(b"READY=1");
+    TcpStream::connect(("127.0.0.1", cluster[0].amqp_port())).unwrap();
+
+    let unit = include_str!("../../node/packaging/warren.service");
+    let reload = unit.lines().find_map(|line| line.strip_prefix("ExecReload=")).unwrap();
+    let pid = cluster[0].pid().unwrap().to_string();
+    expect(Command::new("sh").args(["-c", reload]).env("MAINPID", pid).output().unwrap(), 0, "");
+    cluster[0].ctl_ok(&["check_running"]);
+    assert!(cluster[0].stop(Stop::Terminate).success());
+    await_state(b"STOPPING=1");
 }
 
 /// The whole response to a request by `guest`.
