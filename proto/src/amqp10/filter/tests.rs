@@ -19,6 +19,29 @@ fn sql_has_three_truth_values() {
         (Some(true), "s LIKE 'caf_!_''%' ESCAPE '!'; a.n IN (1, 5 + 5); p.subject IS NULL; UTC() = 5000; x OR TRUE"),
         (Some(false), "n = 'x'; n > 'x'; TRUE > FALSE; s LIKE 'c.%'; n NOT IN (10); x AND FALSE; 0x41 <> 'A'"),
         (None, "x = 1; n / 0 = 1; 1.5 % 1 = 0; n LIKE '1%'; x IN (1); n; x OR FALSE; s + 1 = 1"),
+        (
+            Some(true),
+            "n != 9; n <= 10; n >= 10; n > 9.5; (1 + 2) * 3 = 9; 8 - 2 - 1 = 5; 8 / 2 / 2 = 2; +n = 10; 'a' < 'b'",
+        ),
+        (
+            Some(true),
+            "TRUE OR x; TRUE OR TRUE AND FALSE; NOT n = 9; n IS NOT NULL; x IS NULL; TRUE <> FALSE; \"a\" = 'a'",
+        ),
+        (
+            Some(true),
+            "s LIKE '%'; s LIKE 'c%'; s LIKE '%1'; s LIKE 'c%1'; s LIKE '%\u{e9}%'; s LIKE '_______'; s NOT LIKE 'c'",
+        ),
+        (Some(true), "'%' LIKE '!%' ESCAPE '!'; '' LIKE '%'; 'b' IN ('a', 'b'); application_properties.n = [n]"),
+        (Some(false), "n < 10; n <> 10; FALSE AND x; NOT FALSE AND FALSE; n IS NULL; n IN ('10'); header.priority = 0"),
+        (
+            Some(false),
+            "s LIKE 'C%'; s LIKE '________'; 'a' LIKE 'a%a'; 'a' LIKE '!%' ESCAPE '!'; '' LIKE '_'; 'a' = 'A'",
+        ),
+        (
+            None,
+            "n % 0 = 0; n / 0.0 = 1; x = x; x <> 1; x < 1; -x = 1; x * 0 = 0; x AND TRUE; TRUE AND x; FALSE OR x; N = 10",
+        ),
+        (None, "x LIKE '%'; x NOT LIKE '%'; x NOT IN (1); s AND TRUE; properties.subject = ''"),
     ];
     for (truth, texts) in cases {
         for text in texts.split("; ") {
