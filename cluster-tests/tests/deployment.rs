@@ -187,6 +187,7 @@ fn plugins_open_and_close_their_listeners() {
     expect(plugins(node, "disable --all"), 0, "disabled:\n  rabbitmq_shovel\n  rabbitmq_stream");
     assert!(!is_open() && file() == "[].\n");
     expect(plugins(node, "set rabbitmq_stream"), 0, "");
+    expect(plugins(node, "enable rabbitmq_amqp1_0"), 0, "enabled:\n  rabbitmq_amqp1_0");
     assert!(is_open());
 }
 

@@ -210,3 +210,14 @@ def test_direct_replies_beyond_the_credit_are_dropped(case):
     raw.detach(link)
     equal((len(raw.seen("transfer")), responder.refusal(False, address)), (2, "not-found"))
     equal(manage("GET", address), 404)
+
+
+def test_outcomes_change_nothing_in_a_stream(case):
+    raw = case.raw()
+    link = raw.receiver(case.queue(queue_type="stream"), 9)
+    case.queue(messages=4, queue_type="stream")
+    for number, outcome in enumerate(["accepted", "rejected", "released", "modified"]):
+        equal(bool(raw.expect("transfer", id=number).settled), False)
+        raw.settle(number, outcome=outcome)
+    equal((raw.echo(link, count=4).credit, raw.seen("transfer")), (5, []))
+    becomes(case.depth, 4)

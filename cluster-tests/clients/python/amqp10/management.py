@@ -11,6 +11,7 @@ from amqp10.case import becomes, both_types, equal
 from amqp10.raw import BODY, UNSETTLED, Pair, encode, make, properties, section
 
 QUORUM = {"arguments": {"x-queue-type": "quorum"}}
+STREAM = {"x-queue-type": "stream"}
 
 
 def binding(source, queue="q", **fields):
@@ -27,6 +28,11 @@ STATUSES = [
     ("PUT", "/queues/n", {"auto_delete": True, **QUORUM}, 400, "auto-delete"),
     ("PUT", "/queues/n", {"arguments": {"x-queue-type": "other"}}, 409, "other"),
     ("PUT", "/queues/n", {"arguments": {"x-delivery-limit": 1}}, 409, "x-delivery-limit"),
+    ("PUT", "/queues/s", {"auto_delete": True, "arguments": STREAM}, 400, "auto-delete"),
+    ("PUT", "/queues/s", {"arguments": {"x-dead-letter-exchange": "x", **STREAM}}, 409, "x-dead-letter-exchange"),
+    ("PUT", "/queues/s", {"arguments": STREAM}, 201, "'type': 'stream'"),
+    ("PUT", "/queues/s", {"arguments": STREAM}, 200, "'replicas'"),
+    ("DELETE", "/queues/s/messages", None, 400, "stream"),
     ("PUT", "/queues/..", {}, 201, "'..'"),
     ("PUT", "/queues/", {}, 400, "empty"),
     ("PUT", "/queues/a%0A", {}, 400, "LF"),

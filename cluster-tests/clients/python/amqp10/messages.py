@@ -14,12 +14,14 @@ from amqp10.raw import BODY, decode, section
 @both_types
 def test_the_bare_message_arrives_byte_for_byte_also_as_a_dead_letter(case):
     raw, address = case.raw(), case.queue(dead_letter_exchange="", dead_letter_routing_key="dead")
-    sender, receivers = raw.sender(address), [raw.receiver(a, 9) for a in [address, case.queue("dead")]]
+    sources = [address, case.queue("dead"), case.queue("stream", queue_type="stream")]
+    sender, receivers = raw.sender(address), [raw.receiver(source, 9) for source in sources]
+    sent = {symbol("x-exchange"): "no", symbol("x-cc"): ["stream"]}
     # A list32 with a str32; a map32 with a two-byte boolean and a NaN with a payload.
     head = bytes.fromhex("005373 d0 0000000a 00000001 b10000000169 005374 d1 00000011 00000004 a101615601 a10162727fc00001")
     for body in [BODY, BODY + BODY, section(0x76, [1]) * 2, bytes.fromhex("005377 74 01020304")]:
         bare = head + body + section(0x78, {symbol("x-opt-crc"): zlib.crc32(head + body)})
-        raw.publish(sender, section(0x71, {symbol("x-hop"): 1}) + section(0x72, {symbol("x-exchange"): "no"}) + bare)
+        raw.publish(sender, section(0x71, {symbol("x-hop"): 1}) + section(0x72, sent) + bare)
         for receiver in receivers:
             frame = raw.expect("transfer", handle=receiver)
             annotations, rest = decode(decode(frame.payload)[1])

@@ -102,3 +102,15 @@ def test_direct_reply_to(case):
     connection.management()
     connect(case).publisher(consumer.address).publish(client.Message(body=b"reply"))
     equal(collector.run(consumer), [b"reply"])
+
+
+def test_a_stream_is_read_from_an_offset_through_filters(case):
+    connection = connect(case)
+    connection.management().declare_queue(client.StreamSpecification("s"))
+    publisher = connection.publisher("/queues/s")
+    for n, region in enumerate(["emea", "apac"] * 3):
+        publisher.publish(client.Message(body=b"%d" % n, subject="Order", application_properties={"region": region}))
+    sql = client.StreamFilterOptions(sql="p.subject LIKE 'Ord%' AND region IN ('emea')")
+    for offset, filters, expected in [(4, None, [b"4", b"5"]), (client.OffsetSpecification.first, sql, [b"0", b"2"])]:
+        collector, options = Collector(2), client.StreamConsumerOptions(offset, filters)
+        equal(collector.run(connect(case).consumer("/queues/s", collector, options)), expected)

@@ -5,7 +5,8 @@ from unittest import TestCase
 from urllib.parse import quote
 
 from pika.exceptions import ConnectionClosedByBroker
-from proton import Message
+from proton import Described, Message, symbol
+from proton.reactor import Filter
 from proton.utils import BlockingConnection
 
 from .case import Case, becomes, equal, has
@@ -63,4 +64,13 @@ def test_amqp10_links(case: Case) -> None:
         has(session["outgoing_links"][0], link_name="out", queue_name="q")
         has(case.get("queues/$/q")["message_stats"], publish=1, deliver=1)
         has(case.get("consumers/$")[0], arguments={})
+        receiver.close()
+
+        case.queue("s", "stream")
+        kind = symbol("amqp:application-properties-filter")
+        receiver = client.create_receiver("/queues/s", options=Filter({symbol("f"): Described(kind, {"n": 1})}))
+        listed = [{"name": "f", "descriptor": kind, "value": [{"key": "n", "value": 1}]}]
+        becomes(lambda: [link["filter"] for link in case.get(path)[0]["outgoing_links"]], [listed])
+        client.create_sender("/exchanges/amq.direct").send(Message(body="m"), error_states=[])
+        becomes(lambda: case.get("vhosts/$")["message_stats"].get("return_unroutable"), 1)
         receiver.close()

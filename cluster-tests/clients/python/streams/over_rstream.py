@@ -13,6 +13,7 @@ from rstream import AMQPMessage, CompressionType, Consumer, Producer, RawMessage
 
 from streams import frames
 from streams.over_amqp091 import Reader
+from streams.over_amqp10 import drain
 
 
 def address(case: Case, node: int = 1) -> dict:
@@ -72,6 +73,8 @@ async def test_sub_batches(case: Case) -> None:
         case.channel.basic_publish("", "q", "m")
         equal([bytes(message.body) for _, message in await read(consumer, 7, decoder=rstream.amqp_decoder)], [b"m"] * 7)
     equal(Reader(case, offset=0).offsets(4), [3, 4, 5, 6])
+    for credit, offsets in [(2, [3, 4]), (9, [3, 4, 5, 6])]:
+        equal([message.annotations["x-stream-offset"] for message in drain(case.proton(), {}, credit)[0]], offsets)
 
 
 async def test_filter_values(case: Case) -> None:
