@@ -4,17 +4,23 @@
 //! session. So a QoS 2 message first gets an [`Identity`], which is saved. If its flow is interrupted it is routed again
 //! under that identity, and each subscriber's session drops what it has already seen.
 //!
+//! MQTT 3 cannot refuse a publish, so its client resends one that a queue has rejected. Subscribers may have forgotten
+//! the identity by then. The session therefore notes the queues that lack the message, and the resend goes only to them.
+//!
 //! While [`Flows::unsaved`] is set, nothing may reach the client or a queue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Buf, BufMut};
+use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Ack, Qos, Reason, Violation};
 
 /// Publishers whose latest QoS 2 message a subscriber remembers.
 const REMEMBERED_ORIGINS: usize = 1024;
 /// Flows in each direction, at most. It keeps a session record within the size of a metadata payload.
 const MAX_FLOWS: usize = 30_000;
+/// Rejections that a session remembers, for the same reason. Beyond them a resend goes to all its queues.
+const MAX_REJECTIONS: usize = 4096;
 
 /// Names a QoS 2 message in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -86,6 +92,8 @@ pub struct Flows {
     pub unsaved: bool,
     last_identity: Option<Identity>,
     inbound: BTreeMap<u16, (Identity, Inbound)>,
+    /// The queues that lack a publish, by its packet identifier.
+    rejections: BTreeSet<(u16, GroupId)>,
     last_packet_id: u16,
     /// Begun or resumed on this connection, oldest first.
     outbound: VecDeque<Outbound>,
@@ -126,7 +134,33 @@ impl Flows {
     pub fn release(&mut self, packet_id: u16) -> bool {
         let known = self.inbound.remove(&packet_id).is_some();
         self.unsaved |= known;
+        self.forget_rejections(packet_id);
         known
+    }
+
+    /// Ends a flow whose PUBLISH will be resent. `queues` have rejected it; there are none if it was not routed.
+    pub fn reject(&mut self, packet_id: u16, queues: &[GroupId]) {
+        self.unsaved |= self.inbound.remove(&packet_id).is_some();
+        if !queues.is_empty() {
+            self.forget_rejections(packet_id);
+        }
+        if self.rejections.len() + queues.len() <= MAX_REJECTIONS {
+            self.rejections.extend(queues.iter().map(|queue| (packet_id, *queue)));
+        }
+    }
+
+    /// The queues that a resend is limited to, sorted. None means all.
+    pub fn rejected_by(&self, packet_id: u16) -> Vec<GroupId> {
+        self.rejections
+            .range((packet_id, GroupId(0))..=(packet_id, GroupId(u64::MAX)))
+            .map(|(_, queue)| *queue)
+            .collect()
+    }
+
+    pub fn forget_rejections(&mut self, packet_id: u16) {
+        for queue in self.rejected_by(packet_id) {
+            self.unsaved |= self.rejections.remove(&(packet_id, queue));
+        }
     }
 
     pub fn unreleased(&self) -> usize {
@@ -237,6 +271,10 @@ impl Flows {
             put_identity(&mut out, &seen.newest);
             out.put_u128(seen.window);
         }
+        for (packet_id, queue) in &self.rejections {
+            out.put_u16(*packet_id);
+            out.put_u64(queue.0);
+        }
         out
     }
 
@@ -264,6 +302,9 @@ impl Flows {
         }
         for _ in 0..bytes.try_get_u16().ok()? {
             flows.seen.push_back(Seen { newest: identity(&mut bytes)?, window: bytes.try_get_u128().ok()? });
+        }
+        while bytes.has_remaining() {
+            flows.rejections.insert((bytes.try_get_u16().ok()?, GroupId(bytes.try_get_u64().ok()?)));
         }
         Some(flows)
     }
@@ -301,6 +342,20 @@ mod tests {
             flows.note_sent(Identity { origin: 7, sequence })
         });
         assert_eq!(duplicates, [false, false, true, true, false, true]);
+    }
+
+    #[test]
+    fn each_resend_is_limited_to_the_queues_that_still_lack_the_message() {
+        let (mut flows, both) = (Flows::default(), [GroupId(7), GroupId(8)]);
+        for (rejecting, lacking) in [(&both[..], &both[..]), (&both[..0], &both[..]), (&both[1..], &both[1..])] {
+            identity_of(&mut flows, 1);
+            flows.reject(1, rejecting);
+            flows = reconnected(&flows);
+            assert_eq!(flows.rejected_by(1), lacking);
+            assert!(flows.rejected_by(2).is_empty());
+        }
+        flows.release(1);
+        assert!(flows.rejected_by(1).is_empty());
     }
 
     #[test]

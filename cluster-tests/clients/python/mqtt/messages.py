@@ -3,7 +3,7 @@
 import time
 
 from mqtt.case import Case, becomes, equal
-from mqtt.raw import PUBACK
+from mqtt.raw import PUBACK, PUBREC
 
 
 def test_every_version_and_qos_crosses_nodes(case: Case) -> None:
@@ -98,6 +98,26 @@ def test_a_full_queue_is_reported_or_leaves_the_publish_unacknowledged(case: Cas
     case.channel.queue_purge("q")
     old.publish("t", qos=1, packet_id=1)
     equal(old.expect(PUBACK), b"\0\1")
+
+
+def test_a_qos_2_resend_goes_only_to_the_queues_that_rejected_it(case: Case) -> None:
+    observer, full = case.paho(), ["a", "b"]
+    observer.subscribe("t", 2)
+    for name in full:
+        case.queue(name, messages=1, max_length=1, overflow="reject-publish")
+        case.channel.queue_bind(name, "amq.topic", "t")
+    for node, name in enumerate(full):
+        raw = case.session("p", node, version=4)
+        raw.publish("t", b"once", 2, dup=node > 0)
+        raw.publish("elsewhere", qos=1, packet_id=2)
+        raw.expect(PUBACK)
+        case.channel.queue_purge(name)
+    raw = case.session("p", 2, version=4)
+    raw.publish("t", b"once", 2, dup=True)
+    raw.expect(PUBREC)
+    equal([case.channel.basic_get(name, auto_ack=True)[2] for name in full], [b"once"] * 2)
+    observer.publish("t", "next", 2)
+    equal(observer.payloads(2), ["once", "next"])
 
 
 def test_members_of_a_shared_subscription_split_its_messages(case: Case) -> None:

@@ -104,9 +104,10 @@ class Raw:
         self.send(packet(0x82, b"\0\1" + self.block(PacketTypes.SUBSCRIBE) + body))
         return list(self.expect(0x90)[-len(filters):])
 
-    def publish(self, topic: str, payload: bytes = b"", qos: int = 0, packet_id: int = 1, **values: Any) -> None:
+    def publish(self, topic: str, payload: bytes = b"", qos: int = 0, packet_id: int = 1, dup: bool = False,
+                **values: Any) -> None:
         number = struct.pack(">H", packet_id) if qos else b""
-        self.send(packet(0x30 | qos << 1, text(topic) + number + self.block(PacketTypes.PUBLISH, **values) + payload))
+        self.send(packet(0x30 | dup << 3 | qos << 1, text(topic) + number + self.block(PacketTypes.PUBLISH, **values) + payload))
 
     def ack(self, kind: int, packet_id: int, reason: bytes = b"") -> None:
         self.send(packet(kind, struct.pack(">H", packet_id) + reason))

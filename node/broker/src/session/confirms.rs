@@ -63,6 +63,8 @@ struct Waiting {
     queues: NonZeroU32,
     /// Some queue has the message.
     stored: bool,
+    /// Some queue has rejected it.
+    rejected: bool,
 }
 
 /// Tracks publishes until all their queues have replied.
@@ -70,6 +72,8 @@ struct Waiting {
 pub struct Confirms {
     waiting: Outstanding<Waiting>,
     resolved: Resolved,
+    /// A rejected publish waits for its other queues, so that it has a [`Failure`] for each queue without it.
+    pub(super) all_failures: bool,
 }
 
 impl Confirms {
@@ -80,17 +84,20 @@ impl Confirms {
             self.resolved.acks.push(token);
             return None;
         };
-        Some(self.waiting.push(Waiting { token, queues, stored: false }))
+        Some(self.waiting.push(Waiting { token, queues, stored: false, rejected: false }))
     }
 
     /// Records one queue's reply. The first rejection decides, whatever the other queues say.
     pub fn resolve(&mut self, number: u64, accepted: bool) {
         let Some(waiting) = self.waiting.get_mut(number) else { return };
-        if accepted && let Some(fewer) = NonZeroU32::new(waiting.queues.get() - 1) {
+        waiting.rejected |= !accepted;
+        if (accepted || self.all_failures)
+            && let Some(fewer) = NonZeroU32::new(waiting.queues.get() - 1)
+        {
             waiting.queues = fewer;
             return;
         }
-        let outcomes = if accepted { &mut self.resolved.acks } else { &mut self.resolved.nacks };
+        let outcomes = if waiting.rejected { &mut self.resolved.nacks } else { &mut self.resolved.acks };
         outcomes.push(waiting.token);
         self.waiting.take(number);
     }
@@ -162,6 +169,18 @@ mod tests {
         }
         assert_eq!(c.take(), Some(Resolved { nacks: vec![1], ..Resolved::default() }));
         assert_eq!(c.take(), None);
+    }
+
+    #[test]
+    fn a_nack_can_wait_for_all_failures() {
+        let mut c = Confirms { all_failures: true, ..Confirms::default() };
+        let number = c.track(1, 3).unwrap();
+        for (group, accepted) in [(7, false), (8, false), (9, true)] {
+            assert_eq!(c.take(), None);
+            c.resolver(GroupId(group), Cause::Full)(number, accepted);
+        }
+        let failures = [7, 8].map(|group| Failure { token: 1, group: GroupId(group), cause: Cause::Full }).into();
+        assert_eq!(c.take(), Some(Resolved { nacks: vec![1], failures, ..Resolved::default() }));
     }
 
     #[test]

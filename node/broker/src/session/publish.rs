@@ -29,6 +29,11 @@ impl Session {
         self.last_token.get_or_insert(0);
     }
 
+    /// Reports every queue that does not take a publish, with its nack or earlier, rather than only the first.
+    pub fn report_all_failures(&mut self) {
+        self.confirms.all_failures = true;
+    }
+
     /// Whether the session is in confirm mode.
     pub fn confirms_selected(&self) -> bool {
         self.last_token.is_some()

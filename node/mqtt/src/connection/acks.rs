@@ -1,9 +1,10 @@
 //! Acknowledges publishes in the order of their arrival (section 4.6), whatever order their queues confirm in.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use warren_broker::session::confirms::{Cause, Token};
+use warren_broker::session::confirms::{Cause, Failure, Token};
 use warren_proto::amqp091::FrameSink;
+use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Version, write};
 
 use super::Connection;
@@ -21,6 +22,8 @@ pub struct Acks {
     first: Token,
     /// How many of them have QoS 1.
     pub qos1: usize,
+    /// The queues that have rejected them.
+    rejections: BTreeMap<Token, Vec<Failure>>,
 }
 
 impl Acks {
@@ -49,6 +52,16 @@ impl Acks {
         }
     }
 
+    fn nack(&mut self, token: Token) {
+        let full = self.rejections.get(&token).into_iter().flatten().any(|failure| failure.cause == Cause::Full);
+        self.resolve(token, if full { Reason::QUOTA_EXCEEDED } else { Reason::IMPLEMENTATION_SPECIFIC_ERROR });
+    }
+
+    /// The queues that rejected the publish that was popped last.
+    fn take_rejections(&mut self) -> Vec<GroupId> {
+        self.rejections.remove(&(self.first - 1)).into_iter().flatten().map(|failure| failure.group).collect()
+    }
+
     pub fn shrink(&mut self) {
         self.owed.shrink_to_fit();
     }
@@ -65,21 +78,25 @@ impl Acks {
 impl Connection {
     pub(super) fn write_acks(&mut self) {
         if let Some(resolved) = self.session.take_confirms() {
-            let full = resolved.failures.iter().filter(|failure| failure.cause == Cause::Full);
-            full.for_each(|failure| self.acks.resolve(failure.token, Reason::QUOTA_EXCEEDED));
-            resolved.nacks.iter().for_each(|token| self.acks.resolve(*token, Reason::IMPLEMENTATION_SPECIFIC_ERROR));
+            for failure in resolved.failures.iter().filter(|failure| failure.cause != Cause::Deleted) {
+                self.acks.rejections.entry(failure.token).or_default().push(*failure);
+            }
+            resolved.nacks.iter().for_each(|token| self.acks.nack(*token));
             resolved.acks.iter().for_each(|token| self.acks.resolve(*token, Reason::SUCCESS));
             let unroutable = resolved.unroutable.iter().filter_map(|message| message.token);
             unroutable.for_each(|token| self.acks.resolve(token, Reason::NO_MATCHING_SUBSCRIBERS));
         }
         while let Some((Owed { packet_id, qos, .. }, outcome)) = self.acks.pop() {
+            let rejecting = if outcome.is_error() { self.acks.take_rejections() } else { Vec::new() };
+            // MQTT 3 has no negative acknowledgement. Without any, the client keeps the message and resends it.
+            let replies = self.version == Version::V5 || !outcome.is_error() || outcome == Reason::NOT_AUTHORIZED;
             match (qos, outcome.is_error()) {
-                (Qos::Two, true) => _ = self.flows.release(packet_id),
+                (Qos::Two, true) if replies => _ = self.flows.release(packet_id),
+                (Qos::Two, true) => self.flows.reject(packet_id, &rejecting),
                 (Qos::Two, false) => self.flows.routed(packet_id),
                 (Qos::Zero | Qos::One, _) => {}
             }
-            // MQTT 3 has no negative acknowledgement. Without any, the client keeps the message and resends it.
-            if self.version == Version::V5 || !outcome.is_error() || outcome == Reason::NOT_AUTHORIZED {
+            if replies {
                 let (kind, outcome) = match (qos, outcome) {
                     // The code is optional, and clients written against Mosquitto never see it in a PUBREC.
                     (Qos::Two, Reason::NO_MATCHING_SUBSCRIBERS) => (Ack::Pubrec, Reason::SUCCESS),

@@ -89,9 +89,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Whoever subscribed just before a message was retained must get it live.
+    /// Whoever subscribed just before a message was retained must get it live. A route that was drawn or narrowed stays.
     fn refresh(&mut self, route: Route, message: &QueuedMessage) -> Route {
-        if self.publisher.may_reuse(&route) {
+        if !route.repeatable || self.publisher.may_reuse(&route) {
             return route;
         }
         Message::parse(message.head.clone()).ok().and_then(|head| self.route(&head).ok()).unwrap_or(route)

@@ -199,6 +199,9 @@ impl Connection {
         let mut session = Session::open(broker.router(), sender);
         session.report_as(&connection, 0);
         session.count_as(protocol(connect.version), &login.vhost);
+        if connect.version != Version::V5 {
+            session.report_all_failures();
+        }
         let short = |id| connect.properties.number(id).map(|number| number as u16);
         let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
         Box::new(Connection {

@@ -58,7 +58,7 @@ impl Connection {
         let publish = &Publish { topic: aliased.as_deref().unwrap_or(publish.topic), ..*publish };
         let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
         let payload = buffer.slice_ref(publish.payload);
-        let prepared = match self.prepare(publish, attributes, &payload) {
+        let mut prepared = match self.prepare(publish, attributes, &payload) {
             Ok(prepared) => prepared,
             Err(fault) => {
                 let reason = self.tolerate(fault)?;
@@ -67,7 +67,8 @@ impl Connection {
             }
         };
         let token = self.acks.owe(publish, None);
-        if publish.retain && self.mqtt.settings.retain {
+        let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);
+        if publish.retain && !partial && self.mqtt.settings.retain {
             self.staged.retain(prepared.message.clone(), token);
         }
         let message = QueuedMessage { head: prepared.message.head().clone(), body: payload, traits: prepared.traits };
@@ -75,6 +76,21 @@ impl Connection {
         // The head of a message that expires has the time of its arrival.
         self.last_publish = Some(prepared).filter(|prepared| !publish.retain && prepared.traits.ttl_ms.is_none());
         Ok(())
+    }
+
+    /// Limits the route of a QoS 2 publish to the queues that have rejected it before. Returns whether any has.
+    fn narrow_resend(&mut self, publish: &Publish<'_>, route: &mut Route) -> bool {
+        if !publish.dup {
+            self.flows.forget_rejections(publish.packet_id);
+            return false;
+        }
+        // A random exchange may now choose another queue, which must not be left out.
+        let lacking = if route.repeatable { self.flows.rejected_by(publish.packet_id) } else { Vec::new() };
+        if !lacking.is_empty() {
+            route.queues.retain(|queue| lacking.binary_search(&queue.group).is_ok());
+            route.repeatable = false;
+        }
+        !lacking.is_empty()
     }
 
     /// Turns a refusal into a reason code if the connection may stay open.
