@@ -12,7 +12,7 @@ use warren_broker::metadata::now_ms;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{Publisher, Session};
 use warren_metastore::machine::Write;
-use warren_metastore::records::{MqttRetained, MqttSession, Stored};
+use warren_metastore::records::{Invalid, MqttRetained, MqttSession, Stored};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::NodeId;
 use warren_proto::message::Message;
@@ -29,6 +29,10 @@ const NODE_DOWN_SWEEPS: u32 = 6;
 const RETAINED_SWEEPS: u64 = 12;
 /// Metadata writes in flight.
 const CONCURRENCY: usize = 64;
+/// How long a node has to publish a delayed will before another may.
+const WILL_LEASE_MS: u64 = 15_000;
+/// How long it waits for the will's queues. They still get it afterwards.
+const WILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn run(mqtt: Weak<Mqtt>) {
     let mut down: HashMap<NodeId, u32> = HashMap::new();
@@ -74,8 +78,9 @@ pub async fn run(mqtt: Weak<Mqtt>) {
     }
 }
 
+/// A session does not end before its will is published.
 fn due_ms(record: &MqttSession) -> Option<u64> {
-    record.will_due_ms.into_iter().chain(record.expires_ms()).min()
+    record.will_due_ms.or(record.expires_ms())
 }
 
 /// Starts the expiry of a session whose connection ended without saying so.
@@ -110,27 +115,38 @@ impl Mqtt {
     pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str) -> Result<(), Fault> {
         let has_passed = |deadline: Option<u64>| deadline.is_some_and(|at| at <= now_ms());
         let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(due_ms(record)));
-        let Some(Stored { mut record, mod_revision, .. }) = stored else { return Ok(()) };
-        let will = record.will_due_ms.take().and_then(|_| Message::parse(std::mem::take(&mut record.will).into()).ok());
-        let mut writes = vec![record.require_unchanged(mod_revision)];
+        let Some(Stored { mut record, mod_revision, create_revision, .. }) = stored else { return Ok(()) };
+        let mut guard = record.require_unchanged(mod_revision);
+        if record.will_due_ms.is_some() {
+            // The will stays stored until it is published: this node may die, or not learn that its write committed.
+            record.will_due_ms = Some(now_ms() + WILL_LEASE_MS);
+            self.write(vec![guard, record.put()]).await?;
+            if let Err(fault) = self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will)).await {
+                tracing::warn!(vhost, client_id, reason = fault.text, "will not published");
+            }
+            record.will_due_ms = None;
+            guard = record.require_created(create_revision);
+        }
+        let mut writes = vec![guard];
         if has_passed(record.expires_ms()) {
             writes.push(sessions::delete_record(&record));
             writes.extend(self.queues_of(vhost, client_id).iter().flatten().map(sessions::delete_queue));
         } else {
             writes.push(record.put());
         }
-        self.write(writes).await?;
-        if let Some(will) = will {
-            // It was authorised when it was stored.
-            let vhost = Arc::from(vhost);
-            let mut publisher =
-                Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), Arc::clone(&vhost));
-            let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
-            let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
-            let will = self.release_will(&vhost, &will).await;
-            session.publish(&route.queues, queued(&will));
-            drop(session.close());
-        }
+        self.write(writes).await
+    }
+
+    /// It was authorised when it was stored.
+    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>) -> Result<(), Fault> {
+        let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
+        // Retained before it is routed, so that no new subscriber misses both.
+        let will = self.release_will(&vhost, &will).await;
+        let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
+        let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
+        let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
+        session.publish(&route.queues, queued(&will));
+        let _ = tokio::time::timeout(WILL_TIMEOUT, session.close()).await;
         Ok(())
     }
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use warren_broker::access::Permission;
+use warren_broker::metadata::now_ms;
 use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Invalid, MqttSession, Record, Stored};
+use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::Fault;
@@ -17,12 +19,31 @@ use crate::subscriptions::{SessionQueue, Subscription};
 impl Connection {
     /// Returns whether a session was resumed.
     pub(super) async fn open_session(&mut self, clean_start: bool) -> Result<bool, Fault> {
+        match self.try_open_session(clean_start).await {
+            // A deadline of the session has changed its record, rather than another connection.
+            Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && self.is_session_unowned() => {
+                self.flows = Flows::default();
+                self.try_open_session(clean_start).await
+            }
+            result => result,
+        }
+    }
+
+    fn is_session_unowned(&self) -> bool {
+        let stored = self.mqtt.record_of(&self.caller.vhost, &self.client_id);
+        stored.is_ok_and(|stored| stored.is_none_or(|record| record.disconnected_ms.is_some()))
+    }
+
+    async fn try_open_session(&mut self, clean_start: bool) -> Result<bool, Fault> {
         let mqtt = Arc::clone(&self.mqtt);
         let stored = self.current_record(clean_start).await?;
         let mut writes: Vec<Write> =
             stored.iter().map(|stored| stored.require_unchanged(stored.mod_revision)).collect();
         let mut previous = stored.map(|stored| stored.record);
-        let discard = clean_start || previous.as_ref().is_some_and(|record| record.expiry == 0);
+        let discard = clean_start
+            || previous
+                .as_ref()
+                .is_some_and(|record| record.expiry == 0 || record.expires_ms().is_some_and(|at| at <= now_ms()));
         writes.extend(previous.take_if(|_| discard).as_ref().map(sessions::delete_record));
         let mut queues = mqtt.queues_of(&self.caller.vhost, &self.client_id);
         for slot in &mut queues {
