@@ -70,7 +70,7 @@ impl Links {
         Links {
             me: sessions.node(),
             client_ids: Mutex::default(),
-            mailboxes: Mailboxes::default(),
+            mailboxes: Mailboxes::new(sessions.budget().deliveries.clone()),
             sessions,
             entries: OnceLock::new(),
             transport,

@@ -9,11 +9,14 @@ use bytes::{Buf, Bytes};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
+use warren_raft::meter::{Charge, Meter};
 
 /// Bytes beyond which a mailbox drops its oldest messages even though its subscriber reads.
 const MAX_BYTES: usize = 32 << 20;
 /// The same while its subscriber does not read.
 const MAX_STALLED_BYTES: usize = 8 << 20;
+/// The same while the node's budget for deliveries is spent too.
+const RESERVE_BYTES: usize = 256 << 10;
 /// Bytes of the length before each message of a batch.
 const PREFIX: usize = 4;
 
@@ -44,6 +47,8 @@ struct State {
     messages: usize,
     bytes: usize,
     stalled: bool,
+    /// `bytes` in the budget, if the last batch found the subscriber stalled.
+    charge: Option<Charge>,
     deleted: bool,
     waker: Option<Waker>,
 }
@@ -81,6 +86,7 @@ impl Mailbox {
         let (batch, count) = state.batches.pop_front()?;
         state.messages -= count;
         state.bytes -= batch.0.len();
+        state.charge.iter_mut().for_each(|charge| charge.set(charge.bytes() - batch.0.len()));
         Some(batch)
     }
 
@@ -97,18 +103,22 @@ impl Mailbox {
     }
 
     /// Returns how many messages were dropped to make room. The newest always stays.
-    fn push(&self, batch: MailBatch, count: usize) -> usize {
+    fn push(&self, batch: MailBatch, count: usize, budget: &Meter) -> usize {
         let mut state = self.state.lock();
         state.messages += count;
         state.bytes += batch.0.len();
         state.batches.push_back((batch, count));
         let limited = state.stalled && self.soft_limit > 0;
-        let (max_messages, max_bytes) =
-            if limited { (self.soft_limit, MAX_STALLED_BYTES) } else { (usize::MAX, MAX_BYTES) };
+        let (max_messages, max_bytes) = match limited {
+            true if budget.is_spent() => (self.soft_limit, RESERVE_BYTES),
+            true => (self.soft_limit, MAX_STALLED_BYTES),
+            false => (usize::MAX, MAX_BYTES),
+        };
         let before = state.messages;
         while state.messages > max_messages || (state.messages > 1 && state.bytes > max_bytes) {
             state.drop_oldest();
         }
+        state.charge = state.stalled.then(|| budget.charge(state.bytes));
         if !state.stalled {
             state.wake();
         }
@@ -117,13 +127,18 @@ impl Mailbox {
 }
 
 /// The mailboxes of this node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Mailboxes {
+    budget: Meter,
     open: RwLock<FxHashMap<GroupId, Arc<Mailbox>>>,
     dropped: AtomicU64,
 }
 
 impl Mailboxes {
+    pub(super) fn new(budget: Meter) -> Self {
+        Mailboxes { budget, open: RwLock::default(), dropped: AtomicU64::new(0) }
+    }
+
     /// Opens the mailbox of a queue. Call it before the queue is bound, and [`close`](Self::close) it in the end.
     pub fn open(&self, group: GroupId, soft_limit: usize) -> Arc<Mailbox> {
         let mailbox = Arc::new(Mailbox { soft_limit, state: Mutex::default() });
@@ -166,8 +181,35 @@ impl Mailboxes {
         let (open, count) = (self.open.read(), batch.iter().count());
         if count > 0 {
             self.count_dropped(
-                groups.filter_map(|group| open.get(&group)).map(|mailbox| mailbox.push(batch.clone(), count)).sum(),
+                groups
+                    .filter_map(|group| open.get(&group))
+                    .map(|mailbox| mailbox.push(batch.clone(), count, &self.budget))
+                    .sum(),
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_subscribers_share_the_budget_and_cost_a_reader_nothing() {
+        let budget = Meter::new(1 << 20);
+        let (mailboxes, groups) = (Mailboxes::new(budget.clone()), [0, 1, 2, 3].map(GroupId));
+        let open = groups.map(|group| mailboxes.open(group, 200));
+        for stalled in &open[1..] {
+            assert!(stalled.poll(&Context::from_waker(Waker::noop()), true).is_pending());
+        }
+        let mut message = 50_000_u32.to_be_bytes().to_vec();
+        message.resize(PREFIX + 50_000, 0);
+        let batch = MailBatch(message.into());
+        for _ in 0..100 {
+            mailboxes.deliver(groups.into_iter(), &batch);
+            assert!((1..budget.limit() + 3 * RESERVE_BYTES).contains(&budget.used()));
+        }
+        let kept = open.map(|mailbox| std::iter::from_fn(|| mailbox.pop()).count() as u64);
+        assert_eq!((kept[0], kept.iter().sum::<u64>() + mailboxes.dropped(), budget.used()), (100, 400, 0));
     }
 }
