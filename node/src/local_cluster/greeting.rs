@@ -12,14 +12,23 @@ pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
     let Some(first) = nodes.first() else { return };
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(["node", "AMQP 0-9-1 and 1.0", "web UI and HTTP API", "Prometheus", "MQTT", "streams"]);
-    for Layout { name, amqp, http, metrics, mqtt, stream, .. } in nodes.iter().map(|node| &node.layout) {
+    table.set_header([
+        "node",
+        "AMQP 0-9-1 and 1.0",
+        "web UI and HTTP API",
+        "Prometheus",
+        "MQTT",
+        "Web MQTT",
+        "streams",
+    ]);
+    for Layout { name, amqp, http, metrics, mqtt, web_mqtt, stream, .. } in nodes.iter().map(|node| &node.layout) {
         table.add_row([
             format!("{name}@localhost"),
             format!("amqp://127.0.0.1:{amqp}"),
             if_open(*http, format!("http://127.0.0.1:{http}")),
             if_open(*metrics, format!(":{metrics}/metrics")),
             if_open(*mqtt, format!(":{mqtt}")),
+            if_open(*web_mqtt, format!(":{web_mqtt}/ws")),
             if_open(*stream, format!(":{stream}")),
         ]);
     }

@@ -15,6 +15,7 @@ pub struct Layout {
     pub http: u16,
     pub metrics: u16,
     pub mqtt: u16,
+    pub web_mqtt: u16,
     pub stream: u16,
 }
 
@@ -44,6 +45,8 @@ impl Layout {
                 http: prefer(15672 + index)?,
                 metrics: prefer(15692 + index)?,
                 mqtt: prefer(1883 + index)?,
+                // Behind the web UIs, which reach 15675 in a larger cluster.
+                web_mqtt: prefer(15672 + count.max(3) + index)?,
                 stream: prefer(5552 + index)?,
             });
         }
@@ -52,7 +55,7 @@ impl Layout {
 
     /// The node's configuration file.
     pub fn configuration(&self, cluster: &[Layout]) -> String {
-        let Layout { amqp, peer, http, metrics, mqtt, stream, .. } = self;
+        let Layout { amqp, peer, http, metrics, mqtt, web_mqtt, stream, .. } = self;
         let mut text = format!(
             "# Rewritten by each start of `warren local-cluster`. WARREN_RUN_CONFIG adds lines.
 listeners.tcp.1 = 127.0.0.1:{amqp}
@@ -63,6 +66,7 @@ management.tcp.port = {http}
 prometheus.tcp.ip = 127.0.0.1
 prometheus.tcp.port = {metrics}
 mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
+web_mqtt.tcp.listener = 127.0.0.1:{web_mqtt}
 stream.listeners.tcp.1 = 127.0.0.1:{stream}
 stream.advertised_host = 127.0.0.1
 "
