@@ -148,8 +148,12 @@ pub(crate) fn mqtt_sessions(vhost: &str) -> Path {
     self::vhost(vhost).child(word(MQTT_SESSIONS))
 }
 
+pub(crate) fn mqtt_shares(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(MQTT_SHARES))
+}
+
 pub(crate) fn mqtt_share(vhost: &str, queue: &str) -> Path {
-    self::vhost(vhost).join([word(MQTT_SHARES), Component::name(queue)])
+    mqtt_shares(vhost).child(Component::name(queue))
 }
 
 pub(crate) fn mqtt_retained(vhost: &str) -> Path {

@@ -94,6 +94,11 @@ impl MqttSession {
         children.filter_map(|(_, node)| Self::of_node(&node.info()).ok().flatten())
     }
 
+    /// The number of sessions in a vhost.
+    pub fn count(tree: &Tree, vhost: &str) -> usize {
+        tree.node(&layout::mqtt_sessions(vhost)).map_or(0, |all| all.children().count())
+    }
+
     /// When it expires, in ms since 1970.
     pub fn expires_ms(&self) -> Option<u64> {
         self.disconnected_ms.filter(|_| self.expiry != u32::MAX).map(|since| since + u64::from(self.expiry) * 1000)
@@ -126,6 +131,11 @@ impl MqttSession {
 }
 
 impl MqttShare {
+    /// The number of shared subscriptions in a vhost.
+    pub fn count(tree: &Tree, vhost: &str) -> usize {
+        tree.node(&layout::mqtt_shares(vhost)).map_or(0, |all| all.children().count())
+    }
+
     /// Adds a member.
     pub fn join(&self, vhost: &str, client_id: &str) -> Write {
         let member = layout::mqtt_share(vhost, &self.queue).child(Component::name(client_id));

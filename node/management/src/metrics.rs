@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
-use warren_metastore::records::QueueKind;
+use warren_metastore::records::{MqttRetained, MqttSession, MqttShare, QueueKind};
 use warren_raft::log_store::StoreFigures;
 use warren_raft::runtime::HostFigures;
 use warren_raft::transport::Lane;
@@ -111,6 +111,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     dead_letters(&mut page, broker);
     classic_store(&mut page, broker);
     streams(&mut page, broker);
+    mqtt(&mut page, broker);
     amqp10(&mut page, broker);
     let [events, traces] = broker.metadata().events().dropped();
     page.family("warren_events_dropped_total", "Events that missed a bound queue for lack of room.", one(events));
@@ -205,6 +206,33 @@ fn streams(page: &mut Page, broker: &Broker) {
         "Stream bytes copied from other replicas.",
         one(streams.copied_bytes()),
     );
+}
+
+fn mqtt(page: &mut Page, broker: &Broker) {
+    let (stats, tree) = (broker.stats().mqtt(), broker.metadata().tree());
+    let vhosts: Vec<_> = broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
+    let (mut sessions, mut shares, mut messages, mut bytes) = (0, 0, 0, 0);
+    for vhost in &vhosts {
+        sessions += MqttSession::count(&tree, vhost) as u64;
+        shares += MqttShare::count(&tree, vhost) as u64;
+        MqttRetained::visit(&tree, vhost, "", &mut |retained| {
+            messages += 1;
+            bytes += retained.container.len() as u64;
+        });
+    }
+    for (name, help, value) in [
+        ("warren_mqtt_connections", "MQTT connections here.", stats.connections.load(Relaxed)),
+        ("warren_mqtt_inflight_qos2", "Unfinished QoS 2 flows here.", stats.qos2_flows.load(Relaxed)),
+        ("warren_mqtt_takeovers_total", "MQTT connections replaced by newer ones.", stats.takeovers.load(Relaxed)),
+        ("warren_mqtt_sessions", "Stored MQTT sessions in the cluster.", sessions),
+        ("warren_mqtt_shared_groups", "Shared subscriptions in the cluster.", shares),
+        ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),
+        ("warren_mqtt_retained_bytes", "Size of the retained messages in the cluster.", bytes),
+    ] {
+        page.family(name, help, one(value));
+    }
+    let violations = stats.violations().map(|(reason, count)| (format!("{{code=\"{:#x}\"}}", reason.0), count));
+    page.family("warren_mqtt_violations_total", "MQTT connections closed for breaking the protocol.", violations);
 }
 
 fn shovels(page: &mut Page, broker: &Broker) {

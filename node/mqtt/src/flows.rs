@@ -167,6 +167,10 @@ impl Flows {
         self.inbound.len()
     }
 
+    pub fn unfinished_qos2(&self) -> usize {
+        self.inbound.len() + self.outbound.iter().filter(|flow| flow.awaits != Ack::Puback).count()
+    }
+
     /// Deliveries that count against the client's receive maximum.
     pub fn in_flight(&self) -> usize {
         self.outbound.len()

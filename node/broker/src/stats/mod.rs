@@ -6,6 +6,7 @@
 
 mod history;
 mod meter;
+mod mqtt;
 mod protocol;
 mod recorder;
 
@@ -19,6 +20,7 @@ use warren_proto::ids::GroupId;
 
 pub use history::{INTERVAL_S, Retention};
 pub use meter::{Meter, Metric};
+pub use mqtt::MqttStats;
 pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
 
@@ -56,6 +58,7 @@ pub struct Stats {
     node: Arc<Meter>,
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
+    mqtt: MqttStats,
     sampled_at: AtomicU64,
     stream_errors: Mutex<FxHashMap<u16, u64>>,
 }
@@ -69,6 +72,7 @@ impl Stats {
             node,
             meters,
             protocols: Default::default(),
+            mqtt: MqttStats::default(),
             sampled_at: AtomicU64::new(0),
             stream_errors: Mutex::default(),
         }
@@ -87,6 +91,11 @@ impl Stats {
     /// The totals of one protocol since the node started.
     pub fn protocol(&self, protocol: Protocol) -> &ProtocolStats {
         &self.protocols[protocol as usize]
+    }
+
+    /// The totals that only MQTT has.
+    pub fn mqtt(&self) -> &MqttStats {
+        &self.mqtt
     }
 
     /// Counts an authentication attempt.

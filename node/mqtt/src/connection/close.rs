@@ -41,6 +41,7 @@ impl Connection {
             }
         }
         let End::Error(fault) = end else { return Reason::SUCCESS };
+        self.mqtt.broker.stats().mqtt().disconnected(fault.reason);
         if self.version == Version::V5 {
             let properties = fault.properties(self.encoder.max_packet_size);
             write::disconnect(self.transport.output.buffer(), fault.reason, Properties(&properties));

@@ -15,6 +15,7 @@ mod timer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use warren_broker::access::Watch;
@@ -88,15 +89,32 @@ struct Will {
     delay: u32,
 }
 
-/// Keeps a connection in the node's listings and limits.
+/// Keeps a connection in the node's listings, metrics and limits.
 struct Registration {
     broker: Arc<Broker>,
     connection: Arc<warren_broker::Connection>,
+    qos2_flows: u64,
     _permits: Permits,
+}
+
+impl Registration {
+    fn new(broker: Arc<Broker>, connection: Arc<warren_broker::Connection>, permits: Permits) -> Self {
+        broker.stats().mqtt().connections.fetch_add(1, Relaxed);
+        Registration { broker, connection, qos2_flows: 0, _permits: permits }
+    }
+
+    fn report_qos2_flows(&mut self, count: u64) {
+        let change = count.wrapping_sub(std::mem::replace(&mut self.qos2_flows, count));
+        if change != 0 {
+            self.broker.stats().mqtt().qos2_flows.fetch_add(change, Relaxed);
+        }
+    }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
+        self.report_qos2_flows(0);
+        self.broker.stats().mqtt().connections.fetch_sub(1, Relaxed);
         self.broker.connections().remove(self.connection.id);
         self.broker.sessions().disconnect(self.connection.id);
     }

@@ -210,7 +210,7 @@ impl Connection {
             client_id: login.client_id,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
             caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
-            registration: Registration { broker: Arc::clone(broker), connection, _permits: permits },
+            registration: Registration::new(Arc::clone(broker), connection, permits),
             claim,
             access: Default::default(),
             keep_alive,
