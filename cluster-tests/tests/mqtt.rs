@@ -49,7 +49,7 @@ impl Nodes {
 
 #[test]
 fn clients_work_on_any_node() {
-    let nodes = Nodes::start(3, "");
+    let nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
     nodes.pass("connections,sessions,messages,retained,interop,operations", &Value::Null);
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
 }

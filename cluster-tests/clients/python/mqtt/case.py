@@ -83,6 +83,9 @@ class Case(amqp10.case.Case):
         else:
             client.client.username_pw_set(f"{self.vhost}:guest", "guest")
         equal(client.connect(self.nodes[0]["tls"][kind] if tls else self.mqtt_port(node, kind)), reason)
+        if reason:
+            # It would keep trying.
+            client.close()
         return client
 
     def socket(self, node: int = 1, version: int = 5, kind: str = "mqtt") -> Raw:

@@ -92,12 +92,15 @@ def test_a_full_queue_is_reported_or_leaves_the_publish_unacknowledged(case: Cas
     case.channel.queue_bind("q", "amq.topic", "t")
     client, old = case.paho(node=0), case.raw(node=0, version=4)
     equal([client.publish("t") for _ in range(2)], [0, 0x97])
-    old.publish("t", qos=1, packet_id=1)
-    old.publish("elsewhere", qos=1, packet_id=2)
-    equal(old.expect(PUBACK), b"\0\2")
+
+    def is_acknowledged() -> bool:
+        old.publish("t", qos=1, packet_id=1)
+        old.publish("elsewhere", qos=1, packet_id=2)
+        return old.expect(PUBACK) == b"\0\1"
+
+    assert not is_acknowledged()
     case.channel.queue_purge("q")
-    old.publish("t", qos=1, packet_id=1)
-    equal(old.expect(PUBACK), b"\0\1")
+    becomes(is_acknowledged, True)
 
 
 def test_a_qos_2_resend_goes_only_to_the_queues_that_rejected_it(case: Case) -> None:

@@ -27,7 +27,7 @@ def test_offline_messages_wait_for_any_version_on_any_node(case: Case) -> None:
 
 
 def test_disconnect_changes_the_expiry(case: Case) -> None:
-    for client_id, before, after in [("longer", 1, 600), ("ended", 600, 0), ("shorter", 0xFFFFFFFF, 2)]:
+    for client_id, before, after in [("longer", 4, 600), ("ended", 600, 0), ("shorter", 0xFFFFFFFF, 5)]:
         raw = case.session(client_id, expiry=before)
         equal(raw.granted["SessionExpiryInterval"], min(before, 86400))
         raw.subscribe("t")

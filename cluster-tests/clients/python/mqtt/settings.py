@@ -3,7 +3,7 @@
 import json
 import ssl
 
-from mqtt.case import Case, equal
+from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBREC, packet, text
 from mqtt.retained import retained
 
@@ -57,7 +57,7 @@ def test_messages_are_translated_annotated_and_retained_within_the_limit(case: C
     equal(client.get().properties.UserProperty, [("x-opt-mqtt-client-id", "c")])
 
 
-def test_websockets_are_checked_counted_and_pinged(case: Case) -> None:
+def test_websockets_are_checked_and_pinged(case: Case) -> None:
     headers = "Sec-WebSocket-Protocol: mqtt\r\nOrigin: https://{}.example\r\n"
     equal(case.upgrade(headers=headers.format("other"))[0], 403)
     silent, (_, idle) = case.socket(), case.upgrade(headers=headers.format("app"))
@@ -65,7 +65,14 @@ def test_websockets_are_checked_counted_and_pinged(case: Case) -> None:
     connect = idle.connect_packet("c", "guest")
     idle.send(bytes([0x82, 0x80 | len(connect), 0, 0, 0, 0]) + connect)
     equal(idle.input.read(6), b"\x82\4\x20\2\0\0")
-    case.paho(kind="web")
-    case.paho(kind="web", reason=0x97)
     equal(idle.input.read(2), b"\x89\0")
     silent.closed()
+
+
+def test_the_node_limits_count_all_transports(case: Case) -> None:
+    becomes(lambda: case.rows("list_connections", "name"), [])
+    for reason in [0, 0, 0x97]:
+        case.paho(kind="web", reason=reason)
+    for reason in [0] * 8 + [0x97]:
+        case.raw(reason=reason)
+    case.raw(version=4, reason=5)
