@@ -48,6 +48,18 @@ fn publish_error(publisher: u8, ids: Vec<u64>, code: Code) -> FrameWriter {
     FrameWriter::new(key::PUBLISH_ERROR).u8(publisher).array(ids, |frame, id| frame.u64(id).code(code))
 }
 
+/// Takes out the ids that are not above all before them. RabbitMQ confirms these in a later frame, and its Rust client
+/// drops the rest of a frame at an id that it no longer waits for.
+fn split_duplicates(ids: &mut Vec<u64>) -> Vec<u64> {
+    let mut highest = None;
+    let is_duplicate = |id: &mut u64| {
+        let before = highest;
+        highest = Some(*id).max(before);
+        highest == before
+    };
+    ids.extract_if(.., is_duplicate).collect()
+}
+
 impl Connection {
     fn has_disk_alarm(&self) -> bool {
         self.cx.broker.alarms().now().contains(Resource::Disk)
@@ -145,11 +157,14 @@ impl Connection {
         self.publishers.unconfirmed -= count;
         // The publisher may be deleted, and its id in use again.
         let Some(publisher) = self.publishers.by_id.get_mut(&id) else { return };
-        let Some(ids) = publisher.unconfirmed.remove(&token) else { return };
+        let Some(mut ids) = publisher.unconfirmed.remove(&token) else { return };
         if confirmed {
             publisher.count(0, ids.len(), 0);
             self.recorder.add(Metric::Confirm, count);
-            self.transport.send(FrameWriter::new(key::PUBLISH_CONFIRM).u8(id).array(ids, FrameWriter::u64));
+            let duplicates = if publisher.reference.is_empty() { Vec::new() } else { split_duplicates(&mut ids) };
+            for ids in [ids, duplicates].into_iter().filter(|ids| !ids.is_empty()) {
+                self.transport.send(FrameWriter::new(key::PUBLISH_CONFIRM).u8(id).array(ids, FrameWriter::u64));
+            }
         } else {
             publisher.count(0, 0, ids.len());
             self.transport.send(publish_error(id, ids, Code::StreamNotAvailable));

@@ -70,6 +70,15 @@ def test_response_codes(case: Case) -> None:
     equal(client.expect(UPDATE), b"\0\6" + text("q"))
 
 
+def test_duplicates_are_confirmed_after_the_rest_of_their_frame(case: Case) -> None:
+    case.queue()
+    client = Client(case)
+    equal(client.call(DECLARE, b"\0" + text("name") + text("q")), 1)
+    client.send(PUBLISH, struct.pack(">BI", 0, 4) + b"".join(struct.pack(">Q", n) + sized(b"m") for n in (0, 0, 1, 1)))
+    equal([client.expect(CONFIRM), client.expect(CONFIRM)], [struct.pack(">BIQQ", 0, 2, 0, 1)] * 2)
+    equal(case.depth(), 2)
+
+
 def test_a_credit_is_one_chunk(case: Case) -> None:
     case.queue(messages=3)
     client = Client(case)
