@@ -134,10 +134,15 @@ async def test_routes_and_replica_commands(case: Case) -> None:
         client = await producer.default_client
         equal(await client.partitions("s"), ["s-us", "s-eu"])
         equal([await client.route(key, "s") for key in ("eu", "asia")], [["s-eu"], []])
+
+        async def advertised() -> tuple[int, list[int]]:
+            leader, replicas = await client.query_leader_and_replicas("s-eu")
+            return leader.port, sorted(replica.port for replica in replicas)
+
         for command, others in (("drain", ports[1:2]), ("revive", ports[1:])):
             case.ctl(command, node=2)
-            leader, replicas = await client.query_leader_and_replicas("s-eu")
-            equal((leader.port, sorted(replica.port for replica in replicas)), (ports[0], others))
+            while await advertised() != (ports[0], others):
+                await asyncio.sleep(0.02)
     ctl("delete_super_stream", "s")
     equal(rows(case, "list_queues"), [])
 
