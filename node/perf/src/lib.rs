@@ -137,8 +137,13 @@ async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
     let before: Vec<process::Usage> = plan.pids.iter().map(|pid| process::usage(*pid)).collect();
     let own_before = process::usage(std::process::id());
 
-    measured(plan, &run, &mut producers, &consumers).await;
-    let end = run.totals.snapshot(&run.clock);
+    let measuring = measured(plan, &run, &mut producers, &consumers);
+    let end = if matches!(protocol, Protocol::Stream) && plan.producers.is_empty() {
+        stream::end_of_replay(&run, measuring).await
+    } else {
+        measuring.await;
+        run.totals.snapshot(&run.clock)
+    };
     let watched = plan.pids.iter().zip(&before).map(|(pid, before)| process::usage(*pid).since(before)).collect();
     let own_cpu = process::usage(std::process::id()).since(&own_before).cpu_seconds;
     // Latencies of the drain are not part of the measured load.

@@ -5,11 +5,17 @@ pub mod consumer;
 pub mod producer;
 
 use std::io;
+use std::pin::pin;
+use std::time::Duration;
 
 use warren_proto::stream::{Code, key};
 
+use crate::measure::{Run, Snapshot};
 use crate::options::{Options, Plan, QueueKind};
 pub use client::Client;
+
+/// The resolution of a replay's duration.
+const REPLAY_POLL: Duration = Duration::from_millis(2);
 
 /// Checks the options. A `stream://` URI has the parts of an `amqp://` one; the client turns its default port into 5552.
 pub fn plan(mut options: Options) -> Result<Plan, String> {
@@ -38,4 +44,20 @@ pub async fn delete(plan: &Plan) -> io::Result<()> {
         client.call(key::DELETE, Code::StreamDoesNotExist, |frame| frame.string(stream)).await?;
     }
     Ok(())
+}
+
+/// The totals when they last changed during `measuring`: waiting at the end of a stream is no part of its replay.
+pub async fn end_of_replay(run: &Run, measuring: impl Future<Output = ()>) -> Snapshot {
+    let (mut measuring, mut end) = (pin!(measuring), run.totals.snapshot(&run.clock));
+    let before = end.consumed;
+    loop {
+        let over = tokio::time::timeout(REPLAY_POLL, &mut measuring).await.is_ok();
+        let now = run.totals.snapshot(&run.clock);
+        if now.consumed == before || (now.consumed, now.errors) != (end.consumed, end.errors) {
+            end = now;
+        }
+        if over {
+            return end;
+        }
+    }
 }
