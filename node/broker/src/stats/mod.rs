@@ -63,6 +63,12 @@ pub struct Stats {
     stream_errors: Mutex<FxHashMap<u16, u64>>,
 }
 
+impl Default for Stats {
+    fn default() -> Self {
+        Stats::new(true)
+    }
+}
+
 impl Stats {
     pub(crate) fn new(enabled: bool) -> Self {
         let node = Arc::<Meter>::default();
