@@ -6,14 +6,16 @@ use warren_cluster_tests::{Claim, Program, Setup};
 use crate::amqp10::describe;
 
 fn suite(setup: Setup, count: usize, modules: &str) {
-    let ports = Claim::new();
+    let (ports, streams) = (Claim::new(), Claim::new());
     let mut cluster = setup.line("event_exchange.vhost = audit\nprometheus.tcp.ip = 127.0.0.1").lay_out(count);
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}\nprometheus.tcp.port = {}\n", ports.amqp(index)));
+        cluster[index].configure(|text| format!("{text}stream.listeners.tcp.1 = 127.0.0.1:{}\n", streams.amqp(index)));
     }
     cluster.start_all();
     let mut nodes: Value = (0..count).map(|index| describe(&cluster[index])).collect();
     (0..count).for_each(|index| nodes[index]["metrics"] = ports.amqp(index).into());
+    (0..count).for_each(|index| nodes[index]["stream"] = streams.amqp(index).into());
     Program::python("amqp10_suite.py")
         .arg("--package", "monitoring")
         .arg("--ports", cluster.ports())

@@ -7,6 +7,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from amqp10.case import Case, becomes, both_types, equal
+from streams.frames import DELIVER, Client
 
 SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+(?:\.\d+)?)')
 LINT_ONLY = 3
@@ -120,3 +121,23 @@ def test_a_waiting_consumer_has_full_capacity(case: Case) -> None:
     case.channel.basic_consume("q", print)
     name = f'rabbitmq_queue_consumer_capacity{{vhost="{case.vhost}",queue="q"}}'
     becomes(lambda: scrape(case, "/per-object").get(name), 1)
+
+
+def test_stream_errors_and_lag(case: Case) -> None:
+    errors, client = ['global_stream_error_stream_does_not_exist_total{protocol="stream"}'], Client(case)
+    equal(totals(case, errors), [0])
+    client.subscribe(1)
+    equal(totals(case, errors), [1])
+    case.queue(messages=3, queue_type="stream")
+    becomes(lambda: client.subscribe(1), 1)
+    client.expect(DELIVER)
+    becomes(lambda: scrape(case, node=1).get("rabbitmq_stream_consumer_max_offset_lag"), 2)
+
+
+def test_amqp10_has_its_own_series(case: Case) -> None:
+    received, raw = ['global_messages_received_total{protocol="amqp10"}'], case.raw()
+    equal(totals(case, received), [0])
+    sender = raw.sender(case.queue())
+    for _ in range(10):
+        raw.publish(sender)
+    becomes(lambda: totals(case, received), [10])
