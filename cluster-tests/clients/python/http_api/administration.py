@@ -6,7 +6,7 @@ from unittest import TestCase
 
 from pika.exceptions import AMQPConnectionError
 
-from .case import FULL, Case, basic, equal, has
+from .case import FULL, Case, basic, becomes, equal, has
 
 
 def test_vhosts(case: Case) -> None:
@@ -86,7 +86,7 @@ def test_nodes_and_flags(case: Case) -> None:
     before = case.get("overview")
     has(before, cluster_name="renamed", product_name="Warren")
     case.queue("q", "quorum")
-    equal(case.get("overview")["churn_rates"]["queue_created"], before["churn_rates"]["queue_created"] + 1)
+    becomes(lambda: case.get("overview")["churn_rates"]["queue_created"], before["churn_rates"]["queue_created"] + 1)
     case.expect(204, "PUT feature-flags/khepri_db/enable")
     assert "khepri_db" in case.names("feature-flags")
     has(case.get("migration"), store="raft")

@@ -62,7 +62,8 @@ def test_amqp10_links(case: Case) -> None:
         (session,) = case.get(path)
         has(session["incoming_links"][0], link_name="in", target_address="/queues/q", delivery_count=1)
         has(session["outgoing_links"][0], link_name="out", queue_name="q")
-        has(case.get("queues/$/q")["message_stats"], publish=1, deliver=1)
+        counts = "queues/$/q?columns=message_stats.publish,message_stats.deliver"
+        becomes(lambda: case.get(counts), {"message_stats": {"publish": 1, "deliver": 1}})
         has(case.get("consumers/$")[0], arguments={})
         receiver.close()
 

@@ -43,6 +43,7 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
         channel.confirm_delivery()
         for key in ["q", "q", "q", "nowhere"]:
             channel.basic_publish("", key, b"m")
+    becomes(lambda: case.get("vhosts/$")["message_stats"]["confirm"], 12)
     has(case.get("queues/$/q"), messages=9, messages_ready=9, message_bytes=9)
     channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
     channel.basic_get("q", auto_ack=True)
