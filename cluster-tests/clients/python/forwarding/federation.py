@@ -125,3 +125,20 @@ def test_a_set_overrides_its_upstreams(home: Site, peer: Site) -> None:
     assert home.request("PUT", f"policies/{home.v}/both", both)[0] == 400
     status, reply = home.request("PUT", f"parameters/federation-upstream-set/{home.v}/s", {"value": [{"hops": 1}]})
     assert status == 400 and "upstream" in reply["reason"] and "hops" in reply["reason"]
+
+
+def test_a_link_returns_after_its_upstream_was_lost(home: Site, peer: Site) -> None:
+    subscribe(home, "#")
+    with home.events() as event:
+        home.upstream(peer.uri)
+        home.policy("^x$")
+        event("federation.link.status", status="running", exchange="x", upstream="up")
+        peer.api("DELETE", f"vhosts/{peer.v}")
+        assert event("federation.link.status", status="error")["error"]
+        peer = peer.sibling("")
+        await_mirrored(peer, "#")
+        home.links(1)
+        peer.publish("k", range(5), "x")
+        home.expect("q", range(5))
+        home.api("DELETE", f"policies/{home.v}/p")
+        event("federation.link.removed", exchange="x")

@@ -8,7 +8,7 @@ import proton
 from proton.utils import BlockingConnection
 from scenario import HOST
 
-from .site import Site, refusing_port, until
+from .site import Site, alone, refusing_port, until
 
 
 def test_messages_arrive_once_and_in_order(home: Site, peer: Site) -> None:
@@ -174,3 +174,35 @@ def test_failures_show_no_password(home: Site, peer: Site) -> None:
         assert home.request("DELETE", f"shovels/vhost/{home.v}/s")[0] == 405
         home.ctl("delete_shovel", "s", "--force")
         until(lambda: not home.api("GET", f"shovels/{home.v}"))
+
+
+def test_changes_of_status_are_events(home: Site, peer: Site) -> None:
+    with home.events() as event:
+        home.shovel(src_queue="a", src_predeclared=True, dest_uri=peer.uri, dest_queue="b")
+        event("shovel.worker.status", name="s", status="starting")
+        assert "'a'" in event("shovel.worker.status", status="terminated")["reason"]
+        home.queue("a")
+        event("shovel.worker.status", status="running", dest_uri=peer.uri.replace("guest:guest@", ""))
+        home.ctl("delete_shovel", "s")
+        event("shovel.worker.removed", name="s")
+
+
+@alone
+def test_only_administrators_see_passwords(home: Site, peer: Site) -> None:
+    uri = peer.uri.replace(":guest", ':a"hunter2')
+    shown = uri.rpartition("@")[2]
+    home.api("PUT", "users/reader", {"password": "pw", "tags": "policymaker,monitoring"})
+    home.api("PUT", f"permissions/{home.v}/reader", {"configure": "", "write": "", "read": ""})
+    home.api("PUT", "global-parameters/copy", {"value": {"uri": [uri]}})
+    value = {"src-protocol": "amqp10", "src-uri": uri, "src-address": "/queues/a", "dest-uri": home.local}
+    texts = [home.ctl("set_parameter", "shovel", "s", json.dumps(value))]
+    until(lambda: "reason" in home.shovel_status(state="starting"))
+    texts += [home.ctl("shovel_status"), home.ctl("report")]
+    for path in ["parameters", "global-parameters", "shovels"]:
+        texts.append(str(home.request("GET", path, user="reader:pw")))
+    assert all(shown in text and "hunter2" not in text for text in texts), texts
+    assert home.parameters("shovel")["s"] == value
+    home.api("DELETE", "global-parameters/copy")
+
+    sites = [Site([node], home.vhost) for node in home.nodes]
+    until(lambda: sum('rabbitmq_shovel_dynamic{status="starting"} 1\n' in site.ctl("metrics") for site in sites) == 1)

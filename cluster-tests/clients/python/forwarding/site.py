@@ -110,6 +110,27 @@ class Site:
 
         return until(read, lambda status: status and expected.items() <= status.items())
 
+    @contextmanager
+    def events(self) -> Iterator[Callable[..., dict]]:
+        """A function that waits for an event of this virtual host. No event may have a password."""
+        with pika.BlockingConnection(pika.URLParameters(f"{self.address}/%2F?heartbeat=0")) as connection:
+            channel = connection.channel()
+            queue = channel.queue_declare("", exclusive=True).method.queue
+            for key in ["shovel.#", "federation.#", "parameter.#"]:
+                channel.queue_bind(queue, "amq.rabbitmq.event", key)
+            deliveries = channel.consume(queue, auto_ack=True, inactivity_timeout=TIMEOUT)
+
+            def event(key: str, **expected: str) -> dict:
+                while True:
+                    method, properties, _ = next(deliveries)
+                    assert method, f"no event {key} with {expected}"
+                    headers = properties.headers
+                    assert "hunter2" not in str(headers) and "guest:guest" not in str(headers), headers
+                    if method.routing_key == key and (expected | {"vhost": self.vhost}).items() <= headers.items():
+                        return headers
+
+            yield event
+
     def upstream(self, uri: str, name: str = "up", **keys: Any) -> None:
         self.set("federation-upstream", name, dashed({"uri": uri, "reconnect_delay": 1} | keys))
 

@@ -5,9 +5,9 @@ import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from scenario import HOST
+from scenario import HOST, consume_within
 
-from .site import Site, until
+from .site import TIMEOUT, Site, until
 
 
 def pace(source: Site) -> list[str]:
@@ -123,7 +123,37 @@ def test_what_would_loop_or_lose_is_refused(home: Site, peer: Site) -> None:
     peer.links(2)
     assert "--interrupt-exchanges" in home.warren(*command(home, peer), status=65)
     peer.channel.queue_declare("mine", exclusive=True)
+    peer.queue("log", x_queue_type="stream")
     more = ["--interrupt-exchanges", "--all-queues", "--target-queue", "sink"]
-    assert 'Skipped queue "mine"' in home.warren(*command(home, peer, *more, target=peer.address), status=69)
+    said = home.warren(*command(home, peer, *more, target=peer.address), status=69)
+    assert 'Skipped queue "mine"' in said and 'Skipped queue "log"' in said
     peer.expect("sink", range(100))
+    assert_restored(peer, upstreams)
+
+
+def test_a_consumer_at_the_source_keeps_its_share(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    consumer = peer.connect()
+    consumer.basic_qos(prefetch_count=30)
+    _, held = consume_within(consumer, "f", 30, TIMEOUT)
+    home.warren(*command(home, peer, "--once"), status=75)
+    home.expect("f", range(30, 100))
+    # No message is ready now, but those that are held may still come back.
+    home.warren(*command(home, peer, "--once"), status=75)
+    consumer.basic_ack(held[19][0].delivery_tag, multiple=True)
+    consumer.connection.close()
+    home.warren(*command(home, peer))
+    home.expect("f", range(20, 30))
+    assert (home.depth("f"), peer.depth("f")) == (0, 0)
+    assert_restored(peer, upstreams)
+
+
+def test_it_outlasts_a_failure_of_the_target(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": "^$", "read": ".*"})
+    with subprocess.Popen(home.node["warren"] + command(home, peer, "--progress", "none", "--attempts", "200")) as run:
+        peer.shovel_status("transfer-f", state="terminated")
+        home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": ".*", "read": ".*"})
+    assert run.returncode == 0
+    home.expect("f", range(100))
     assert_restored(peer, upstreams)
