@@ -1,6 +1,6 @@
 """Runs the `test_` functions of modules in forwarding/, each in virtual hosts of its own.
 
-Those marked `alone` run last and in order; the others run concurrently.
+Those marked `alone` run last and in order; the others run concurrently if the peer is a Warren.
 """
 
 import argparse
@@ -35,7 +35,8 @@ def body(scenario: Scenario) -> None:
         module, _, part = selection.partition(":")
         members = vars(importlib.import_module(f"forwarding.{module}")).items()
         tests += [test for name, test in members if name.startswith("test_") and part in name]
-    with ThreadPoolExecutor(4) as pool:
+    # RabbitMQ answers 500 now and then if upstreams of one name are set concurrently, even in different virtual hosts.
+    with ThreadPoolExecutor(4 if "warren" in scenario.options.peer[0] else 1) as pool:
         list(pool.map(attempt, [test for test in tests if not hasattr(test, "alone")]))
     for test in tests:
         if hasattr(test, "alone"):

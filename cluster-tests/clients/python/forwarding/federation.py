@@ -72,7 +72,9 @@ def test_a_ring_delivers_once_within_the_hop_limit(home: Site, _peer: Site) -> N
                 down.upstream(up.local, max_hops=hops)
                 down.policy("^x$")
             for site, _ in ring:
-                site.links(1)
+                # A link that has forwarded something still has the previous hop limit.
+                until(lambda site=site: site.links(1)[0]["forwarded"] == 0)
+            for site, _ in ring:
                 await_mirrored(site, *bindings)
             home.publish("k", exchange="x")
             home.expect("q", range(1))
