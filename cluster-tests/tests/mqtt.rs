@@ -1,7 +1,7 @@
 //! MQTT with paho-mqtt, MQTT.js, Mosquitto's clients and a packet-level client. The cases are in `clients/python/mqtt`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
 
 use crate::network::pki::Pki;
 
@@ -24,14 +24,14 @@ impl Nodes {
         Nodes { cluster, ports, count }
     }
 
-    fn pass(&self, modules: &str, tls: &Value) {
+    fn pass(&self, modules: &str, extra: &Value) {
         let describe = |index: usize| {
             let node = &self.cluster[index];
             let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
             let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
             json!({
                 "ctl": ["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()], "binary": warren_binary(),
-                "pid": node.pid(), "mqtt": self.ports.amqp(index), "web": self.ports.peer(index), "tls": tls,
+                "pid": node.pid(), "mqtt": self.ports.amqp(index), "web": self.ports.peer(index), "extra": extra,
             })
         };
         let nodes: Value = (0..self.count).map(describe).collect();
@@ -49,9 +49,23 @@ impl Nodes {
 
 #[test]
 fn clients_work_on_any_node() {
-    let nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
+    let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
     nodes.pass("connections,sessions,messages,retained,interop,operations", &Value::Null);
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
+
+    nodes.pass("maintenance:before_the_stop", &Value::Null);
+    nodes.cluster[2].stop(Stop::Terminate);
+    nodes.pass("maintenance:during_the_stop", &Value::Null);
+    nodes.cluster.restart(2);
+    nodes.pass("maintenance:after_the_stop", &Value::Null);
+}
+
+#[test]
+fn costs_stay_bounded_at_scale() {
+    let claim = Claim::new();
+    let port = claim.amqp(0);
+    Nodes::start(1, &format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {port}"))
+        .pass("scale", &json!({"prometheus": port}));
 }
 
 #[test]

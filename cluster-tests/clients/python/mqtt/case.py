@@ -37,10 +37,10 @@ class Paho:
         if isinstance(opened, socket.socket):
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
-    def connect(self, port: int) -> int:
+    def connect(self, port: int, keep_alive: int) -> int:
         expiry = properties(PacketTypes.CONNECT, SessionExpiryInterval=600)
         options = {"clean_start": False, "properties": expiry} if self.v5 and self.persistent else {}
-        self.client.connect("127.0.0.1", port, **options)
+        self.client.connect("127.0.0.1", port, keep_alive, **options)
         self.client.loop_start()
         reason, self.present = self.replies.get(timeout=TIMEOUT)
         return reason
@@ -74,7 +74,7 @@ class Case(amqp10.case.Case):
         return self.nodes[node % len(self.nodes)][kind]
 
     def paho(self, client_id: str = "", node: int = 1, version: int = 5, persistent: bool = False, kind: str = "mqtt",
-             tls: ssl.SSLContext | None = None, reason: int = 0) -> Paho:
+             tls: ssl.SSLContext | None = None, reason: int = 0, keep_alive: int = 60) -> Paho:
         """With `tls` the certificate logs in."""
         client = Paho(client_id, version, persistent, "websockets" if kind == "web" else "tcp")
         self.callback(client.close)
@@ -82,7 +82,7 @@ class Case(amqp10.case.Case):
             client.client.tls_set_context(tls)
         else:
             client.client.username_pw_set(f"{self.vhost}:guest", "guest")
-        equal(client.connect(self.nodes[0]["tls"][kind] if tls else self.mqtt_port(node, kind)), reason)
+        equal(client.connect(self.nodes[0]["extra"][kind] if tls else self.mqtt_port(node, kind), keep_alive), reason)
         if reason:
             # It would keep trying.
             client.close()
@@ -111,7 +111,7 @@ class Case(amqp10.case.Case):
             pass
         return status, raw
 
-    def rows(self, *command: str) -> list[dict[str, Any]]:
+    def rows(self, *command: str) -> Any:
         return json.loads(self.ctl(*command, "--formatter", "json"))
 
     def queues(self, column: str = "type") -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 from mqtt.case import Case, becomes, equal
 
@@ -10,7 +11,11 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
     case.vhost = "/"
     subscriber, publisher = (case.paho(name, 0, 4, persistent=True) for name in ["s", "p"])
     subscriber.subscribe("t/+", 2)
-    publisher.publish("retained", "kept", retain=True)
+    retainer = case.paho(node=0)
+    for topic, seconds in [("retained", 3600), ("expired", 1)]:
+        equal(retainer.publish(topic, "kept", retain=True, MessageExpiryInterval=seconds), 0x10)
+    retainer.close()
+    time.sleep(1)
     for name in ["returns", "vanishes"]:
         case.raw(name, 0).subscribe("old", options=0)
     for client in [subscriber, publisher]:
@@ -52,6 +57,8 @@ def test_after_restart_sessions_wills_and_retained_messages_remain(case: Case) -
     becomes(case.queues, {"mqtt-subscription-sqos1": "quorum"})
     equal(case.session("s", 0).present, True)
     client = case.paho(node=0)
-    client.subscribe("retained")
-    client.subscribe("will/w")
-    equal(client.payloads(2), ["kept", "w"])
+    for name in ["expired", "retained", "will/w"]:
+        client.subscribe(name)
+    kept = client.get()
+    assert (kept.topic, kept.payload) == ("retained", b"kept") and kept.properties.MessageExpiryInterval < 3600
+    equal(client.payloads(1), ["w"])

@@ -5,6 +5,7 @@ import subprocess
 
 import pika
 import proton
+from amqp10.raw import Raw, section
 
 from mqtt.case import Case, equal
 from mqtt.raw import TIMEOUT
@@ -51,6 +52,19 @@ def test_amqp_1_0_answers_a_request(case: Case) -> None:
     equal((data.payload, data.properties.CorrelationData, data.properties.ResponseTopic), (b"answer", b"\xff\0", "re/é"))
     equal(data.properties.UserProperty, [("f", "5.00000000000000000000e+00")])
     equal((value.payload, value.properties.ContentType), (b"\0Sw\xa1\5value", "message/vnd.rabbitmq.amqp"))
+
+
+def test_amqp_1_0_data_sections_are_joined_and_sequences_stay_encoded(case: Case) -> None:
+    client, amqp = case.paho(), Raw(case.port())
+    case.callback(amqp.socket.close)
+    amqp.login(case.vhost)
+    amqp.begin()
+    client.subscribe("t")
+    link, sequences = amqp.sender("/exchanges/amq.topic/t"), section(0x76, ["a", True]) * 2
+    for body in [section(0x75, b"one") + section(0x75, b"two"), sequences]:
+        amqp.publish(link, body)
+    got = [(message.payload, getattr(message.properties, "ContentType", None)) for message in [client.get(), client.get()]]
+    equal(got, [(b"onetwo", None), (sequences, "message/vnd.rabbitmq.amqp")])
 
 
 def test_mosquitto_clients_work(case: Case) -> None:

@@ -5,6 +5,9 @@ import time
 from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBACK, PUBREC
 
+EXPIRED = ('rabbitmq_global_messages_dead_lettered_expired_total'
+           '{queue_type="rabbit_classic_queue",dead_letter_strategy="disabled"}')
+
 
 def test_every_version_and_qos_crosses_nodes(case: Case) -> None:
     for version, kind in [(3, "mqtt"), (4, "web"), (5, "mqtt")]:
@@ -34,20 +37,24 @@ def test_overlapping_filters_give_one_copy_with_all_identifiers(case: Case) -> N
 
 
 def test_wildcards_skip_dollar_topics_and_a_star_is_literal(case: Case) -> None:
+    case.queue()
+    case.channel.queue_bind("q", "amq.topic", "#")
     client = case.paho()
     for name in ["#", "+/b", "$y/*"]:
         client.subscribe(name)
     for topic in ["$x/b", "$y/a", "$y/*", "/"]:
         client.publish(topic)
     equal([client.get().topic for _ in range(2)], ["$y/*", "/"])
+    becomes(case.depth, 4)
 
 
-def test_replacing_a_subscription_loses_nothing(case: Case) -> None:
-    subscriber, publisher = case.paho(), case.raw(node=2)
-    for number in range(1, 21):
-        subscriber.subscribe("t", number=number)
-        publisher.publish("t", b"%d" % number, 1, number)
-    equal(subscriber.payloads(20), [str(number) for number in range(1, 21)])
+def test_replacing_a_subscription_loses_and_repeats_nothing(case: Case) -> None:
+    for qos in range(2):
+        subscriber, publisher = case.paho(), case.raw(node=2)
+        for number in range(1, 21):
+            subscriber.subscribe("t", qos, number)
+            publisher.publish("t", b"%d" % number, qos, number)
+        equal(subscriber.payloads(20), [str(number) for number in range(1, 21)])
 
 
 def test_receive_maximum_and_prefetch_bound_deliveries(case: Case) -> None:
@@ -73,7 +80,7 @@ def test_aliases_work_both_ways_and_oversized_packets_are_skipped(case: Case) ->
 
 
 def test_messages_expire_while_they_wait(case: Case) -> None:
-    raw, publisher = case.session("c"), case.paho()
+    raw, publisher, before = case.session("c"), case.paho(), case.metric(EXPIRED)
     raw.subscribe("t")
     raw.disconnect()
     for seconds in [1, None, 1, 100]:
@@ -85,6 +92,7 @@ def test_messages_expire_while_they_wait(case: Case) -> None:
     assert 1 < raw.message().properties["MessageExpiryInterval"] < 100
     raw.subscribe("retained", options=0)
     raw.ping()
+    becomes(lambda: case.metric(EXPIRED) - before, 2)
 
 
 def test_a_full_queue_is_reported_or_leaves_the_publish_unacknowledged(case: Case) -> None:

@@ -1,7 +1,9 @@
-"""Limits, permissions, alarms and maintenance."""
+"""Limits, permissions, slow subscribers and alarms."""
+
+import select
 
 from mqtt.case import Case, becomes, equal
-from mqtt.raw import PUBACK
+from mqtt.raw import PUBACK, packet
 
 DROPPED = 'rabbitmq_global_messages_dead_lettered_maxlen_total{queue_type="rabbit_mqtt_qos0_queue"'
 
@@ -15,6 +17,14 @@ def test_connection_limits_count_all_transports(case: Case) -> None:
     equal(case.rows("list_web_mqtt_connections", "client_id"), [{"client_id": "browser"}])
     case.ctl("close_all_connections", "-p", case.vhost, "bye")
     raw.closed(0x98)
+
+
+def test_a_user_limit_counts_all_nodes(case: Case) -> None:
+    case.ctl("add_user", "limited", "guest")
+    case.permit("limited")
+    case.ctl("set_user_limits", "limited", '{"max-connections": 1}')
+    for node, version, reason in [(0, 5, 0), (1, 5, 0x97), (1, 4, 5)]:
+        case.raw("", node, version, reason, user=f"{case.vhost}:limited")
 
 
 def test_permissions_apply_to_open_connections(case: Case) -> None:
@@ -41,25 +51,37 @@ def test_a_subscriber_that_does_not_read_loses_its_oldest_messages(case: Case) -
     equal(received + case.metric(DROPPED) - before, 10_000)
 
 
-def test_an_alarm_blocks_only_publishers(case: Case) -> None:
-    publisher = case.raw("p")
-    publisher.publish("t", qos=1)
-    publisher.expect(PUBACK)
-    case.ctl("set_vm_memory_high_watermark", "0", node=0)
-    case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)
-    becomes(lambda: {"connection_state": "blocked"} in case.rows("list_mqtt_connections", "connection_state"), True)
-    publisher.publish("t", b"held")
-    subscriber = case.raw()
+def test_alarms_block_only_publishers_until_the_last_one_clears(case: Case) -> None:
+    def alarms() -> int:
+        return len(case.rows("status")["alarms"])
+
+    subscriber = case.session("s")
     subscriber.subscribe("t")
+    subscriber.disconnect()
+    memory, disk = ["set_vm_memory_high_watermark", "0.6"], ["set_disk_free_limit", "50MB"]
+    for reset, value in [(memory, "0"), (disk, "1000000GB")]:
+        case.callback(case.ctl, *reset)
+        case.ctl(reset[0], value)
+    becomes(alarms, 2)
+    publisher = case.socket(version=4)
+    connect = publisher.connect_packet("blocked", f"{case.vhost}:guest", keep_alive=1)
+    publisher.send(connect + packet(0x32, b"\0\1t\0\1first"))
+    equal((publisher.connack(), publisher.expect(PUBACK)), (0, b"\0\1"))
+    case.ctl(*memory)
+    becomes(alarms, 1)
+    subscriber = case.session("s")
+    equal(subscriber.message().payload, b"first")
+    publisher.publish("t", b"held", 1)
+    # Neither an acknowledgement nor the keep alive timeout.
+    equal(select.select([publisher.socket], [], [], 1.6)[0], [])
     subscriber.ping()
-    case.ctl("set_vm_memory_high_watermark", "0.6", node=0)
+    case.ctl(*disk)
     equal(subscriber.message().payload, b"held")
 
 
-def test_a_drain_disconnects_clients_and_publishes_their_wills(case: Case) -> None:
-    observer, raw = case.paho(), case.session("c", 2, will={"WillDelayInterval": 1})
-    observer.subscribe("will/+")
-    case.ctl("drain", node=2)
-    case.callback(case.ctl, "revive", node=2)
-    raw.closed(0x8B)
-    equal(observer.payloads(1), ["c"])
+def test_an_alarm_on_another_node_blocks_publishers(case: Case) -> None:
+    case.raw("p").publish("t")
+    case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)
+    case.ctl("set_vm_memory_high_watermark", "0", node=0)
+    blocked = {"vhost": case.vhost, "connection_state": "blocked"}
+    becomes(lambda: blocked in case.rows("list_mqtt_connections", *blocked), True)

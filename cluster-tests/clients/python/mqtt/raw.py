@@ -56,9 +56,9 @@ class Raw:
         return values.json(), data[length:]
 
     def connect_packet(self, client_id: str, user: str | None, clean: bool = True, keep_alive: int = 0,
-                       will: dict[str, Any] | None = None, **values: Any) -> bytes:
+                       will: dict[str, Any] | None = None, will_qos: int = 0, **values: Any) -> bytes:
         """`will` has the properties of a retained will, whose topic is will/CLIENT_ID."""
-        flags = clean << 1 | (0 if will is None else 0x24) | (0 if user is None else 0xC0)
+        flags = clean << 1 | (0 if will is None else 0x24 | will_qos << 3) | (0 if user is None else 0xC0)
         body = text("MQTT") + struct.pack(">BBH", self.version, flags, keep_alive)
         body += self.block(PacketTypes.CONNECT, **values) + text(client_id)
         if will is not None:

@@ -78,6 +78,16 @@ def test_a_repeated_qos_2_publish_is_routed_once(case: Case) -> None:
     equal(observer.payloads(2), ["first", "second"])
 
 
+def test_a_session_moves_between_nodes_a_hundred_times(case: Case) -> None:
+    raw = case.session("c", 0)
+    raw.subscribe("t")
+    for node in range(1, 101):
+        old, raw = raw, case.session("c", node)
+        old.closed(0x8E)
+    case.paho().publish("t", "intact")
+    equal(raw.message().payload, b"intact")
+
+
 def test_one_of_simultaneous_connections_survives(case: Case) -> None:
     case.session("c").subscribe("t")
     for _ in range(5):

@@ -9,7 +9,7 @@ from mqtt.retained import retained
 
 
 def test_a_certificate_gives_user_vhost_and_client_id(case: Case) -> None:
-    pki = case.nodes[0]["tls"]["pki"]
+    pki = case.nodes[0]["extra"]["pki"]
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.load_verify_locations(f"{pki}/ca.pem")
     tls.load_cert_chain(f"{pki}/client.pem", f"{pki}/client.key")
