@@ -1,23 +1,17 @@
-//! A producer: one task that writes, reads confirms and keeps its window, with one system call per batch.
+//! What producers of all protocols share: their schedule, confirm window and reconnects.
 
-use std::collections::VecDeque;
-use std::io;
+mod amqp091;
+mod window;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::io::Interest;
-use warren_proto::amqp091::FrameKind;
+use crate::measure::{Latencies, Run};
+use crate::publication::Bodies;
+use crate::{Protocol, Uri, amqp10, stream};
+use window::Window;
 
-use super::connection::{Connection, checked};
-use super::inbox::Inbox;
-use super::measure::{Latencies, Run};
-use super::publication::{Bodies, Publication};
-use super::{Protocol, amqp10};
-use crate::Uri;
-
-/// Bytes that are laid out before they are written.
-const BATCH: usize = 64 * 1024;
 /// How often an idle producer looks whether the run is over.
 pub const IDLE: Duration = Duration::from_millis(50);
 /// How long confirms are awaited after the last publish.
@@ -50,20 +44,27 @@ pub struct ProducerPlan {
 
 /// Runs a producer until it sent its messages or is stopped, and its confirms came.
 pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>, run: Arc<Run>) {
-    let mut latencies = Latencies::new();
-    let mut sent = 0;
     let start = run.clock.now();
-    for attempt in 0.. {
-        let uri = &plan.uris[attempt % plan.uris.len()];
+    let mut producer = Producer {
+        plan: &plan,
+        bodies: &bodies,
+        run: &run,
+        window: Window::default(),
+        sent: 0,
+        reported: 0,
+        start,
+        now: start,
+        drain_until: None,
+        latencies: Latencies::new(),
+    };
+    for uri in plan.uris.iter().cycle() {
+        producer.window = Window { first: 1, ..Window::default() };
         let result = match protocol {
-            Protocol::Amqp091 => session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await,
-            Protocol::Stream => {
-                crate::stream::producer::session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await
-            }
-            Protocol::Amqp10 => {
-                amqp10::producer::session(uri, &plan, &bodies, &run, start, &mut sent, &mut latencies).await
-            }
+            Protocol::Amqp091 => amqp091::session(uri, &mut producer).await,
+            Protocol::Amqp10 => amqp10::producer::session(uri, &mut producer).await,
+            Protocol::Stream => stream::producer::session(uri, &mut producer).await,
         };
+        run.totals.unknown.fetch_add(producer.window.open() as u64, Relaxed);
         match result {
             Ok(()) => break,
             Err(error) => run.error("producer", &error),
@@ -73,255 +74,88 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         }
         tokio::time::sleep(REDIAL).await;
     }
-    run.confirms.lock().merge(&latencies);
+    run.confirms.lock().merge(&producer.latencies);
 }
 
-/// Unconfirmed messages of a channel, by number: when each was sent, 0 once it is settled out of order.
-#[derive(Debug, Default)]
-pub struct Window {
-    pub sent: VecDeque<u64>,
-    /// Number of the first one; a channel counts from 1.
-    pub first: u64,
-    /// Settled ones still in `sent`.
-    pub holes: usize,
+/// What a broker says of a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Confirmed,
+    Refused,
 }
 
-impl Window {
-    pub fn open(&self) -> usize {
-        self.sent.len() - self.holes
-    }
-
-    /// How many more may be sent. Confirms that overtake an old one widen the list, but not without end.
-    pub fn room(&self, window: usize) -> usize {
-        window.saturating_sub(self.open()).min((window * 4).saturating_sub(self.sent.len()))
-    }
-
-    /// Settles `tag`, with all before it if `multiple`; tells `latency` how many were sent when. Returns how many it
-    /// settled.
-    pub fn settle(&mut self, tag: u64, multiple: bool, mut latency: impl FnMut(u64, u64)) -> u64 {
-        let mut count = 0;
-        if multiple {
-            let last = if tag == 0 { u64::MAX } else { tag };
-            // Messages of one batch share their time: count them together.
-            let (mut time, mut same) = (0, 0);
-            while self.first <= last {
-                let Some(sent) = self.sent.pop_front() else {
-                    break;
-                };
-                self.first += 1;
-                if sent == 0 {
-                    self.holes -= 1;
-                    continue;
-                }
-                count += 1;
-                if sent != time {
-                    if same > 0 {
-                        latency(time, same);
-                    }
-                    (time, same) = (sent, 0);
-                }
-                same += 1;
-            }
-            if same > 0 {
-                latency(time, same);
-            }
-        } else if let Some(sent) =
-            tag.checked_sub(self.first).and_then(|index| self.sent.get_mut(usize::try_from(index).ok()?))
-            && *sent != 0
-        {
-            latency(*sent, 1);
-            *sent = 0;
-            count = 1;
-            self.holes += 1;
-        }
-        while self.sent.front() == Some(&0) {
-            self.sent.pop_front();
-            self.first += 1;
-            self.holes -= 1;
-        }
-        count
-    }
-}
-
-/// One connection's worth of publishing. `Ok` when the producer is done.
-async fn session(
-    uri: &Uri,
-    plan: &ProducerPlan,
-    bodies: &Bodies,
-    run: &Run,
+/// A producer's progress. Times are nanoseconds on the run's clock.
+pub struct Producer<'a> {
+    pub plan: &'a ProducerPlan,
+    pub bodies: &'a Bodies,
+    pub run: &'a Run,
+    /// Of the current connection.
+    pub window: Window,
+    /// Messages so far, which is the number of the next.
+    pub sent: u64,
+    /// How many of them are in the run's totals.
+    reported: u64,
     start: u64,
-    sent: &mut u64,
-    latencies: &mut Latencies,
-) -> io::Result<()> {
-    let mut connection = Connection::open(uri).await?;
-    let confirms = plan.window > 0;
-    if confirms {
-        connection.confirm().await?;
-    }
-    let priorities: Vec<Option<u8>> = match plan.priorities {
-        0 => vec![None],
-        count => (0..count).map(Some).collect(),
-    };
-    // Each queue in turn with one priority, then with the next.
-    let publications: Vec<Publication> = priorities
-        .into_iter()
-        .flat_map(|priority| plan.queues.iter().map(move |queue| (queue, priority)))
-        .map(|(queue, priority)| Publication::new(queue, plan.size, plan.persistent, priority, connection.frame_max))
-        .collect();
-    let mut window = Window { first: 1, ..Window::default() };
-    let result = publish(&mut connection, &publications, plan, bodies, run, start, sent, &mut window, latencies).await;
-    run.totals.unknown.fetch_add(window.open() as u64, Relaxed);
-    result?;
-    connection.close().await;
-    Ok(())
+    /// When the current round began.
+    now: u64,
+    /// Set once nothing more is to be published.
+    drain_until: Option<u64>,
+    latencies: Latencies,
 }
 
-#[allow(clippy::too_many_arguments, reason = "the hot loop's state, split from the connection's set-up")]
-async fn publish(
-    connection: &mut Connection,
-    publications: &[Publication],
-    plan: &ProducerPlan,
-    bodies: &Bodies,
-    run: &Run,
-    start: u64,
-    sent: &mut u64,
-    window: &mut Window,
-    latencies: &mut Latencies,
-) -> io::Result<()> {
-    let confirms = plan.window > 0;
-    let mut out: Vec<u8> = Vec::with_capacity(BATCH * 2);
-    let mut written = 0;
-    let mut deadline = None;
-    loop {
-        let now = run.clock.now();
-        let finished = run.stop_publishing.load(Relaxed) || plan.messages.is_some_and(|messages| *sent >= messages);
-        let mut wait = IDLE;
-        if finished {
-            let nothing_left = written == out.len() && window.sent.is_empty();
-            if nothing_left || now > *deadline.get_or_insert(now + DRAIN) {
-                return Ok(());
-            }
-        } else if written == out.len() {
-            out.clear();
-            written = 0;
-            let mut room = if confirms { window.room(plan.window) } else { usize::MAX };
-            if let Some(messages) = plan.messages {
-                room = room.min(usize::try_from(messages - *sent).unwrap_or(usize::MAX));
-            }
-            let mut count = 0;
-            while count < room && out.len() < BATCH {
-                let mut due = now;
-                if let Some(interval) = plan.interval {
-                    due = start + (*sent as f64 * interval) as u64;
-                    if due > now {
-                        wait = wait.min(Duration::from_nanos(due - now));
-                        break;
-                    }
-                }
-                let queue = (*sent % publications.len() as u64) as usize;
-                publications[queue].write(&mut out, bodies, *sent, due);
-                if confirms {
-                    window.sent.push_back(due);
-                }
-                *sent += 1;
-                count += 1;
-            }
-            if count > 0 {
-                run.totals.published.fetch_add(count as u64, Relaxed);
-            }
+impl Producer<'_> {
+    /// Begins a round of writing and reading. False once all is written and confirmed, or has been awaited long enough.
+    pub fn next_round(&mut self, has_output: bool) -> bool {
+        self.now = self.run.clock.now();
+        if !self.run.stop_publishing.load(Relaxed) && self.plan.messages != Some(self.sent) {
+            return true;
         }
-        let mut progress = false;
-        if written < out.len() {
-            match connection.stream.try_write(&out[written..]) {
-                Ok(count) => {
-                    written += count;
-                    progress = true;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
-        }
-        if connection.inbox.fill(&mut connection.stream)? > 0 {
-            progress = true;
-            confirmations(&mut connection.inbox, window, run, latencies)?;
-        }
-        if progress {
-            tokio::task::yield_now().await;
-            continue;
-        }
-        let interest = if written < out.len() { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
-        let _ = tokio::time::timeout(wait, connection.stream.ready(interest)).await;
-    }
-}
-
-/// Walks what was read: acks, nacks, and whatever else a broker may say.
-fn confirmations(inbox: &mut Inbox, window: &mut Window, run: &Run, latencies: &mut Latencies) -> io::Result<()> {
-    const ACK: [u8; 4] = [0, 60, 0, 80];
-    const NACK: [u8; 4] = [0, 60, 0, 120];
-    let now = run.clock.now();
-    let from = run.measure_from.load(Relaxed);
-    let (mut confirmed, mut nacked) = (0, 0);
-    while let Some(frame) = inbox.next()? {
-        if frame.kind != FrameKind::Method.octet() {
-            continue;
-        }
-        match frame.payload {
-            [a, b, c, d, tag @ .., flags] if tag.len() == 8 && [*a, *b, *c, *d] == ACK => {
-                let settled = window.settle(number(tag), flags & 1 != 0, |sent, count| {
-                    if now >= from {
-                        latencies.record(sent, now, count);
-                    }
-                });
-                confirmed += settled;
-            }
-            [a, b, c, d, tag @ .., flags] if tag.len() == 8 && [*a, *b, *c, *d] == NACK => {
-                nacked += window.settle(number(tag), flags & 1 != 0, |_, _| {});
-            }
-            other => {
-                checked(other)?;
-            }
-        }
-    }
-    if confirmed > 0 {
-        run.totals.confirmed.fetch_add(confirmed, Relaxed);
-    }
-    if nacked > 0 {
-        run.totals.nacked.fetch_add(nacked, Relaxed);
-    }
-    Ok(())
-}
-
-fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn window(times: &[u64]) -> Window {
-        Window { sent: times.iter().copied().collect(), first: 1, holes: 0 }
+        let deadline = *self.drain_until.get_or_insert(self.now + DRAIN);
+        (has_output || self.window.open() > 0) && self.now < deadline
     }
 
-    #[test]
-    fn a_multiple_confirm_settles_all_before_it_by_batches_of_equal_time() {
-        let mut window = window(&[5, 5, 5, 7, 9]);
-        let mut seen = Vec::new();
-        assert_eq!(window.settle(4, true, |time, count| seen.push((time, count))), 4);
-        assert_eq!(seen, [(5, 3), (7, 1)]);
-        assert_eq!((window.open(), window.first), (1, 5));
+    fn due(&self) -> u64 {
+        self.plan.interval.map_or(self.now, |interval| self.start + (self.sent as f64 * interval) as u64)
     }
 
-    #[test]
-    fn single_confirms_may_come_out_of_order_and_twice() {
-        let mut window = window(&[1, 2, 3]);
-        assert_eq!(window.settle(2, false, |_, _| {}), 1);
-        assert_eq!(window.settle(2, false, |_, _| {}), 0);
-        assert_eq!((window.open(), window.sent.len()), (2, 3));
-        assert_eq!(window.settle(1, false, |_, _| {}), 1);
-        assert_eq!((window.open(), window.sent.len(), window.first), (1, 1, 3));
-        assert_eq!(window.settle(3, true, |_, _| {}), 1);
-        assert_eq!(window.settle(9, false, |_, _| {}), 0);
-        assert_eq!(window.open(), 0);
+    /// The number and due time of the next message, if it may be sent now. It then counts as sent.
+    #[inline]
+    pub fn next_message(&mut self) -> Option<(u64, u64)> {
+        let (due, confirms) = (self.due(), self.plan.window > 0);
+        let finished = self.drain_until.is_some() || self.plan.messages == Some(self.sent);
+        if finished || due > self.now || (confirms && self.window.room(self.plan.window) == 0) {
+            return None;
+        }
+        if confirms {
+            self.window.sent.push_back(due);
+        }
+        self.sent += 1;
+        Some((self.sent - 1, due))
+    }
+
+    /// Counts the round's messages. Returns how long to wait for the socket.
+    pub fn end_batch(&mut self) -> Duration {
+        self.run.totals.published.fetch_add(self.sent - self.reported, Relaxed);
+        self.reported = self.sent;
+        match self.due().saturating_sub(self.now) {
+            0 => IDLE,
+            early => IDLE.min(Duration::from_nanos(early)),
+        }
+    }
+
+    /// Takes outcomes that arrived at `now`. With `multiple`, a tag stands for all before it too.
+    pub fn settle(&mut self, tags: impl IntoIterator<Item = u64>, multiple: bool, outcome: Outcome, now: u64) {
+        let measured = outcome == Outcome::Confirmed && now >= self.run.measure_from.load(Relaxed);
+        let mut record = |sent, count| {
+            if measured {
+                self.latencies.record(sent, now, count);
+            }
+        };
+        let count: u64 = tags.into_iter().map(|tag| self.window.settle(tag, multiple, &mut record)).sum();
+        let total = match outcome {
+            Outcome::Confirmed => &self.run.totals.confirmed,
+            Outcome::Refused => &self.run.totals.nacked,
+        };
+        total.fetch_add(count, Relaxed);
     }
 }
