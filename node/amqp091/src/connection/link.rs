@@ -34,8 +34,6 @@ const IO_SLICES: usize = 64;
 const PARTING: Duration = Duration::from_secs(1);
 /// How long a client that has got `connection.close-ok` may take to close the socket.
 const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Memory that an idle connection's output buffer may keep.
-const IDLE_EGRESS: usize = 2 << 10;
 
 /// A socket that reads and writes frames.
 pub struct Link {
@@ -306,7 +304,9 @@ impl Link {
     /// Gives memory back; called when the connection has been quiet for a while.
     pub fn rest(&mut self) {
         self.inbound.rest();
-        self.egress.shrink(IDLE_EGRESS);
+        if self.egress.is_empty() {
+            self.egress = Egress::new();
+        }
     }
 
     /// Closes the socket in order. A client that asked to close goes first: some report an end of file as an error if

@@ -37,35 +37,41 @@ pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
 }
 
 /// Serves a client until it or the node ends the connection.
-async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) {
+fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> impl Future<Output = ()> + Send {
+    let peer = socket.peer_addr();
+    // Boxed, so that an open connection does not keep room for it.
+    let opening = Box::pin(open(socket, broker, settings));
+    async move {
+        let Some(running) = opening.await else { return };
+        match running.run().await {
+            Ok(()) => info!(%peer, "connection closed"),
+            Err(LinkError::Eof) => info!(%peer, "client closed the socket without saying goodbye"),
+            Err(error) => info!(%peer, %error, "connection lost"),
+        }
+    }
+}
+
+async fn open(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
     let ends = Ends { peer: socket.peer_addr(), local: socket.local_addr() };
     let deadline = socket.opened_at() + settings.handshake_timeout;
     let mut link = Link::new(socket, settings.initial_frame_max);
     link.traffic.read(HEADER_0_9_1.len());
-    // Boxed, so that an open connection does not keep room for it.
-    let opening = Box::pin(handshake(&mut link, &broker, &settings));
+    let opening = handshake(&mut link, &broker, &settings);
     let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
             failed.log(ends.peer);
-            return;
+            return None;
         }
         Err(_) => {
             info!(peer = %ends.peer, "connection dropped: the handshake took too long");
             link.abort();
-            return;
+            return None;
         }
     };
     let Opened { user, vhost, .. } = &opened;
     info!(peer = %ends.peer, user = %user.name, vhost, name = opened.client.name, "connection opened");
-    let running = Box::new(Running::new(link, opened, ends, broker, settings));
-    match running.run().await {
-        Ok(()) => info!(peer = %ends.peer, "connection closed"),
-        Err(LinkError::Eof) => {
-            info!(peer = %ends.peer, "client closed the socket without saying goodbye")
-        }
-        Err(error) => info!(peer = %ends.peer, %error, "connection lost"),
-    }
+    Some(Box::new(Running::new(link, opened, ends, broker, settings)))
 }
 
 /// What the client is told when the connection ends with an error.

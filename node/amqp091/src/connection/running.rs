@@ -121,7 +121,7 @@ pub struct Running {
     tell_blocked: bool,
     /// Something happened since the last tick, or waits for an answer.
     active: bool,
-    /// Something waited for messages at the last tick.
+    /// Something waited for messages at the last tick, or buffers are still to be freed.
     waiting: bool,
     /// Until the next tick while nothing happens.
     pause: Duration,
@@ -225,6 +225,7 @@ impl Running {
             tokio::select! {
                 wake = self.link.wait() => match wake {
                     Ok(Wake::Received) => {
+                        self.waiting = true;
                         self.check_access()?;
                         self.received()?;
                     }
@@ -461,7 +462,7 @@ impl Running {
         self.check_access()?;
         let quiet = !self.active;
         self.active = false;
-        self.waiting = false;
+        self.waiting = !quiet;
         for (number, slot) in &mut self.channels {
             if let Slot::Open(channel) = slot
                 && channel.needs_tick()
@@ -482,6 +483,7 @@ impl Running {
         if quiet {
             self.link.rest();
             self.arena = BytesMut::new();
+            self.outputs = Vec::new();
         }
         self.end_batch()?;
         for slot in self.channels.values_mut() {
