@@ -7,23 +7,25 @@ import http.client
 import json
 import socket
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import paho.mqtt.publish
-import proton
-import proton.utils
 import scenario
 import wire
+from amqp10 import raw
 from scenario import HOST, QUORUM, Scenario
 
 CLIENTS = 60
 # The others' messages have no route, which spares the disk.
 ROUTED = 6
 TIMEOUT = 240
+LULL = 0.3
 CHUNK = 64 << 10
 CONFIRM_SELECT, CONFIRM_SELECT_OK, BASIC_ACK = (85, 10), (85, 11), (60, 80)
 CONTENT_TOO_LARGE = 311
+DATA_SECTION = b"\x00\x53\x75\xb0"
 
 
 class Relay:
@@ -33,7 +35,8 @@ class Relay:
         self.listener = socket.create_server((HOST, 0))
         self.port = self.listener.getsockname()[1]
         self.hold_at = size - 2 * CHUNK
-        self.barrier = threading.Barrier(CLIENTS, timeout=1)
+        self.moved_at = time.monotonic()
+        self.released = threading.Event()
         threading.Thread(target=self.accept, args=[port], daemon=True).start()
 
     def accept(self, port: int) -> None:
@@ -47,9 +50,11 @@ class Relay:
         with contextlib.suppress(OSError):
             while data := source.recv(CHUNK):
                 if sent < self.hold_at <= sent + len(data):
-                    with contextlib.suppress(threading.BrokenBarrierError):
-                        self.barrier.wait()
+                    while not self.released.wait(LULL / 3):
+                        if time.monotonic() - self.moved_at > LULL:
+                            self.released.set()
                 sink.sendall(data)
+                self.moved_at = time.monotonic()
                 sent += len(data)
             sink.shutdown(socket.SHUT_WR)
 
@@ -79,10 +84,18 @@ def over_amqp091(port: int, key: str, body: bytes) -> None:
 
 
 def over_amqp10(port: int, key: str, body: bytes) -> None:
-    connection = proton.utils.BlockingConnection(f"amqp://guest:guest@{HOST}:{port}", timeout=TIMEOUT)
-    sender = connection.create_sender(f"/exchanges/amq.topic/{key}")
-    sender.send(proton.Message(body=body, inferred=True), error_states=[proton.Delivery.REJECTED])
-    connection.close()
+    client = raw.Raw(port)
+    with client.socket:
+        client.socket.settimeout(TIMEOUT)
+        client.login("/")
+        client.begin()
+        link = client.sender(f"/exchanges/amq.topic/{key}")
+        client.transfer(link, DATA_SECTION + len(body).to_bytes(4, "big"), more=True)
+        for at in range(0, len(body), CHUNK):
+            client.transfer(link, body[at : at + CHUNK], more=True)
+            client.socket.sendall(client.output)
+            client.output = b""
+        client.publish(link, b"")
 
 
 def over_mqtt(port: int, key: str, body: bytes) -> None:
