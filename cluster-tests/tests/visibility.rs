@@ -84,3 +84,22 @@ fn what_a_node_has_not_heard_of_yet_is_looked_for_again() {
         assert!(missing.to_string().contains("nobody.declared"), "{missing}");
     });
 }
+
+#[test]
+fn a_reply_waits_for_a_leader_that_applies_after_its_followers() {
+    let cluster = Setup::new().tested().line("metadata_store.visibility_wait = 20000").start(3);
+    runtime().block_on(async {
+        let followers = followers(&cluster).await;
+        let leader = (0..3).find(|node| !followers.contains(node)).expect("a node leads");
+        let slow_disk = FailpointRequest { name: "wal.fsync".to_owned(), action: "sleep(200)".to_owned() };
+        service(&cluster[leader]).await.failpoint(slow_disk).await.expect("the failpoint is set");
+        let (_connection, channel) = amqp::confirm_channel(&cluster[followers[0]]).await.unwrap();
+        for round in 0..5 {
+            let name = format!("seen.{round}");
+            let (options, arguments) = Default::default();
+            channel.exchange_declare(name.as_str().into(), ExchangeKind::Fanout, options, arguments).await.unwrap();
+            let listed = cluster[leader].ctl_rows(&["list_exchanges", "name"]).expect("the leader lists exchanges");
+            assert!(listed.iter().any(|row| row["name"] == name), "{name} is missing on the leader");
+        }
+    });
+}

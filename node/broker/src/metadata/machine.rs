@@ -106,6 +106,9 @@ impl StateMachine for MetaMachine {
                 finished.push((request.seq, outcome.reply));
             }
         }
+        if let Some(visibility) = self.shared.visibility.get() {
+            visibility.applied_here(entry.index, || self.shared.others());
+        }
         if !finished.is_empty() {
             // Asked under the lock: whoever learns of more afterwards finds what is held back.
             let mut pending = self.shared.pending.lock();

@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,8 @@ pub(super) struct Visibility {
     transport: Transport,
     runtime: Handle,
     wait: Duration,
+    /// This node's applied index. A leader with a slow disk applies entries after its followers.
+    applied: AtomicU64,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// Nodes whose clients wait for what this one leads.
     waiting: Mutex<HashMap<NodeId, Waiting>>,
@@ -58,8 +61,16 @@ struct Waiting {
 impl Visibility {
     /// Called within the runtime that is to ask others.
     pub fn new(transport: Transport, wait: Duration) -> Self {
-        let (peers, waiting) = Default::default();
-        Visibility { transport, runtime: Handle::current(), wait, peers, waiting }
+        let (applied, peers, waiting) = Default::default();
+        Visibility { transport, runtime: Handle::current(), wait, applied, peers, waiting }
+    }
+
+    /// This node has applied the log up to `index`.
+    pub fn applied_here(&self, index: u64, others: impl FnOnce() -> Vec<NodeId>) {
+        self.applied.store(index, Ordering::Release);
+        if !self.waiting.lock().is_empty() {
+            self.tell_waiting(&others());
+        }
     }
 
     /// A node's member has applied so much: this node's own leads, and `others` are all nodes besides.
@@ -81,11 +92,8 @@ impl Visibility {
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, node| node.since.elapsed() <= WAITS);
         for (node, known) in waiting.iter_mut() {
-            let applied = match self.shown(others.iter().copied().filter(|other| other != node)) {
-                // There is no other: this node is as far as the one that waits.
-                u64::MAX => *self.peer(*node).applied.borrow(),
-                applied => applied,
-            };
+            let applied = self.shown(others.iter().copied().filter(|other| other != node));
+            let applied = applied.min(self.applied.load(Ordering::Acquire));
             if applied > known.told && send_one(&self.transport, *node, Kind::MetadataApplied(applied)) {
                 known.told = applied;
             }
