@@ -1,9 +1,7 @@
 //! The one thread that writes the log: whatever all shards handed over during the previous sync becomes the next one.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
@@ -16,15 +14,6 @@ use crate::meter::Charge;
 /// One write takes no further batches once it has this many bytes or changes.
 const MAX_BYTES: usize = 4 << 20;
 const MAX_WRITES: usize = 4096;
-
-/// A write of this size may wait for more. The last page of the log is written again with the next sync: beside less, that
-/// is a few bytes a second; beside more, a small share.
-const WORTH_WAITING: Range<usize> = 4 << 10..24 << 10;
-/// Such writes begin this far apart, so that many small ones become fewer larger ones. A disk whose syncs take longer
-/// sets this pace by itself.
-const SPACING: Duration = Duration::from_micros(1250);
-/// Nothing came for so long: whoever publishes waits for this write, and waiting for more would only delay it.
-const LULL: Duration = Duration::from_micros(150);
 
 /// Batches that may wait for the writer. A shard that would exceed it waits: the disk sets the pace.
 pub(super) const QUEUE: usize = 256;
@@ -69,7 +58,6 @@ pub(super) fn run(
     let mut writes: Vec<Write> = Vec::new();
     let mut charges = Vec::new();
     let mut newest: Vec<Option<u64>> = vec![None; shards.len()];
-    let mut began = Instant::now();
     while let Ok(first) = queue.recv() {
         let mut bytes = 0;
         let mut next = Some(first);
@@ -82,12 +70,8 @@ pub(super) fn run(
             if bytes >= MAX_BYTES || writes.len() >= MAX_WRITES {
                 break;
             }
-            next = queue.try_recv().ok().or_else(|| match patience(bytes, began.elapsed()) {
-                Duration::ZERO => None,
-                patience => queue.recv_timeout(patience).ok(),
-            });
+            next = queue.try_recv().ok();
         }
-        began = Instant::now();
         stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
         progress.step();
         let written = store.write(&writes);
@@ -116,29 +100,10 @@ pub(super) fn run(
     }
 }
 
-/// How long a write of so many bytes waits for more, so long after the last one began.
-fn patience(bytes: usize, since_last: Duration) -> Duration {
-    if WORTH_WAITING.contains(&bytes) { LULL.min(SPACING.saturating_sub(since_last)) } else { Duration::ZERO }
-}
-
 pub(super) fn size(write: &Write) -> usize {
     match write {
         Write::Append(_, entries) => entries.iter().map(|e| e.data.len() + 64).sum(),
         Write::Snapshot(_, _, state) | Write::Install(_, _, state) => state.len(),
         Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 64,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_write_of_some_pages_waits_and_only_soon_after_the_last_one() {
-        assert_eq!(patience(1000, Duration::ZERO), Duration::ZERO);
-        assert_eq!(patience(100_000, Duration::ZERO), Duration::ZERO);
-        assert_eq!(patience(10_000, SPACING), Duration::ZERO);
-        assert_eq!(patience(10_000, Duration::from_micros(300)), LULL);
-        assert_eq!(patience(10_000, SPACING - Duration::from_micros(20)), Duration::from_micros(20));
     }
 }
