@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::{Receiver, Select, Sender};
 
 use super::mailbox::Waker;
 use super::watch::Progress;
@@ -58,7 +58,10 @@ pub(super) fn run(
     let mut writes: Vec<Write> = Vec::new();
     let mut charges = Vec::new();
     let mut newest: Vec<Option<u64>> = vec![None; shards.len()];
-    while let Ok(first) = queue.recv() {
+    // Unlike `recv`, a `Select` parks at once. Spinning first costs four system calls for each write.
+    let mut arrival = Select::new();
+    arrival.recv(&queue);
+    while let Ok(first) = arrival.select().recv(&queue) {
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(handed) = next.take() {
