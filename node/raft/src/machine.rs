@@ -167,6 +167,11 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Whether a request is so small that any thread may [`prepare`](Self::prepare) it, and that it should share an entry.
+    fn is_small(_request: &Self::Request) -> bool {
+        false
+    }
+
     /// The role or the known leader changed. Called after the entries applied so far.
     fn role_changed(&mut self, cx: &GroupCx<'_>);
 

@@ -112,6 +112,11 @@ impl Queue {
         }
     }
 
+    /// All messages that the queue holds, dead letters included.
+    pub fn message_count(&self) -> u64 {
+        self.messages.waiting() + self.messages.totals().held + self.dlx.len()
+    }
+
     /// The attached consumers in the order in which they came.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerInfo> + '_ {
         let attached = self.consumers.iter().filter(|c| c.attached());

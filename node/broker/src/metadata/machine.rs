@@ -117,6 +117,10 @@ impl StateMachine for MetaMachine {
         }
     }
 
+    fn is_small(request: &Bytes) -> bool {
+        request.len() <= BRIEF_BATCH
+    }
+
     fn is_brief(&self, batch: &Bytes) -> bool {
         let is_brief = |command: Bytes| !migration::Command::matches(&command) && Machine::is_brief(&command);
         batch.len() <= BRIEF_BATCH && Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().all(is_brief))

@@ -80,6 +80,10 @@ impl StateMachine for GroupMachine {
         forward!(self.apply(entry, cx))
     }
 
+    fn is_small(request: &GroupRequest) -> bool {
+        request.is_small()
+    }
+
     fn is_brief(&self, batch: &bytes::Bytes) -> bool {
         forward!(self.is_brief(batch))
     }

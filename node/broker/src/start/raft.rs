@@ -30,13 +30,8 @@ const STALLS_TO_EXIT: u32 = 6;
 pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Result<Host<MetaMachine>, StartError> {
     let Boot { config, sessions, transport, .. } = boot;
     let metadata = boot.metadata.clone();
-    let mut settings = HostConfig {
-        shards: 1,
-        in_place: true,
-        name: "meta".into(),
-        cache_bytes: METADATA_CACHE,
-        ..host_config(config, sessions)
-    };
+    let mut settings =
+        HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(config, sessions) };
     settings.driver.snapshot_max_entries = config.metadata_snapshot_interval;
     let host = Host::start(settings, store, sink(transport), hooks("metadata", true), move |_, _| metadata.machine())?;
     if let Some(unopened) = host.unopened().first() {
@@ -91,6 +86,7 @@ fn host_config(config: &NodeConfig, sessions: &Sessions) -> HostConfig {
     if config.faults.has(crate::fault_injection::Fault::SkipHardState) {
         settings.driver.fault = Some(warren_raft::driver::Fault::SkipHardState);
     }
+    settings.in_place = true;
     settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;
     settings
 }

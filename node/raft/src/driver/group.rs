@@ -194,7 +194,17 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether what the member has before it is soon done.
     pub fn is_brief(&self) -> bool {
-        self.lengthy <= self.state.applied && self.receiving.is_none() && self.installing.is_none()
+        self.lengthy <= self.state.applied
+            && self.receiving.is_none()
+            && self.installing.is_none()
+            && self.has_little_queued()
+            && !self.replicates_from_disk()
+    }
+
+    /// Whether a follower lacks entries that are no longer in memory.
+    fn replicates_from_disk(&self) -> bool {
+        let in_memory = self.raw.store().tail_start();
+        self.is_raft_leader() && self.raw.raft.prs().iter().any(|(_, follower)| follower.matched + 1 < in_memory)
     }
 
     /// Whether anything that was handed to the disk is not reported durable yet.

@@ -94,7 +94,7 @@ impl GroupLog {
         self.wanted.take()
     }
 
-    fn tail_start(&self) -> u64 {
+    pub(crate) fn tail_start(&self) -> u64 {
         self.below.0 + 1
     }
 

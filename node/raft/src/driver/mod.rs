@@ -366,9 +366,10 @@ impl<M: StateMachine> Driver<M> {
         });
     }
 
-    /// Whether no group has anything before it that may take long, as far as its machine says.
+    /// Whether few groups are awake, and none has anything before it that may take long.
     pub fn is_brief(&self) -> bool {
-        self.groups.iter().flatten().all(|group| group.is_brief())
+        let mut active = self.awake.iter().chain(&self.dirty).filter_map(|slot| self.groups.get(*slot)?.as_ref());
+        self.awake.len() + self.dirty.len() <= BRIEF_GROUPS && active.all(|group| group.is_brief())
     }
 
     /// Whether anything waits for [`poll`](Self::poll).
@@ -414,6 +415,8 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
+/// With more groups awake, rounds belong on the shard's thread, where their messages and writes are batched.
+const BRIEF_GROUPS: usize = 16;
 /// Ticks between two looks at who sleeps under a leader whose node is down.
 const RECHECK_TICKS: u64 = 50;
 

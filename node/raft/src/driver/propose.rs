@@ -11,6 +11,8 @@ use crate::machine::{Refusal, Role, StateMachine};
 
 /// Commands that one request may encode to, at most: a batch is closed with this much room left.
 const MAX_COMMANDS_PER_REQUEST: usize = 64;
+/// This many requests are worth an entry, however small they are.
+const FEW_REQUESTS: usize = 32;
 
 impl<M: StateMachine> Group<M> {
     /// Takes requests in, or refuses them.
@@ -69,6 +71,11 @@ impl<M: StateMachine> Group<M> {
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
         }
+    }
+
+    /// Whether the requests that wait are few and small.
+    pub fn has_little_queued(&self) -> bool {
+        self.queue.len() < FEW_REQUESTS && self.queue.iter().all(M::is_small)
     }
 
     fn has_room(&self, shared: &Shared) -> bool {

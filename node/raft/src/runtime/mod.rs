@@ -56,7 +56,7 @@ pub struct HostConfig {
     /// Shard threads.
     pub shards: usize,
     /// Whoever brings something may carry out what follows from it, in place of a shard's thread, where the machines say that
-    /// it is soon done ([`StateMachine::is_brief`]). For a host of few groups that are asked one thing after the other.
+    /// it is soon done ([`StateMachine::is_brief`]).
     pub in_place: bool,
     /// Length of a tick. The driver's timeouts count ticks.
     pub tick: Duration,

@@ -29,6 +29,8 @@ use crate::meter::{Charge, Meter};
 const RESTING_TICKS: u32 = 50;
 /// Bytes waiting for the disk from which it counts as congested.
 const CONGESTED_BYTES: usize = 4 << 20;
+/// The most requests or messages in a mail that is handled in place.
+const BRIEF_ITEMS: usize = 32;
 
 pub(super) enum Mail<M: StateMachine> {
     Request(GroupId, M::Request),
@@ -57,7 +59,15 @@ pub(super) enum Mail<M: StateMachine> {
 impl<M: StateMachine> Mail<M> {
     /// Whether taking it in is soon done, whatever it says. What follows from it may still take long.
     pub fn is_brief(&self) -> bool {
-        matches!(self, Mail::Request(..) | Mail::Requests(..) | Mail::Messages(..) | Mail::Read(..) | Mail::Look)
+        match self {
+            Mail::Request(_, request) => M::is_small(request),
+            Mail::Requests(_, requests) => requests.len() <= BRIEF_ITEMS && requests.iter().all(M::is_small),
+            Mail::Messages(_, messages, _) => {
+                messages.len() <= BRIEF_ITEMS && messages.iter().all(|message| message.snapshot.is_none())
+            }
+            Mail::Read(..) | Mail::Look => true,
+            _ => false,
+        }
     }
 }
 
@@ -176,7 +186,7 @@ pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
 impl<M: StateMachine> Core<M> {
     /// Whether nothing is about that might keep whoever brings something.
     pub fn is_brief(&self) -> bool {
-        self.writer.len() < writer::QUEUE / 2 && self.driver.is_brief()
+        self.held.is_empty() && self.writer.len() < writer::QUEUE / 2 && self.driver.is_brief()
     }
 
     /// Begins a round: mails may be delivered.
@@ -186,7 +196,7 @@ impl<M: StateMachine> Core<M> {
 
     /// Whether the shard's thread is to go on, or to wake sooner than it would.
     pub fn needs_thread(&self) -> bool {
-        self.pace.more || self.pace.next_tick < self.pace.sleeps_until
+        self.pace.more || self.pace.next_tick < self.pace.sleeps_until || !self.verdicts.0.lock().is_empty()
     }
 
     /// Does what follows from what was delivered and became durable; on the shard's thread also what time brings.
@@ -194,7 +204,9 @@ impl<M: StateMachine> Core<M> {
         let durable = self.persisted.load(Ordering::Acquire);
         self.driver.persisted(durable);
         self.driver.set_congested(self.backlog.used() >= CONGESTED_BYTES);
-        self.take_verdicts();
+        if on_thread {
+            self.take_verdicts();
+        }
         let now = Instant::now();
         let ticks = on_thread && now >= self.pace.next_tick;
         if ticks {

@@ -48,6 +48,10 @@ impl StateMachine for Counter {
         self.applied.store(self.total, Ordering::Release);
     }
 
+    fn is_small(_: &Self::Request) -> bool {
+        true
+    }
+
     fn is_brief(&self, batch: &Bytes) -> bool {
         batch.len() < 1000
     }
