@@ -60,6 +60,10 @@ impl<M: StateMachine> Group<M> {
         if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
             return;
         }
+        // They could not join the write that is under way. Proposed after it, they share an entry and its messages.
+        if self.waits_for_disk() && self.commit() < self.last_index() && self.has_little_queued() {
+            return;
+        }
         let cx = self.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {

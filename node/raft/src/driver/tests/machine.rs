@@ -15,6 +15,8 @@ use crate::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, R
 pub enum Ask {
     /// Appends a number.
     Push(u64),
+    /// The same, as a request that the machine calls small.
+    PushSmall(u64),
     /// Removes the oldest.
     Pop,
     /// Needs this machine version.
@@ -70,7 +72,7 @@ impl StateMachine for TestMachine {
     fn prepare(&mut self, request: Ask, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         assert_eq!(cx.role, Role::Leader);
         let (needs, tag, value) = match request {
-            Ask::Push(v) => (1, 0, v),
+            Ask::Push(v) | Ask::PushSmall(v) => (1, 0, v),
             Ask::Pop => (1, 1, 0),
             Ask::Needs(version) => (version, 2, 0),
             Ask::Boom => (1, 3, 0),
@@ -114,6 +116,10 @@ impl StateMachine for TestMachine {
                 _ => {}
             }
         }
+    }
+
+    fn is_small(request: &Ask) -> bool {
+        matches!(request, Ask::PushSmall(_))
     }
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {

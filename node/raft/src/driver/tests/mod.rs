@@ -5,6 +5,7 @@ mod byte_limits;
 mod cluster;
 mod forgetful_disks;
 mod hibernation;
+mod light_load;
 mod machine;
 
 use std::collections::BTreeMap;
