@@ -183,6 +183,12 @@ pub trait StateMachine: Send + 'static {
     /// second ago.
     fn followers(&mut self, _keeping_up: &[NodeId], _cx: &GroupCx<'_>) {}
 
+    /// Leader only: the nodes whose members have work to do for what was applied here. The host empties the list and sends them the
+    /// commit index at once; the others get it with the next append or tick. `None`: all members get it at once.
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        None
+    }
+
     /// The member on another node has applied the log up to there. A leader hears this of all members that answer it, soon after
     /// each commit.
     fn applied_by(&mut self, _node: NodeId, _index: u64) {}

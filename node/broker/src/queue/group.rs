@@ -143,6 +143,8 @@ pub struct QuorumMachine {
     owed: Vec<Command>,
     /// Leader: nodes whose own member delivers to their sessions.
     delivering: Vec<NodeId>,
+    /// Leader: nodes with deliveries to make once they learn the commit index.
+    urgent: Vec<NodeId>,
     rechecked_at: u64,
     pinged_at: u64,
     /// Leader: when the configuration is compared next; 0 = at once.
@@ -181,6 +183,7 @@ impl QuorumMachine {
             timers: BTreeMap::new(),
             owed: Vec::new(),
             delivering: Vec::new(),
+            urgent: Vec::new(),
             rechecked_at: 0,
             pinged_at: 0,
             configure_at: 0,
@@ -306,6 +309,10 @@ impl StateMachine for QuorumMachine {
             self.queue.redeliver(node, &mut self.fx);
         }
         self.perform(None, cx);
+    }
+
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        Some(&mut self.urgent)
     }
 
     fn tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {

@@ -100,6 +100,10 @@ impl StateMachine for GroupMachine {
         forward!(self.followers(keeping_up, cx))
     }
 
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        forward!(self.urgent_followers())
+    }
+
     fn applied_by(&mut self, node: NodeId, index: u64) {
         forward!(self.applied_by(node, index))
     }

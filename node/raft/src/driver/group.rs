@@ -272,8 +272,7 @@ impl<M: StateMachine> Group<M> {
         true
     }
 
-    /// Tells followers of a commit that nothing else is about to tell them of: with entries still on their way, the
-    /// next append carries it.
+    /// Sends the commit index to the followers that should not wait for the next append or tick.
     fn announce_commit(&mut self) {
         if !self.is_raft_leader() {
             return;
@@ -284,7 +283,23 @@ impl<M: StateMachine> Group<M> {
                 self.uncommitted_bytes -= bytes;
             }
         }
-        if committed > self.announced && committed == self.last_index() {
+        let Some(urgent) = self.state.machine.urgent_followers() else { return self.broadcast_commit() };
+        for member in self.state.membership.members.iter().filter(|m| m.uid != self.me && urgent.contains(&m.node)) {
+            if self.raw.raft.prs().get(member.uid.0).is_some() {
+                self.raw.raft.send_append(member.uid.0);
+            }
+        }
+        urgent.clear();
+        // A new term or membership concerns every member.
+        if self.announced == 0 || self.announced < self.state.membership.index {
+            self.broadcast_commit();
+        }
+    }
+
+    /// Sends all followers the commit index, unless an entry is still on its way.
+    pub fn broadcast_commit(&mut self) {
+        let committed = self.commit();
+        if self.is_raft_leader() && committed > self.announced && committed == self.last_index() {
             self.announced = committed;
             self.raw.raft.bcast_append();
         }

@@ -161,6 +161,7 @@ impl<M: StateMachine> Group<M> {
         }
         self.raw.mut_store().set_tick(shared.tick);
         self.tick_raft(shared);
+        self.broadcast_commit();
         self.tick_reads(shared);
         self.tick_machine(shared);
         self.tick_sending(shared);

@@ -29,6 +29,9 @@ impl QuorumMachine {
                     if node == self.context.me || (leads && !self.delivering.contains(&node)) {
                         self.deliver(&deliver, &mut bodies, cx);
                     }
+                    if leads && node != self.context.me && !self.urgent.contains(&node) {
+                        self.urgent.push(node);
+                    }
                     spent.push(deliver.messages);
                 }
                 Effect::ForceSnapshot => self.force_snapshot = true,

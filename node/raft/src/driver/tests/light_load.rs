@@ -22,3 +22,20 @@ fn small_requests_that_arrive_during_a_write_share_an_entry() {
         assert_eq!(applied.collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }
 }
+
+#[test]
+fn only_urgent_followers_are_sent_each_commit() {
+    let (mut c, leader) = settled();
+    let [urgent, other] = [1, 2].map(|n| c.nodes[(leader + n) % 3].id);
+    c.record_sent = true;
+    for n in 1..=50 {
+        c.ask(leader, &[Ask::Notify(urgent)]);
+        c.run_until(1000, |c| c.machine(leader).times.len() == n);
+    }
+    c.wait_equal();
+    let notices = |node| {
+        let appends = c.sent.iter().filter(|(_, to, _, m)| *to == node && m.kind() == RaftMessageKind::RaftAppend);
+        appends.filter(|(.., message)| message.entries.is_empty()).count()
+    };
+    assert!(notices(urgent) >= 50 && notices(other) < 25, "{} and {}", notices(urgent), notices(other));
+}

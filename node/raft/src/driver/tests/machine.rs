@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut};
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::MachineVersion;
+use warren_proto::ids::{MachineVersion, NodeId};
 
 use crate::driver::config::mix;
 use crate::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
@@ -21,6 +21,8 @@ pub enum Ask {
     Pop,
     /// Needs this machine version.
     Needs(u16),
+    /// Gives this node something to do.
+    Notify(NodeId),
     /// Panics in apply.
     Boom,
 }
@@ -41,6 +43,8 @@ pub struct TestMachine {
     pub restored: u64,
     /// The times of what was applied.
     pub times: Vec<u64>,
+    /// Nodes that were named in an `Ask::Notify`; `None` before the first.
+    urgent: Option<Vec<NodeId>>,
 }
 
 impl TestMachine {
@@ -58,6 +62,7 @@ impl TestMachine {
             replayed: 0,
             restored: 0,
             times: Vec::new(),
+            urgent: None,
         }
     }
 }
@@ -75,6 +80,7 @@ impl StateMachine for TestMachine {
             Ask::Push(v) | Ask::PushSmall(v) => (1, 0, v),
             Ask::Pop => (1, 1, 0),
             Ask::Needs(version) => (version, 2, 0),
+            Ask::Notify(node) => (1, 4, node.0),
             Ask::Boom => (1, 3, 0),
         };
         let pushed = out.push(MachineVersion(needs), |b| {
@@ -113,6 +119,7 @@ impl StateMachine for TestMachine {
                     self.reclaimable += 100;
                 }
                 3 => panic!("boom"),
+                4 => self.urgent = Some(vec![NodeId(value)]),
                 _ => {}
             }
         }
@@ -120,6 +127,10 @@ impl StateMachine for TestMachine {
 
     fn is_small(request: &Ask) -> bool {
         matches!(request, Ask::PushSmall(_))
+    }
+
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        self.urgent.as_mut()
     }
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {
