@@ -57,8 +57,8 @@ pub struct DriverConfig {
     /// Milliseconds between two snapshots of a group with a large state, at least; a small state waits as little as a fifth
     /// of it.
     pub snapshot_interval_ms: u64,
-    /// Milliseconds that a small state waits, where that is less than the fifth.
-    pub snapshot_small_interval_ms: u64,
+    /// Reclaimable bytes from which a small state is written without that pause.
+    pub snapshot_eager_bytes: u64,
     /// Entries applied after which a group with anything to reclaim is snapshot even below the byte threshold: bounds
     /// what a restart replays.
     pub snapshot_max_entries: u64,
@@ -116,7 +116,7 @@ impl DriverConfig {
             snapshot_min_bytes: 2 << 20,
             snapshot_max_bytes: 10 << 20,
             snapshot_interval_ms: 1000,
-            snapshot_small_interval_ms: 200,
+            snapshot_eager_bytes: u64::MAX,
             snapshot_max_entries: 200_000,
             snapshot_replay_bytes: 128 << 20,
             snapshot_stop_bytes: 4 << 20,

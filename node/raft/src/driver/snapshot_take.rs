@@ -14,6 +14,8 @@ use crate::machine::{State, StateMachine};
 
 /// Bytes of state for which a group waits a millisecond longer between two snapshots.
 const STATE_PER_MS: u64 = 1024;
+/// A snapshot skips the pause only if it frees this many times its own size.
+const EAGER_GAIN: u64 = 32;
 
 pub(crate) struct Snapshots {
     taken: u64,
@@ -57,7 +59,7 @@ impl Snapshots {
     /// written often, so that its entries are dead before the database writes them a second time.
     fn pause(&self, config: &DriverConfig) -> u64 {
         let longest = config.snapshot_interval_ms;
-        (config.snapshot_small_interval_ms.min(longest / 5) + self.state_len / STATE_PER_MS).min(longest)
+        (longest / 5 + self.state_len / STATE_PER_MS).min(longest)
     }
 
     fn draw_threshold(&mut self, config: &DriverConfig, group: GroupId) {
@@ -82,7 +84,9 @@ impl<M: StateMachine> Group<M> {
             let config = &shared.config;
             let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
             let worth = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0) || long;
-            if !worth || shared.now_ms < self.snapshots.last_ms + self.snapshots.pause(config) {
+            let eager = reclaimable.min(self.snapshots.replayed)
+                >= config.snapshot_eager_bytes.max(EAGER_GAIN * self.snapshots.state_len);
+            if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + self.snapshots.pause(config)) {
                 return;
             }
         }
