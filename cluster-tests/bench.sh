@@ -3,6 +3,7 @@
 #   bench.sh PATH/TO/warren
 # BENCH_SECONDS (10) and BENCH_ROUNDS (3) set length and repetitions; BENCH_CASES picks among "small large many priorities", and among
 # the cases about disks: "drained backlog spread1 spread10 spread1000". BENCH_NODES ("1 3") picks the clusters.
+# "confirm confirm-8k workers huge paced get" are the cases in which messages do not come in batches.
 # "classic-small classic-large" use a durable classic queue, and run on single nodes only.
 # "amqp10-small amqp10-classic-small", or any other case with that prefix, use AMQP 1.0. "amqp10-idle" measures the memory of idle
 # connections on single nodes; put it first, since memory that other cases have freed hides growth.
@@ -19,7 +20,7 @@ warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-amqp10-idle small large tls many classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1}
+cases=${BENCH_CASES:-amqp10-idle small large tls many confirm confirm-8k workers huge paced get classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 peers=${PEERS_SH:-$here/rabbitmq.sh}
@@ -54,6 +55,12 @@ options_of() {
     spread1) echo "--size 100 --producers 1 --consumers 1 --queues 1 --rate 5000" ;;
     spread10) echo "--size 100 --producers 1 --consumers 1 --queues 10 --rate 5000" ;;
     spread1000) echo "--size 100 --producers 1 --consumers 1 --queues 1000 --rate 5000 --warmup 10" ;;
+    confirm) echo "--size 1024 --window 1" ;;
+    confirm-8k) echo "--size 8192 --window 1" ;;
+    workers) echo "--size 1024 --window 1 --prefetch 1 --producers 10 --consumers 10" ;;
+    huge) echo "--size 102400 --window 100 --prefetch 100" ;;
+    paced) echo "--size 1024 --rate 2000" ;;
+    get) echo "--size 1024 --window 2 --get --ack-every 1" ;;
     many) echo "--size 12 --producers 4 --consumers 4 --queues 10" ;;
     *) echo "bench: unknown case $1" >&2; exit 64 ;;
   esac
@@ -116,7 +123,7 @@ measure() {
     [[ $case = native-* ]] && protocol=stream
     for round in $(seq "$rounds"); do
       # shellcheck disable=SC2046 # options are words
-      while_counting "$work/$round.syncs" "$pids" "$warren" perf "$protocol" --json --quiet --window 1000 --prefetch 1000 --duration "$seconds" --uri "$uris" \
+      while_counting "$work/$round.syncs" "$pids" "$warren" perf "$protocol" --json --quiet --duration "$seconds" --uri "$uris" \
         ${pids:+--pids "$pids"} $(options_of "${case#amqp10-}") >"$work/$round.json"
     done
     python3 - "$target" "$case" "$work"/[0-9]*.json <<'END'
@@ -189,7 +196,7 @@ warren_nodes() {
   sleep 2
 }
 
-echo "persistent messages, window 1000, prefetch 1000; $seconds s a run, median of $rounds; times in ms, memory in MB, bytes written by a node per byte of body"
+echo "persistent messages, by default window 1000, prefetch 1000; $seconds s a run, median of $rounds; times in ms, memory in MB, bytes written by a node per byte of body"
 printf '%-10s %-20s %10s %10s %9s %9s %8s %8s %9s %8s\n' broker case consumed/s confirm/s p50 p99 cpu_s sync/s resident written
 for count in ${BENCH_NODES:-1 3}; do
   warren_nodes "$count"

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::Interest;
 use tokio::time::timeout;
-use warren_proto::amqp091::{BasicAck, FrameKind};
+use warren_proto::amqp091::{BasicAck, BasicGet, FrameKind, Method, ShortStr};
 
 use super::connection::{CHANNEL, Connection, checked};
 use super::inbox::Inbox;
@@ -31,6 +31,8 @@ pub struct ConsumerPlan {
     pub queues: Vec<String>,
     /// Unacknowledged deliveries at most per queue; 0: no limit.
     pub prefetch: u16,
+    /// It polls its queues in turn instead of subscribing.
+    pub polls: bool,
     /// Its queues are streams, to be read from the first offset.
     pub replays: bool,
     /// Deliveries per acknowledgement; 0: none needed.
@@ -64,14 +66,16 @@ pub async fn consume(protocol: Protocol, plan: ConsumerPlan, run: Arc<Run>) {
 async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Latencies) -> io::Result<()> {
     let mut connection = Connection::open(uri).await?;
     connection.prefetch(plan.prefetch).await?;
-    for queue in &plan.queues {
+    for queue in plan.queues.iter().filter(|_| !plan.polls) {
         connection.consume(queue, plan.ack_every == 0, plan.replays).await?;
     }
     let mut deliveries = Deliveries::default();
     let mut out = BytesMut::new();
     let mut acked = 0;
+    let mut polled = plan.queues.iter().cycle();
     loop {
-        if run.stop_consuming.load(Relaxed) && out.is_empty() && (plan.ack_every == 0 || acked == deliveries.last) {
+        let stops = run.stop_consuming.load(Relaxed);
+        if stops && !deliveries.awaits_get && out.is_empty() && (plan.ack_every == 0 || acked == deliveries.last) {
             connection.close().await;
             return Ok(());
         }
@@ -86,6 +90,15 @@ async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Late
         if plan.ack_every > 0 && waiting > 0 && enough && out.is_empty() {
             BasicAck { delivery_tag: deliveries.last, multiple: true }.write_frame(CHANNEL, &mut out);
             acked = deliveries.last;
+        }
+        if plan.polls
+            && !stops
+            && !deliveries.awaits_get
+            && let Some(queue) = polled.next()
+        {
+            BasicGet { queue: ShortStr::truncated(queue), no_ack: plan.ack_every == 0, ..Default::default() }
+                .write_frame(CHANNEL, &mut out);
+            deliveries.awaits_get = true;
         }
         if !out.is_empty() {
             match connection.stream.try_write(&out) {
@@ -114,6 +127,8 @@ struct Deliveries {
     last: u64,
     /// Nothing came for [`IDLE`].
     idle: bool,
+    /// A `basic.get` is not answered yet.
+    awaits_get: bool,
     tag: u64,
     redelivered: bool,
     /// Body bytes still to come.
@@ -148,13 +163,18 @@ impl Deliveries {
                     continue;
                 }
                 Some(FrameKind::Method) => {
-                    checked(payload)?;
+                    match checked(payload)? {
+                        Method::BasicGetOk(got) => (self.tag, self.redelivered) = (got.delivery_tag, got.redelivered),
+                        Method::BasicGetEmpty(_) => self.awaits_get = false,
+                        _ => {}
+                    }
                     continue;
                 }
                 Some(FrameKind::Heartbeat) | None => continue,
             }
             if self.rest == 0 {
                 self.last = self.tag;
+                self.awaits_get = false;
                 count += 1;
                 bytes += self.size;
                 redelivered += u64::from(self.redelivered);

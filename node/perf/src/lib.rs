@@ -77,6 +77,9 @@ pub struct Report {
 
 /// Publishes and consumes as the options say. Blocks until the run ends.
 pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
+    if options.get && !matches!(protocol, Protocol::Amqp091) {
+        return Err(Error::Usage("--get needs AMQP 0-9-1".to_owned()));
+    }
     let plan = if matches!(protocol, Protocol::Stream) { stream::plan(options) } else { options.plan() };
     let plan = plan.map_err(Error::Usage)?;
     let runtime = match plan.threads {

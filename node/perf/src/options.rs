@@ -44,6 +44,9 @@ pub struct Options {
     /// Deliveries per acknowledgement; 0 consumes without acknowledgements
     #[arg(long, short = 'a', default_value_t = 100)]
     pub ack_every: u64,
+    /// Consumers poll with basic.get, one message at a time (AMQP 0-9-1 only)
+    #[arg(long, conflicts_with = "no_consume")]
+    pub get: bool,
     /// Messages per second of all producers together (open loop)
     #[arg(long, short = 'r')]
     pub rate: Option<f64>,
@@ -200,6 +203,7 @@ impl Options {
             uris: from(index),
             queues: share(index, consumers),
             prefetch: self.prefetch,
+            polls: self.get,
             replays: self.queue_type == QueueKind::Stream,
             // More than half the prefetch would let the broker run dry.
             ack_every: match self.prefetch {
