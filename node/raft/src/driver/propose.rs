@@ -13,6 +13,8 @@ use crate::machine::{Refusal, Role, StateMachine};
 const MAX_COMMANDS_PER_REQUEST: usize = 64;
 /// This many requests are worth an entry, however small they are.
 const FEW_REQUESTS: usize = 32;
+/// Small requests wait for an entry's commit only while it is this young: slower replication needs pipelining.
+const HOLD_MS: u64 = 2;
 
 impl<M: StateMachine> Group<M> {
     /// Takes requests in, or refuses them.
@@ -60,8 +62,9 @@ impl<M: StateMachine> Group<M> {
         if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
             return;
         }
-        // They could not join the write that is under way. Proposed after it, they share an entry and its messages.
-        if self.waits_for_disk() && self.commit() < self.last_index() && self.has_little_queued() {
+        // Proposed when the last entry commits, they share an entry and its messages.
+        let commits_soon = self.commit() < self.last_index() && self.now_ms(shared) <= self.state.last_ts + HOLD_MS;
+        if commits_soon && self.has_little_queued() {
             return;
         }
         let cx = self.cx(shared);

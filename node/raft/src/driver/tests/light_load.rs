@@ -11,7 +11,7 @@ fn settled() -> (Cluster, usize) {
 }
 
 #[test]
-fn small_requests_that_arrive_during_a_write_share_an_entry() {
+fn small_requests_that_arrive_before_a_commit_share_an_entry() {
     for leader_disk_stalls in [false, true] {
         let (mut c, leader) = settled();
         c.stuck.extend(leader_disk_stalls.then_some(leader));
