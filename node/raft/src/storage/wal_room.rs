@@ -15,9 +15,9 @@ use std::path::Path;
 
 use super::wal_tail;
 
-/// Writes of this size are worth it: the zeroes cost no more than what is saved, which is a block or more of each write.
-const WORTHWHILE: usize = 4 << 10;
-/// Zeroes are appended as soon as fewer than this are left.
+/// Writes up to this size are worth it: the zeroes double their bytes, but their time is that of the disk's round trips.
+const WORTHWHILE: usize = 16 << 10;
+/// Zeroes are appended as soon as the next write would leave fewer than this.
 const SHORT: usize = 4 << 10;
 /// As many are appended as there are bytes of records, within these bounds.
 const LEAST: usize = 16 << 10;
@@ -51,7 +51,7 @@ impl Room {
 
     /// Whether zeroes are to be appended.
     pub fn is_short(&self) -> bool {
-        self.left < SHORT && self.typical <= WORTHWHILE && self.written > 0
+        self.left < SHORT + self.typical && self.typical <= WORTHWHILE && self.written > 0
     }
 
     /// Appends zeroes to the newest log file of a database. The next sync covers them.
