@@ -8,11 +8,15 @@ use rustc_hash::FxHashMap;
 use warren_proto::batch::Batch;
 use warren_proto::ids::GroupId;
 
-use crate::log_store::{EntryKind, LogStore};
+use crate::log_store::{Entry, EntryKind, LogStore};
 use crate::machine::{EntryReader, ReadError};
 
 /// Bytes that a cached entry costs beside its data.
 const OVERHEAD: usize = 96;
+/// Batches read from disk that a partition keeps, and the most bytes of each. A consumer with a small prefetch asks for the same
+/// batch once per message.
+const LOADED_BATCHES: usize = 4;
+const LOADED_BYTES: usize = 1 << 20;
 
 /// The newest committed batches, oldest out first. Readers on other threads take a read lock for one lookup; the shard
 /// that applies takes the write lock once per entry.
@@ -38,6 +42,8 @@ struct Part {
     bytes: usize,
     /// Of those whose group is there.
     alive: usize,
+    /// The batches that were last read from disk.
+    loaded: VecDeque<(GroupId, u64, Batch)>,
 }
 
 impl EntryCache {
@@ -91,9 +97,27 @@ impl EntryCache {
         }
     }
 
+    fn loaded(&self, group: GroupId, index: u64) -> Option<Batch> {
+        let part = self.part(group).read();
+        part.loaded.iter().find(|(of, at, _)| (*of, *at) == (group, index)).map(|(.., batch)| batch.clone())
+    }
+
+    /// Parses an entry from disk, and keeps it if it holds several commands.
+    fn load(&self, group: GroupId, entry: Entry) -> Option<Batch> {
+        let fits = entry.data.len() <= LOADED_BYTES.min(self.part_limit / LOADED_BATCHES);
+        let batch = Batch::parse(entry.data).ok()?;
+        if fits && batch.len() > 1 {
+            let loaded = &mut self.part(group).write().loaded;
+            loaded.truncate(LOADED_BATCHES - 1);
+            loaded.push_front((group, entry.index, batch.clone()));
+        }
+        Some(batch)
+    }
+
     /// Forgets a group that is deleted. Its places in the eviction order go as they come up.
     pub(crate) fn remove(&self, group: GroupId) {
         let mut part = self.part(group).write();
+        part.loaded.retain(|(of, ..)| *of != group);
         if let Some(cached) = part.groups.remove(&group) {
             part.alive -= cached.bytes;
         }
@@ -109,7 +133,8 @@ impl EntryReader for EntryCache {
     }
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Batch>>, ReadError> {
-        let mut out: Vec<Option<Batch>> = indexes.iter().map(|i| self.cached(group, *i)).collect();
+        let mut out: Vec<Option<Batch>> =
+            indexes.iter().map(|i| self.cached(group, *i).or_else(|| self.loaded(group, *i))).collect();
         let missing: Vec<u64> = indexes.iter().zip(&out).filter(|(_, b)| b.is_none()).map(|(i, _)| *i).collect();
         if missing.is_empty() {
             return Ok(out);
@@ -117,11 +142,8 @@ impl EntryReader for EntryCache {
         let entries = self.store.read(group, &missing).map_err(|e| ReadError(e.to_string()))?;
         let mut entries = entries.into_iter();
         for slot in out.iter_mut().filter(|b| b.is_none()) {
-            *slot = entries
-                .next()
-                .flatten()
-                .filter(|e| e.kind == EntryKind::Commands)
-                .and_then(|e| Batch::parse(e.data).ok());
+            *slot =
+                entries.next().flatten().filter(|e| e.kind == EntryKind::Commands).and_then(|e| self.load(group, e));
         }
         Ok(out)
     }
@@ -142,6 +164,21 @@ mod tests {
 
     fn batch() -> Batch {
         Batch::parse(BatchBuilder::new(MachineVersion(1)).finish(1)).unwrap()
+    }
+
+    #[test]
+    fn the_batches_last_read_are_not_read_again() {
+        let cache = EntryCache::new(Arc::new(MemStore::default()), 1 << 20, 1);
+        let mut builder = BatchBuilder::new(MachineVersion(1));
+        for _ in 0..2 {
+            builder.push(MachineVersion(1), |bytes| bytes.extend_from_slice(b"command")).unwrap();
+        }
+        let data = builder.finish(1);
+        for index in 1..=5 {
+            cache.load(GroupId(1), Entry { index, term: 1, kind: EntryKind::Commands, data: data.clone() });
+        }
+        assert!(cache.read(GroupId(1), &[2, 5]).unwrap().iter().all(Option::is_some));
+        assert!(cache.loaded(GroupId(1), 1).is_none() && cache.loaded(GroupId(2), 5).is_none());
     }
 
     #[test]
