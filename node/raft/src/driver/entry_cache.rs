@@ -13,6 +13,8 @@ use crate::machine::{EntryReader, ReadError};
 
 /// Bytes that a cached entry costs beside its data.
 const OVERHEAD: usize = 96;
+/// While nothing is consumed, a partition keeps an eighth of its limit, or this much.
+const BACKLOG_BYTES: usize = 8 << 20;
 /// Batches read from disk that a partition keeps, and the most bytes of each. A consumer with a small prefetch asks for the same
 /// batch once per message.
 const LOADED_BATCHES: usize = 4;
@@ -32,6 +34,7 @@ struct Cached {
     /// Index, batch, cost.
     entries: VecDeque<(u64, Batch, usize)>,
     bytes: usize,
+    first_live: u64,
 }
 
 #[derive(Default)]
@@ -42,6 +45,8 @@ struct Part {
     bytes: usize,
     /// Of those whose group is there.
     alive: usize,
+    /// Bytes inserted since a group last released entries.
+    unreleased: usize,
     /// The batches that were last read from disk.
     loaded: VecDeque<(GroupId, u64, Batch)>,
 }
@@ -81,10 +86,13 @@ impl EntryCache {
         part.order.push_back((group, index, cost));
         part.bytes += cost;
         part.alive += cost;
-        while part.bytes > self.part_limit {
+        part.unreleased += cost;
+        let backlog_limit = (self.part_limit / 8).max(BACKLOG_BYTES).min(self.part_limit);
+        let limit = if part.unreleased > 2 * backlog_limit { backlog_limit } else { self.part_limit };
+        while part.bytes > limit {
             let Some((group, index, cost)) = part.order.pop_front() else { break };
             part.bytes -= cost;
-            if let Some(Cached { entries, bytes }) = part.groups.get_mut(&group) {
+            if let Some(Cached { entries, bytes, .. }) = part.groups.get_mut(&group) {
                 // None where the place is that of a member that was here before.
                 while let Some((_, _, cost)) = entries.pop_front_if(|(i, ..)| *i <= index) {
                     *bytes -= cost;
@@ -94,6 +102,22 @@ impl EntryCache {
                     part.groups.remove(&group);
                 }
             }
+        }
+    }
+
+    /// Forgets a group's entries below `first_live`, which nobody will read.
+    pub(crate) fn release(&self, group: GroupId, first_live: u64) {
+        let part = &mut *self.part(group).write();
+        let Some(cached) = part.groups.get_mut(&group) else { return };
+        while let Some((_, _, cost)) = cached.entries.pop_front_if(|(index, ..)| *index < first_live) {
+            cached.bytes -= cost;
+            part.alive -= cost;
+        }
+        if std::mem::replace(&mut cached.first_live, first_live) < first_live {
+            part.unreleased = 0;
+        }
+        while let Some((_, _, cost)) = part.order.pop_front_if(|(of, index, _)| *of == group && *index < first_live) {
+            part.bytes -= cost;
         }
     }
 
@@ -164,6 +188,19 @@ mod tests {
 
     fn batch() -> Batch {
         Batch::parse(BatchBuilder::new(MachineVersion(1)).finish(1)).unwrap()
+    }
+
+    #[test]
+    fn only_a_backlog_that_is_being_consumed_fills_the_cache() {
+        let kept_mib = |lag: Option<u64>| {
+            let cache = EntryCache::new(Arc::new(MemStore::default()), 64 << 20, 1);
+            for index in 1..=300 {
+                cache.insert(GroupId(1), index, batch(), (1 << 20) - OVERHEAD);
+                cache.release(GroupId(1), lag.map_or(1, |lag| (index + 1).saturating_sub(lag)));
+            }
+            cache.bytes().0 >> 20
+        };
+        assert_eq!([Some(2), Some(40), Some(100), None].map(kept_mib), [2, 40, 64, 8]);
     }
 
     #[test]

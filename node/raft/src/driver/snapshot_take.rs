@@ -106,6 +106,7 @@ impl<M: StateMachine> Group<M> {
         let applied = self.state.applied;
         let snapshot = self.state.machine.snapshot();
         debug_assert!(snapshot.live.iter().all(|r| r.start() <= r.end() && *r.end() <= applied));
+        shared.cache.release(self.id, snapshot.live.first().map_or(applied + 1, |live| *live.start()));
         let meta = SnapshotMeta {
             index: applied,
             term: self.state.applied_term,
