@@ -12,7 +12,9 @@ use crate::intake::Intake;
 /// The smallest budget. Below it batches are too small to be of use.
 pub const MIN_BYTES: u64 = 48 << 20;
 /// The default budget grows with the Raft shards that can use it, counting at least two.
-const BYTES_PER_SHARD: u64 = 96 << 20;
+const BYTES_PER_SHARD: u64 = 384 << 20;
+/// What every part needs to work well. Of a larger budget, most of the surplus is room for consumers that lag.
+const BASE_BYTES: usize = 192 << 20;
 /// The sum of all parts' weights.
 const WEIGHTS: usize = 48;
 
@@ -64,18 +66,22 @@ impl Part {
         }
     }
 
-    const fn weight(self) -> usize {
+    /// In the base, and in the surplus.
+    const fn weights(self) -> (usize, usize) {
         match self {
-            Part::LogStore => 19,
-            Part::ClassicCache => 8,
-            Part::EntryCache | Part::LogTails | Part::Publishes | Part::Transfers => 4,
-            Part::LogWrites => 3,
-            Part::Deliveries => 2,
+            Part::LogStore => (19, 31),
+            Part::ClassicCache => (8, 1),
+            Part::EntryCache => (4, 10),
+            Part::LogTails => (4, 2),
+            Part::Publishes | Part::Transfers => (4, 1),
+            Part::LogWrites => (3, 1),
+            Part::Deliveries => (2, 1),
         }
     }
 
-    const fn share_of(self, total: usize) -> usize {
-        total / WEIGHTS * self.weight()
+    fn share_of(self, total: usize) -> usize {
+        let (base, (in_base, in_surplus)) = (total.min(BASE_BYTES), self.weights());
+        base / WEIGHTS * in_base + (total - base) / WEIGHTS * in_surplus
     }
 }
 
@@ -131,14 +137,16 @@ mod tests {
 
     #[test]
     fn the_shares_add_up_to_the_budget() {
-        let budget = Budget::new(MIN_BYTES);
-        assert_eq!(Part::ALL.map(|part| budget.share(part) as u64).iter().sum::<u64>(), MIN_BYTES);
+        for total in [MIN_BYTES, 768 << 20] {
+            let budget = Budget::new(total);
+            assert_eq!(Part::ALL.map(|part| budget.share(part) as u64).iter().sum::<u64>(), total);
+        }
     }
 
     #[test]
     fn the_default_follows_the_watermark_within_bounds() {
         let sizes =
             [(0, 8), (300, 8), (9000, 1), (9000, 8)].map(|(mib, shards)| Budget::default_size(mib << 20, shards) >> 20);
-        assert_eq!(sizes, [48, 150, 192, 768]);
+        assert_eq!(sizes, [48, 150, 768, 3072]);
     }
 }

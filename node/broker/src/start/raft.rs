@@ -63,8 +63,8 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.driver.max_entry_bytes = ENTRY_BYTES;
     settings.backlog_bytes = budget.share(Part::LogWrites);
     settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
-    // About a dozen times per segment: a busy queue has to release its entries before their segment is flushed.
-    settings.driver.snapshot_eager_bytes = budget.share(Part::LogStore) as u64 / 38;
+    // A busy queue has to release its entries before their segment is flushed.
+    settings.driver.snapshot_eager_bytes = settings.driver.snapshot_min_bytes;
     // A third each for appends, the entries of snapshots and their states.
     let third = budget.share(Part::Transfers) / settings.shards / 3;
     settings.driver.max_read_bytes = third;

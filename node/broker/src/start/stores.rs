@@ -64,6 +64,7 @@ fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
     // Three memtables, and a sixth of one for the cache.
     queues.block_cache = budget.share(Part::LogStore) / 19;
     queues.segment_bytes = queues.segment_bytes.min(6 * queues.block_cache);
+    queues.short_segment_bytes = (queues.segment_bytes / 4).max(24 << 20);
     metadata.block_cache = metadata.block_cache.min(queues.block_cache);
     metadata.segment_bytes = metadata.segment_bytes.min(4 * queues.block_cache);
     (metadata, queues)

@@ -76,7 +76,7 @@ impl RocksStore {
     ) -> Result<(), StoreError> {
         let mut writer = self.writer.lock();
         self.check_failed(&mut writer)?;
-        let full = writer.unflushed >= self.config.segment_bytes;
+        let full = writer.unflushed >= writer.segment_limit(&self.config);
         if full {
             // The memtables end between two segments, so that each table file holds one.
             self.flush(&mut writer, false)?;
@@ -200,6 +200,7 @@ impl Batch<'_> {
                 }
             }
         }
+        self.writer.died += count;
         if let Some(segment) = self.writer.segments.get_mut(&run.segment) {
             segment.alive = segment.alive.saturating_sub(count);
         }
@@ -476,6 +477,7 @@ impl Batch<'_> {
         let closed = self.writer.open;
         let groups = std::mem::take(&mut self.writer.open_groups);
         self.writer.open = closed + 1;
+        self.writer.died = 0;
         self.writer.segments.insert(closed + 1, Segment::default());
         let count = self.writer.segments.get(&closed).copied().unwrap_or_default();
         let value = values::message(&StoredSegment { entries: count.entries, bytes: count.bytes });

@@ -59,9 +59,11 @@ const MOVE_AWAY: &str = "stop this node, move that directory away and start the 
 /// Sizes and times of a store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// Bytes of entries after which a segment closes. It is one memtable, and a busy store holds up to three in
+    /// Bytes of entries after which a segment closes at the latest. It is one memtable, and a busy store holds up to three in
     /// memory: one segment open, two being flushed.
     pub segment_bytes: usize,
+    /// Bytes after which it closes unless its entries are about to die.
+    pub short_segment_bytes: usize,
     /// Cache of table file blocks.
     pub block_cache: usize,
     /// A segment that hardly grew for this long is closed, so that what died in it frees its disk space.
@@ -80,6 +82,7 @@ impl StoreConfig {
     pub fn queues() -> Self {
         StoreConfig {
             segment_bytes: 256 << 20,
+            short_segment_bytes: 64 << 20,
             block_cache: 16 << 20,
             idle_close: Duration::from_secs(20),
             background_jobs: 2,
@@ -118,6 +121,8 @@ struct Writer {
     open_groups: FxHashSet<GroupId>,
     /// Bytes written since the last flush, of all column families.
     unflushed: usize,
+    /// Entries of any segment that died since this one was opened.
+    died: u64,
     /// When the last idle check was, and what was unflushed then.
     idle_mark: (Instant, usize),
     /// A write failed: nothing is written any more.
@@ -126,6 +131,16 @@ struct Writer {
     sweep: bool,
     errors_checked: Instant,
     room: Room,
+}
+
+impl Writer {
+    /// The size at which the open segment closes. It is longer while consumers keep pace but lag: their backlog would be written
+    /// a second time just before it dies.
+    fn segment_limit(&self, config: &StoreConfig) -> usize {
+        let open = self.segments.get(&self.open).copied().unwrap_or_default();
+        let lagging = open.alive * 8 > open.entries && self.died * 2 > open.entries;
+        if lagging { config.segment_bytes } else { config.segment_bytes.min(config.short_segment_bytes) }
+    }
 }
 
 /// The store of one RocksDB.
@@ -179,6 +194,7 @@ impl RocksStore {
                 segments: recovered.segments,
                 open_groups: FxHashSet::default(),
                 unflushed: 0,
+                died: 0,
                 idle_mark: (now, 0),
                 failed: None,
                 sweep: true,

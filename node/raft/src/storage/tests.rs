@@ -2,6 +2,7 @@
 
 mod damage;
 mod huge;
+mod segment_size;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,6 +20,7 @@ const G: GroupId = GroupId(7);
 fn small() -> StoreConfig {
     StoreConfig {
         segment_bytes: 64 << 10,
+        short_segment_bytes: usize::MAX,
         block_cache: 1 << 20,
         idle_close: Duration::ZERO,
         background_jobs: 2,

@@ -88,7 +88,7 @@ impl RocksStore {
         self.check_failed(&mut writer)?;
         let (since, then) = writer.idle_mark;
         // Otherwise a huge entry would stay in memory until the next write.
-        let overfull = writer.unflushed >= self.config.segment_bytes.saturating_add(OVERFULL);
+        let overfull = writer.unflushed >= writer.segment_limit(&self.config).saturating_add(OVERFULL);
         if !overfull && since.elapsed() < self.config.idle_close {
             return Ok(false);
         }

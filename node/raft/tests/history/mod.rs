@@ -16,6 +16,7 @@ use warren_raft::storage::{RocksStore, StoreConfig};
 pub fn open(dir: &Path) -> RocksStore {
     let config = StoreConfig {
         segment_bytes: 48 << 10,
+        short_segment_bytes: 32 << 10,
         block_cache: 1 << 20,
         idle_close: Duration::ZERO,
         ..StoreConfig::queues()
