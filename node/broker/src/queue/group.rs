@@ -22,15 +22,13 @@ use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreEr
 use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
 use crate::queue::links::Links;
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueRequest, QueuedMessage, ToQueue, ToSession};
+use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
+use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 
 pub(super) use requests::refusal;
 pub use requests::refuse;
 
-/// Requests and entries within these limits are handled by the thread that brings them, which saves waking the shard's.
-const BRIEF_ITEMS: usize = 32;
-const BRIEF_BYTES: usize = 32 << 10;
 /// In a longer queue even one command can take long: a purge, or the snapshot that it triggers.
 const BRIEF_BACKLOG: u64 = 20_000;
 
@@ -47,22 +45,6 @@ pub enum GroupRequest {
     Configure,
     /// Nodes have left the cluster for good.
     NodesLeft(Vec<NodeId>),
-}
-
-impl GroupRequest {
-    /// See [`StateMachine::is_small`].
-    pub(super) fn is_small(&self) -> bool {
-        let GroupRequest::Session(to) = self else { return false };
-        to.items.len() <= BRIEF_ITEMS
-            && to.items.iter().all(|item| match item {
-                QueueItem::Publishes { messages, .. } => {
-                    messages.len() <= BRIEF_ITEMS
-                        && messages.iter().map(QueuedMessage::len).sum::<usize>() <= BRIEF_BYTES
-                }
-                QueueItem::Command { request, .. } => !matches!(request, QueueRequest::Stream(_)),
-                QueueItem::Stat { .. } | QueueItem::Redeliver { .. } | QueueItem::Ended => false,
-            })
-    }
 }
 
 /// What every member on this node shares.
@@ -270,9 +252,9 @@ impl StateMachine for QuorumMachine {
     }
 
     fn is_brief(&self, batch: &Bytes) -> bool {
-        batch.len() <= BRIEF_BYTES
+        batch.len() <= SMALL_BYTES
             && self.queue.message_count() <= BRIEF_BACKLOG
-            && Batch::parse(batch.clone()).is_ok_and(|batch| batch.len() <= BRIEF_ITEMS)
+            && Batch::parse(batch.clone()).is_ok_and(|batch| batch.len() <= SMALL_ITEMS)
     }
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {

@@ -81,7 +81,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn is_small(request: &GroupRequest) -> bool {
-        request.is_small()
+        matches!(request, GroupRequest::Session(to) if to.is_small())
     }
 
     fn is_brief(&self, batch: &bytes::Bytes) -> bool {

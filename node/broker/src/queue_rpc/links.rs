@@ -62,6 +62,8 @@ struct Forwarder {
     sender: mpsc::UnboundedSender<Outgoing>,
     /// Body bytes of deliveries that wait.
     waiting: Arc<AtomicUsize>,
+    /// Messages that are not on the lane yet.
+    queued: Arc<AtomicUsize>,
 }
 
 impl Links {
@@ -202,20 +204,41 @@ impl Links {
 
     fn forward(&self, node: NodeId, outgoing: Outgoing) {
         let Some(entries) = self.entries.get() else { return };
+        let Some(outgoing) = self.send_directly(node, outgoing) else { return };
         let mut forwarders = self.forwarders.lock();
         let forwarder = forwarders.entry(node).or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            let waiting = Arc::default();
+            let (waiting, queued) = (Arc::default(), Arc::default());
             let out = Outlet { node, transport: self.transport.clone(), frame: peer::BrokerFrame::default(), bytes: 0 };
-            self.runtime.spawn(forward(receiver, Arc::clone(&waiting), out, Arc::clone(entries)));
-            Forwarder { sender, waiting }
+            self.runtime.spawn(forward(receiver, Arc::clone(&waiting), Arc::clone(&queued), out, Arc::clone(entries)));
+            Forwarder { sender, waiting, queued }
         });
         forwarder.waiting.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
+        forwarder.queued.fetch_add(1, Ordering::Relaxed);
         let _ = forwarder.sender.send(outgoing);
+    }
+
+    /// Puts a small message on the lane itself if nothing waits before it. Otherwise gives it back.
+    fn send_directly(&self, node: NodeId, outgoing: Outgoing) -> Option<Outgoing> {
+        let is_first = || self.forwarders.lock().get(&node).is_none_or(|f| f.queued.load(Ordering::Acquire) == 0);
+        if !(outgoing.is_small() && is_first() && self.transport.is_up(node)) {
+            return Some(outgoing);
+        }
+        let mut frame = peer::BrokerFrame { messages: vec![encode(outgoing)] };
+        self.transport.send(node, Lane::Queue, lane_frame(&frame)).err()?;
+        frame.messages.pop()?.kind.map(Outgoing::Node)
     }
 }
 
 impl Outgoing {
+    fn is_small(&self) -> bool {
+        match self {
+            Outgoing::Queue(to) => to.is_small(),
+            Outgoing::Session(to) => to.is_small(),
+            Outgoing::Node(_) => false,
+        }
+    }
+
     fn body_bytes(&self) -> usize {
         match self {
             Outgoing::Session(to) => to.event.body_bytes(),
@@ -228,13 +251,15 @@ impl Outgoing {
 async fn forward(
     mut waiting: mpsc::UnboundedReceiver<Outgoing>,
     bytes_waiting: Arc<AtomicUsize>,
+    queued: Arc<AtomicUsize>,
     mut out: Outlet,
     entries: Arc<dyn EntryReader>,
 ) {
     let mut drained = Vec::with_capacity(DRAIN);
     loop {
         drained.clear();
-        if waiting.recv_many(&mut drained, DRAIN).await == 0 {
+        let count = waiting.recv_many(&mut drained, DRAIN).await;
+        if count == 0 {
             return;
         }
         for outgoing in drained.drain(..) {
@@ -247,6 +272,7 @@ async fn forward(
             bytes_waiting.fetch_sub(bytes, Ordering::Relaxed);
         }
         out.flush().await;
+        queued.fetch_sub(count, Ordering::Release);
     }
 }
 
@@ -287,8 +313,7 @@ impl Outlet {
             return;
         }
         self.bytes = 0;
-        let payload = Bytes::from(std::mem::take(&mut self.frame).encode_to_vec());
-        let mut frame = peer::Frame { kind: Some(peer::frame::Kind::Broker(payload)) };
+        let mut frame = lane_frame(&std::mem::take(&mut self.frame));
         loop {
             match self.transport.send(self.node, Lane::Queue, frame) {
                 Ok(()) => return,
@@ -300,6 +325,10 @@ impl Outlet {
             }
         }
     }
+}
+
+fn lane_frame(frame: &peer::BrokerFrame) -> peer::Frame {
+    peer::Frame { kind: Some(peer::frame::Kind::Broker(frame.encode_to_vec().into())) }
 }
 
 fn encode(outgoing: Outgoing) -> peer::BrokerMessage {

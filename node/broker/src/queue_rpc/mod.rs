@@ -7,5 +7,6 @@ pub mod mailbox;
 pub mod protocol;
 pub mod registry;
 pub mod router;
+pub(crate) mod small;
 mod stream;
 mod wire;
