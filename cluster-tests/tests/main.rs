@@ -44,6 +44,7 @@ mod network;
 mod node_deaths;
 mod old_message;
 mod online_migration;
+mod perf;
 mod policies;
 mod quorum_queues;
 mod real_disks;
