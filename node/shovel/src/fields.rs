@@ -130,8 +130,5 @@ fn parse_uri(text: &str) -> Result<Uri, String> {
     if uri.given.address && !uri.given.user && text.contains('@') {
         return Err("'@', '/', '?' and '#' within a part of a URI must be percent-encoded".into());
     }
-    match uri.tls_options.first() {
-        Some((key, _)) if !uri.secure => Err(format!("the query parameter {key:?} is unknown or needs amqps")),
-        _ => Ok(uri),
-    }
+    Ok(uri)
 }

@@ -16,7 +16,7 @@ def test_messages_arrive_once_and_in_order(home: Site, peer: Site) -> None:
     home.queue("d", x_queue_type="quorum")
     home.shovel("local", src_protocol="local", src_queue="a", dest_protocol="local", dest_queue="b")
     home.shovel("push", src_queue="b", dest_uri=peer.uri, dest_queue="c")
-    home.shovel("pull", src_uri=peer.uri, src_queue="c", dest_queue="d")
+    home.shovel("pull", src_uri=f"{peer.uri}?verify=verify_none&note=n", src_queue="c", dest_queue="d")
     home.expect("d", range(5000))
     status = home.shovel_status("pull", state="running", forwarded=5000, src_queue="c", remaining="unlimited")
     assert status["src_uri"] == peer.uri.replace("guest:guest@", "")

@@ -132,6 +132,11 @@ pub fn downstream(worker: &Worker) -> Result<Box<dyn End>> {
 
 async fn open(worker: &Worker, protocol: Protocol, uri: &Uri) -> Result<Box<dyn End>> {
     let name = worker.key.to_string();
+    // Not an error: RabbitMQ's tools add TLS options to every URI, whatever its scheme.
+    if !uri.secure && !uri.tls_options.is_empty() {
+        let parameters: Vec<&str> = uri.tls_options.iter().map(|(key, _)| key.as_str()).collect();
+        tracing::warn!(worker = name.as_str(), %uri, ?parameters, "ignoring query parameters of a URI without TLS");
+    }
     Ok(if protocol.is_local(uri) {
         Box::new(local::Local::new(worker, local::login(worker, uri).await?, &uri.vhost)?)
     } else if protocol == Protocol::Amqp10 {
