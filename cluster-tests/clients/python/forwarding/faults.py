@@ -25,7 +25,7 @@ def test_a_blocked_destination_holds_bounded_memory(home: Site, peer: Site) -> N
 @alone
 def test_a_shovel_leaves_a_drained_or_killed_node(home: Site, peer: Site) -> None:
     def moved_from(name: str) -> dict:
-        status = until(lambda: home.shovel_status(src_queue="a"), lambda status: status["node"] != name)
+        status = until(lambda: home.shovel_status(remaining="unlimited"), lambda status: status["node"] != name)
         return next(node for node in home.nodes if node["name"] == status["node"])
 
     home.fill("a", 2000, x_queue_type="quorum")

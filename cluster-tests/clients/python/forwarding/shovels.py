@@ -166,7 +166,7 @@ def test_a_policymaker_stays_in_their_vhosts(home: Site, _peer: Site) -> None:
 def test_failures_show_no_password(home: Site, peer: Site) -> None:
     value = {"src-uri": peer.uri.replace(":guest", ":hunter2"), "src-queue": "a", "dest-uri": home.local}
     said = home.ctl("set_parameter", "shovel", "s", json.dumps(value | {"reconnect-delay": 0}))
-    status = home.shovel_status(state="terminated")
+    status = home.shovel_status(state="terminated", src_queue="a")
     assert "403" in status["reason"] and "hunter2" not in f"{said} {status}"
     with refusing_port() as port:
         home.shovel(src_queue="a", dest_uri=f"amqp://u:hunter2@{HOST}:{port}", internal=True)

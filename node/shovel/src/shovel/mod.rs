@@ -23,6 +23,9 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {
         return Ok(());
     }
+    if let Some((from, to)) = shovel.source.uris.first().zip(shovel.destination.uris.first()) {
+        worker.report.describe(details(shovel, from, to));
+    }
     // The destination first: nothing is taken from the source unless it has somewhere to go.
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
@@ -76,10 +79,14 @@ fn transform(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) -> pump::Tr
 }
 
 fn report_started(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) {
+    worker.started(details(shovel, from, to));
+}
+
+fn details(shovel: &Shovel, from: &Uri, to: &Uri) -> Vec<(String, String)> {
     let mut details = describe(shovel, from, to);
     details.push(("src-protocol".into(), shovel.source.protocol.name().into()));
     details.push(("dest-protocol".into(), shovel.destination.protocol.name().into()));
-    worker.started(details.into_iter().map(|(name, value)| (name.replace('-', "_"), value)));
+    details.into_iter().map(|(name, value)| (name.replace('-', "_"), value)).collect()
 }
 
 async fn reopen_destination(worker: &Worker, shovel: &Shovel) -> (Box<dyn End>, Uri) {
