@@ -193,18 +193,20 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Whether what the member has before it is soon done.
-    pub fn is_brief(&self) -> bool {
+    pub fn is_brief(&self, shared: &Shared) -> bool {
         self.lengthy <= self.state.applied
             && self.receiving.is_none()
             && self.installing.is_none()
             && self.has_little_queued()
-            && !self.replicates_from_disk()
+            // Older entries would be read from disk.
+            && !self.has_follower_below(self.raw.store().tail_start() - 1, shared)
     }
 
-    /// Whether a follower lacks entries that are no longer in memory.
-    fn replicates_from_disk(&self) -> bool {
-        let in_memory = self.raw.store().tail_start();
-        self.is_raft_leader() && self.raw.raft.prs().iter().any(|(_, follower)| follower.matched + 1 < in_memory)
+    /// Whether this member leads, and a follower on a node that is up lacks the entry at `index`.
+    pub fn has_follower_below(&self, index: u64, shared: &Shared) -> bool {
+        let is_up = |uid: u64| self.node_of(uid).is_some_and(|node| !shared.down.contains(&node));
+        self.is_raft_leader()
+            && self.raw.raft.prs().iter().any(|(uid, follower)| follower.matched < index && is_up(*uid))
     }
 
     /// Whether anything that was handed to the disk is not reported durable yet.

@@ -369,7 +369,7 @@ impl<M: StateMachine> Driver<M> {
     /// Whether few groups are awake, and none has anything before it that may take long.
     pub fn is_brief(&self) -> bool {
         let mut active = self.awake.iter().chain(&self.dirty).filter_map(|slot| self.groups.get(*slot)?.as_ref());
-        self.awake.len() + self.dirty.len() <= BRIEF_GROUPS && active.all(|group| group.is_brief())
+        self.awake.len() + self.dirty.len() <= BRIEF_GROUPS && active.all(|group| group.is_brief(&self.shared))
     }
 
     /// Whether anything waits for [`poll`](Self::poll).

@@ -85,7 +85,8 @@ impl<M: StateMachine> Group<M> {
             let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
             let worth = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0) || long;
             let eager = reclaimable.min(self.snapshots.replayed)
-                >= config.snapshot_eager_bytes.max(EAGER_GAIN * self.snapshots.state_len);
+                >= config.snapshot_eager_bytes.max(EAGER_GAIN * self.snapshots.state_len)
+                && !self.has_follower_below(self.snapshots.at, shared);
             if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + self.snapshots.pause(config)) {
                 return;
             }
