@@ -9,15 +9,21 @@ pub(crate) const SMALL_BYTES: usize = 32 << 10;
 
 impl ToQueue {
     pub(crate) fn is_small(&self) -> bool {
-        self.items.len() <= SMALL_ITEMS
-            && self.items.iter().all(|item| match item {
+        let (mut items, mut bytes) = (0, 0);
+        self.items.iter().all(|item| {
+            match item {
                 QueueItem::Publishes { messages, .. } => {
-                    messages.len() <= SMALL_ITEMS
-                        && messages.iter().map(QueuedMessage::len).sum::<usize>() <= SMALL_BYTES
+                    items += messages.len();
+                    bytes += messages.iter().take(SMALL_ITEMS).map(QueuedMessage::len).sum::<usize>();
                 }
-                QueueItem::Command { request, .. } => !matches!(request, QueueRequest::Stream(_)),
-                QueueItem::Stat { .. } | QueueItem::Redeliver { .. } | QueueItem::Ended => false,
-            })
+                QueueItem::Command { request: QueueRequest::Stream(_), .. }
+                | QueueItem::Stat { .. }
+                | QueueItem::Redeliver { .. }
+                | QueueItem::Ended => return false,
+                QueueItem::Command { .. } => items += 1,
+            }
+            items <= SMALL_ITEMS && bytes <= SMALL_BYTES
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_proto::peer::{RaftBatch, RaftMessage};
+use warren_proto::peer::{RaftBatch, RaftMessage, RaftMessageKind};
 
 use super::clock::Clock;
 use super::mailbox::{Inbox, SharedCore};
@@ -62,13 +62,17 @@ impl<M: StateMachine> Mail<M> {
         match self {
             Mail::Request(_, request) => M::is_small(request),
             Mail::Requests(_, requests) => requests.len() <= BRIEF_ITEMS && requests.iter().all(M::is_small),
-            Mail::Messages(_, messages, _) => {
-                messages.len() <= BRIEF_ITEMS && messages.iter().all(|message| message.snapshot.is_none())
-            }
+            Mail::Messages(_, messages, _) => messages.len() <= BRIEF_ITEMS && !messages.iter().any(may_start_catch_up),
             Mail::Read(..) | Mail::Look => true,
             _ => false,
         }
     }
+}
+
+/// Whether a message can lead to reading the log from disk. A heartbeat with a context only confirms a read index.
+fn may_start_catch_up(message: &RaftMessage) -> bool {
+    let resumes = message.kind() == RaftMessageKind::RaftHeartbeatResponse && message.context.is_empty();
+    resumes || message.reject || message.snapshot.is_some()
 }
 
 /// Verdicts about nodes on their way to a shard, in order. Unlike mail they always find room: groups that sleep have
