@@ -432,6 +432,7 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
     config.max_queued_requests = r.spread(8, 4096) as usize;
     config.tail_bytes = r.spread(256, 1 << 20) as usize;
     config.snapshot_min_bytes = r.spread(512, 64 << 10);
+    config.snapshot_eager_bytes = config.snapshot_min_bytes;
     config.snapshot_max_bytes = config.snapshot_min_bytes * 3;
     config.snapshot_interval_ms = r.pick(&[0, 100, 1000]);
     config.snapshot_max_entries = r.spread(50, 10_000);

@@ -172,6 +172,14 @@ impl StateMachine for Member {
         each!(self, m => m.tick(out, cx));
     }
 
+    fn is_small(_: &Ask) -> bool {
+        true
+    }
+
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        each!(self, m => m.urgent_followers())
+    }
+
     fn followers(&mut self, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
         each!(self, m => m.followers(keeping_up, cx));
     }

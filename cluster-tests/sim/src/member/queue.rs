@@ -62,6 +62,8 @@ pub struct QueueMember {
     told: BTreeMap<NodeId, bool>,
     /// Leader: nodes whose own member delivers to their sessions.
     delivering: Vec<NodeId>,
+    /// Leader: nodes with deliveries to make once they learn the commit index.
+    urgent: Vec<NodeId>,
     /// Leader: commands that follow from what happened outside, to be appended with the next tick.
     pub(super) owed: Vec<Command>,
     rechecked_at: u64,
@@ -84,6 +86,7 @@ impl QueueMember {
             timers: BTreeMap::new(),
             told: BTreeMap::new(),
             delivering: Vec::new(),
+            urgent: Vec::new(),
             owed: Vec::new(),
             rechecked_at: 0,
             force_snapshot: false,
@@ -125,6 +128,7 @@ impl QueueMember {
             match effect {
                 Effect::Deliver(deliver) => {
                     let node = deliver.session.node;
+                    self.urgent.extend(leads.then_some(node));
                     if node == self.desk.node || (leads && !self.delivering.contains(&node)) {
                         self.deliver(&deliver, cx);
                     }
@@ -484,6 +488,10 @@ impl StateMachine for QueueMember {
                 self.say(*session, QueueEvent::LeaderChanged);
             }
         }
+    }
+
+    fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
+        Some(&mut self.urgent)
     }
 
     fn followers(&mut self, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
