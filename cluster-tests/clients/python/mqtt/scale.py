@@ -92,7 +92,8 @@ def test_messages_stay_in_order_while_packet_identifiers_wrap(case: Case) -> Non
 
 if FULL_SIZE:
     def test_silent_sockets_are_closed_and_an_idle_websocket_client_stays(case: Case) -> None:
-        browser = case.paho(kind="web", keep_alive=0)
+        # It sends no PINGREQ in this time. With a keep alive of 0, paho cannot open a WebSocket.
+        browser = case.paho(kind="web", keep_alive=3600)
         browser.subscribe("t")
         for raw in [case.socket() for _ in range(2000)]:
             raw.closed()
