@@ -64,7 +64,7 @@ struct Bounds {
 /// is gone pins nothing.
 pub(crate) const HOLD: Duration = Duration::from_secs(2);
 
-/// What may wait in a lane although the node's limit is reached: a slow peer must not shut out the others.
+/// What may wait in a lane although the node's limit is reached: a snapshot must not shut out appends.
 const GUARANTEED_BYTES: usize = 4 << 20;
 /// Frames up to this size, such as acknowledgements, are subject only to the lane's own bounds.
 const SMALL_FRAME: usize = 256;

@@ -322,15 +322,20 @@ impl Transport {
             return Err(frame);
         }
         let links = self.inner.links.read();
-        let Some(outbox) = links.get(&peer).map(|link| &link.lanes[lane.number()]) else { return Err(frame) };
-        let waiting = || links.values().flat_map(|link| &link.lanes).map(|lane| lane.waiting_bytes()).sum::<usize>();
-        if outbox.needs_shared_room(&frame) && waiting() >= self.inner.waiting_limit.load(Ordering::Relaxed) {
+        let Some(link) = links.get(&peer) else { return Err(frame) };
+        let (outbox, limit) = (&link.lanes[lane.number()], self.inner.waiting_limit.load(Ordering::Relaxed));
+        let waiting = |link: &Arc<Link>| link.lanes.iter().map(|lane| lane.waiting_bytes()).sum::<usize>();
+        if outbox.needs_shared_room(&frame)
+            && waiting(link) >= limit / links.len()
+            && links.values().map(waiting).sum::<usize>() >= limit
+        {
             return Err(frame);
         }
         outbox.push(frame)
     }
 
-    /// Limits the bytes that wait in the lanes of all peers together. Each lane can still take a few MiB.
+    /// Limits the bytes that wait in the lanes of all peers together. Each peer can still take its equal share, and each
+    /// lane a few MiB.
     pub fn limit_waiting(&self, bytes: usize) {
         self.inner.waiting_limit.store(bytes, Ordering::Relaxed);
     }

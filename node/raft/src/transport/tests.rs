@@ -477,7 +477,7 @@ async fn nodes_that_do_not_go_together_refuse_each_other_with_the_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_share_one_limit_and_none_is_shut_out() {
     let a = Transport::start(config(A, free_address())).unwrap();
-    a.limit_waiting(10 << 20);
+    a.limit_waiting(20 << 20);
     let large = frame(vec![0; 1 << 20]);
     let taken = [B, "c@localhost"].map(|name| {
         // A link that nothing dials or drains.
@@ -489,6 +489,6 @@ async fn peers_share_one_limit_and_none_is_shut_out() {
         assert!(a.send(peer, Lane::Append, frame(vec![0; 8])).is_ok());
         taken
     });
-    assert_eq!(taken, [10, 4]);
+    assert_eq!(taken, [20, 10]);
     a.shutdown().await;
 }
