@@ -15,6 +15,8 @@ use warren_raft::meter::{Charge, Meter};
 pub const LARGE: usize = 256 << 10;
 /// A connection loses its turn if it takes longer than this to receive another [`LARGE`] bytes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// One that cannot lose its turn is closed after this long without such progress, while others wait.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a waiting connection checks, per place in the queue and at the least.
 const POLL_STEP: Duration = Duration::from_millis(2);
 const MAX_POLL: Duration = Duration::from_millis(200);
@@ -75,6 +77,11 @@ impl Intake {
     }
 }
 
+/// A client keeps others waiting, and its connection must close.
+#[derive(Debug, thiserror::Error)]
+#[error("an incomplete message stalled for {CLOSE_TIMEOUT:?} while other clients waited for its memory")]
+pub struct Stalled;
+
 /// One connection's use of the [`Intake`].
 #[derive(Debug, Default)]
 pub struct Inflow(Option<Box<Claim>>);
@@ -93,10 +100,23 @@ impl Inflow {
                 charge: intake.incomplete.charge(0),
                 ticket: None,
                 wait: None,
+                stalled_since: None,
             })
         });
         claim.wait = claim.update(incomplete);
         claim.wait.is_none()
+    }
+
+    /// To be called after [`admit`](Self::admit). Time in which the node is not `reading` is not held against the client.
+    #[inline]
+    pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
+        let Some(claim) = &mut self.0 else { return Ok(()) };
+        claim.stalled_since.take_if(|_| !reading);
+        if claim.stalled_since.is_some_and(|since| since.elapsed() >= CLOSE_TIMEOUT) {
+            self.release();
+            return Err(Stalled);
+        }
+        Ok(())
     }
 
     /// Returns whether `bytes` may be read from disk, and if so counts them.
@@ -119,9 +139,9 @@ impl Inflow {
         self.0.as_ref().is_some_and(|claim| claim.wait.is_some())
     }
 
-    /// Completes when a waiting connection should ask again, and never for another. Cancel safe.
+    /// Completes when a connection that takes turns should ask again, and never for another. Cancel safe.
     pub async fn retry(&self) {
-        match self.0.as_ref().and_then(|claim| claim.wait) {
+        match self.0.as_ref().and_then(|claim| claim.wait.or(claim.ticket.map(|_| STALL_TIMEOUT))) {
             // Boxed to keep the tasks of idle connections small.
             Some(wait) => Box::pin(tokio::time::sleep(wait)).await,
             None => std::future::pending().await,
@@ -135,12 +155,14 @@ struct Claim {
     charge: Charge,
     ticket: Option<u64>,
     wait: Option<Duration>,
+    /// Since when it has had the turn without progress, while others wait.
+    stalled_since: Option<Instant>,
 }
 
 impl Claim {
     /// Returns how long to wait, if at all.
     fn update(&mut self, bytes: usize) -> Option<Duration> {
-        let before = self.charge.bytes();
+        let (before, stalled_since) = (self.charge.bytes(), self.stalled_since.take());
         self.charge.set(bytes);
         if bytes < before && self.intake.may_preempt(0) {
             // A message is complete, and the next has begun.
@@ -167,6 +189,8 @@ impl Claim {
             let queues_lag = intake.unconfirmed.is_spent();
             if queues_lag || bytes.abs_diff(held) >= LARGE {
                 turns.progress = Some((now, bytes));
+            } else if turns.queue.len() > 1 {
+                self.stalled_since = stalled_since.or(Some(now));
             }
             return queues_lag.then_some(POLL_STEP);
         }
@@ -231,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_clients_lose_their_turn_until_they_hold_too_much() {
+    async fn stalled_clients_lose_their_turn_and_are_closed_once_they_hold_too_much() {
         let (intake, mut last) = (Intake::new(LIMIT), Inflow::default());
         let mut stalled: [Inflow; 3] = Default::default();
         for inflow in &mut stalled {
@@ -239,7 +263,11 @@ mod tests {
             assert!(inflow.admit(&intake, LIMIT));
         }
         assert!(!is_admitted(&mut last, &intake, 2 * LARGE).await);
-        stalled[0].release();
+        for (reading, closes) in [(false, false), (true, false), (true, true)] {
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
+            assert!(stalled[2].admit(&intake, LIMIT));
+            assert_eq!(stalled[2].check_progress(reading).is_err(), closes);
+        }
         assert!(is_admitted(&mut last, &intake, 2 * LARGE).await);
     }
 }

@@ -129,6 +129,7 @@ impl Connection {
             self.recorder.flush();
             let incomplete = if self.held.is_none() { self.transport.buffered_bytes() } else { 0 };
             let admitted = self.inflow.admit(&self.cx.broker.sessions().budget().intake, incomplete);
+            self.inflow.check_progress(admitted).map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
             let delivers = self.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {

@@ -103,6 +103,7 @@ impl Running {
             self.check_access()?;
             self.flush()?;
             let (reading, due) = (self.apply_back_pressure(), self.next_tick());
+            self.inflow.check_progress(reading).map_err(|why| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, why))?;
             if due < timer.deadline() {
                 timer.as_mut().reset(due);
             }

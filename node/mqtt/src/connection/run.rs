@@ -40,6 +40,7 @@ impl Connection {
         loop {
             let throttled = self.flush().await?;
             let reading = self.apply_back_pressure(!alarms.borrow_and_update().is_empty());
+            self.inflow.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {
                 timer.as_mut().reset(due);

@@ -57,9 +57,12 @@ impl Running {
             channel.incomplete_bytes() > 0
         });
         // Behind held frames, unread bytes are read-ahead and not one large frame.
-        let frame = if self.held.is_none() && self.late.is_empty() { self.link.unread().len() } else { 0 };
+        let parsing = self.held.is_none() && self.late.is_empty();
+        let frame = if parsing { self.link.unread().len() } else { 0 };
         let intake = &self.context.broker.sessions().budget().intake;
         let throttled = !self.inflow.admit(intake, bodies + frame);
+        let progress = self.inflow.check_progress(parsing && self.link.can_read());
+        progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
         if bodies as u64 > self.context.settings.max_message_size
             && intake.is_overdrawn()
             && let Some(newest) = self.assembling.pop()
