@@ -146,6 +146,8 @@ fn large_messages_that_arrive_at_once_stay_within_memory() {
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", mqtt.amqp(0)))
         .http()
         .start(1);
+    // The intake has to hold without the alarm, under which HTTP refuses publishes.
+    cluster[0].ctl_ok(&["set_vm_memory_high_watermark", "absolute", "2GB"]);
     let program = Program::python("large_publishers.py").arg("--ports", cluster.ports());
     program.arg("--mqtt", mqtt.amqp(0)).arg("--http", cluster.http_port(0)).arg("--size", scaled(4, 8) * MIB).pass();
     assert_peaks(&cluster, total);

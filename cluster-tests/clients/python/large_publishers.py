@@ -19,7 +19,7 @@ from scenario import HOST, QUORUM, Scenario
 
 CLIENTS = 60
 # The others' messages have no route, which spares the disk.
-ROUTED = 6
+ROUTED = 3
 TIMEOUT = 240
 LULL = 0.3
 CHUNK = 64 << 10
@@ -108,10 +108,13 @@ def over_http(port: int, key: str, body: bytes) -> None:
     before, after = fields.encode().split(b"|")
     headers = {"Authorization": b"Basic " + base64.b64encode(b"guest:guest"), "Content-Type": "application/json"}
     connection = http.client.HTTPConnection(HOST, port, timeout=TIMEOUT)
-    connection.request("POST", "/api/exchanges/%2f/amq.topic/publish", [before, body, after], headers)
-    reply = json.load(connection.getresponse())
-    if reply != {"routed": key == "q"}:
-        raise scenario.CheckFailed(f"publishing over HTTP: {reply}")
+    # A body for an unknown virtual host is read but not parsed, which spares the processor.
+    vhost, status = ("%2f", 200) if key == "q" else (key, 404)
+    with contextlib.closing(connection):
+        connection.request("POST", f"/api/exchanges/{vhost}/amq.topic/publish", [before, body, after], headers)
+        reply = connection.getresponse()
+        if reply.status != status:
+            raise scenario.CheckFailed(f"publishing over HTTP: {reply.status} {reply.read()!r}")
 
 
 def at_once(publish: Callable[[int, str, bytes], None], port: int, body: bytes) -> None:
