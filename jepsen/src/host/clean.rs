@@ -73,6 +73,10 @@ pub fn unmount(folder: &Path, image: Option<&Path>) -> io::Result<()> {
             }
         }
     }
+    // A mount namespace that was made meanwhile has a copy of the mount. Removing the mount point detaches those.
+    if fs::remove_dir(folder).is_ok() {
+        fs::create_dir(folder)?;
+    }
     while image.is_some_and(is_attached) {
         if Instant::now() > deadline {
             return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{folder:?} keeps its loop device")));
