@@ -62,7 +62,7 @@ impl Intake {
 
     /// Whether a connection that interleaves messages must give some up. Not reading would keep all of them from finishing.
     pub fn is_overdrawn(&self) -> bool {
-        self.incomplete.used() / 4 > self.limit()
+        self.incomplete.used() / 2 > self.limit()
     }
 
     /// Counts a complete message, if it is large, until all of its queues have dropped the charge.
