@@ -8,7 +8,7 @@
 # "amqp10-small amqp10-classic-small", or any other case with that prefix, use AMQP 1.0. "amqp10-idle" measures the memory of idle
 # connections on single nodes; put it first, since memory that other cases have freed hides growth.
 # "stream-small stream-large" publish to a stream over AMQP 0-9-1. "native-small native-large" do so over the stream protocol, and
-# "native-replay" reads what the case before it left; for other brokers than Warren they need BENCH_STREAM_URL=stream://HOST:PORT.
+# "native-replay" reads what the case before it left; with BENCH_URL or PEERS_SH they need BENCH_STREAM_URL=stream://HOST:PORT.
 # "mqtt-qos0 mqtt-qos1 mqtt-pairs mqtt-fanout mqtt-connect mqtt-idle" use MQTT, 3000 below each AMQP port; run "mqtt-idle" alone.
 # BENCH_MQTT=HOST:PORT also runs them on a broker that is already running, whose processes are BENCH_MQTT_PIDS.
 # "tls" is "large" over TLS, and runs on Warren only.
@@ -45,7 +45,7 @@ options_of() {
     large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
     stream-small | stream-large | native-small | native-large) echo "$(options_of "${1#*-}") --queue-type stream --no-consume" ;;
-    native-replay) echo "--no-publish --keep --messages 1000000" ;;
+    native-replay) echo "--no-publish --keep --messages 1000000000" ;;
     # As small, with ten priorities in turn.
     priorities) echo "--size 12 --producers 1 --consumers 1 --queues 1 --priorities 10" ;;
     # What is written per byte published: 20 and 30 MB/s, with and without a consumer that keeps up.
@@ -207,7 +207,7 @@ done
 for peer in ${BENCH_PEERS:-}; do
   "$peers" start "$peer" >/dev/null
   uris=$("$peers" url "$peer" | sed -E 's#([^,]+)#amqp://guest:guest@\1/%2f#g')
-  measure "$peer" "$uris" "$("$peers" pids "$peer")"
+  measure "$peer" "$uris" "$("$peers" pids "$peer")" "" "${BENCH_STREAM_URL:-stream://127.0.0.1:$((${BENCH_RABBITMQ_PORT:-15701} + 70))}"
   clean
 done
 [ -z "${BENCH_URL:-}" ] || measure external "$BENCH_URL" ""

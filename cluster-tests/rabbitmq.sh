@@ -25,7 +25,7 @@ install_rabbitmq() {
 start_node() {
   local home=$data/$1 port=$((amqp_base + $1))
   mkdir -p "$home"
-  echo '[rabbitmq_mqtt].' >"$home/plugins"
+  echo '[rabbitmq_mqtt,rabbitmq_stream].' >"$home/plugins"
   cat >"$home/rabbitmq.conf" <<END
 listeners.tcp.1 = 127.0.0.1:$port
 mqtt.listeners.tcp.1 = 127.0.0.1:$((port - 3000))
@@ -34,6 +34,8 @@ END
   if [ -n "${BENCH_RABBITMQ_PLUGINS:-}" ]; then
     echo "[$BENCH_RABBITMQ_PLUGINS]." >"$home/plugins"
     printf 'management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = %s\n' $((port + 4)) >>"$home/rabbitmq.conf"
+  else
+    echo "stream.listeners.tcp.1 = 127.0.0.1:$((port + 70))" >>"$home/rabbitmq.conf"
   fi
   RABBITMQ_NODENAME=bench$1@localhost RABBITMQ_DIST_PORT=$((erlang_base + $1)) RABBITMQ_PID_FILE=$home/pid \
     RABBITMQ_CONFIG_FILE=$home/rabbitmq.conf RABBITMQ_MNESIA_BASE=$home RABBITMQ_LOG_BASE=$home \
