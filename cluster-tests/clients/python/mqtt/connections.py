@@ -92,7 +92,8 @@ def test_websocket_frames_may_split_packets_anywhere(case: Case) -> None:
     _, raw = case.upgrade()
     raw.version = 4
     connect = raw.connect_packet("c", None)
-    for byte in frame(0x02, connect[:5]) + frame(0x89, b"hi") + frame(0x80, connect[5:]):
+    unmasked_pong = b"\x8a\0"
+    for byte in frame(0x02, connect[:5]) + unmasked_pong + frame(0x89, b"hi") + frame(0x80, connect[5:]):
         raw.send(bytes([byte]))
     equal(raw.input.read(10), b"\x8a\2hi\x82\4\x20\2\0\0")
     raw.send(frame(0x81, b"text"))

@@ -72,7 +72,9 @@ impl WebSocket {
         };
         let start = cursor.position() as usize;
         let len = usize::try_from(len).ok().filter(|len| *len <= self.max_frame_size).ok_or(CloseCode::Size)?;
-        self.mask = header.mask.filter(|_| !(header.rsv1 || header.rsv2 || header.rsv3)).ok_or(CloseCode::Protocol)?;
+        // paho-mqtt does not mask its pongs. Their payload is discarded anyway.
+        let mask = header.mask.or((header.opcode == OpCode::Control(Control::Pong)).then_some([0; 4]));
+        self.mask = mask.filter(|_| !(header.rsv1 || header.rsv2 || header.rsv3)).ok_or(CloseCode::Protocol)?;
         match (header.opcode, self.fragmented) {
             (OpCode::Data(Data::Binary), false) | (OpCode::Data(Data::Continue), true) => {
                 self.input.advance(start);
