@@ -166,6 +166,7 @@ def peak_mib(case: Case) -> int:
 
 def test_mutated_frames_leave_nothing_behind(case: Case) -> None:
     scripts, seen, bystander = conversations(case), collections.Counter(), case.raw()
+    case.scenario.facts["frames"] = seen
     sender, receiver = bystander.sender(case.queue("bystander")), bystander.receiver("/queues/bystander", 1)
     # A damaged address can be one of version 1, which declares a queue.
     case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-queues": 10}')
@@ -180,7 +181,7 @@ def test_mutated_frames_leave_nothing_behind(case: Case) -> None:
             while play(raw, scripts, seen) and seen["mutated"] < wanted:
                 pass
     growth = peak_mib(case) - before
-    case.scenario.facts.update(seen, growth_mib=growth)
+    case.scenario.facts["growth_mib"] = growth
     assert all(seen.values()) and growth < MAX_GROWTH_MIB, (seen, growth)
     equal((bystander.publish(sender, section(0x75, b"7")).kind, bystander.bodies(receiver, 1)), ("accepted", [7]))
     bystander.socket.close()
