@@ -26,7 +26,7 @@ pub struct Pending {
 impl Channel {
     /// Takes the method of a publish.
     pub(super) fn begin_publish(&mut self, payload: Bytes) -> Result<(), ProtocolError> {
-        let repeats = self.cache.last().is_some_and(|last| last.payload == payload);
+        let repeats = self.cache.select(&payload);
         if !repeats && PublishRef::decode(&payload)?.immediate {
             let error = ProtocolError::new(ReplyCode::NotImplemented, "immediate=true");
             return Err(error.in_method(BasicPublish::IDS));

@@ -1,12 +1,16 @@
-//! A channel's last publish, checked, routed and encoded.
+//! A channel's recent publishes, checked, routed and encoded.
 //!
-//! Most publishers repeat one method frame with one of a few property blocks (say, another priority). Such a publish
-//! costs two comparisons.
+//! Most publishers repeat a few method frames, each with one of a few property blocks (say, another priority). Such a publish
+//! costs some comparisons.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use warren_broker::{Publisher, Route, Traits};
 
+/// Method frames cached for one channel.
+const METHODS: usize = 8;
+/// The most bytes of each but the one that was cached last.
+const METHOD_BYTES: usize = 4 << 10;
 /// Property blocks cached for one method frame: ten priorities and some more.
 const VARIANTS: usize = 16;
 /// In a long run of misses, one publish in so many is cached.
@@ -15,7 +19,9 @@ const SAMPLE_INTERVAL: u32 = 64;
 /// The cache of one channel.
 #[derive(Default)]
 pub struct PublishCache {
-    last: Option<CachedPublish>,
+    /// Oldest first.
+    methods: Vec<CachedPublish>,
+    selected: usize,
     /// Consecutive misses.
     misses: u32,
 }
@@ -47,6 +53,11 @@ impl CachedPublish {
         self.by_key && other.by_key && self.route.generation == other.route.generation && self.payload == other.payload
     }
 
+    fn bytes(&self) -> usize {
+        let variants = self.variants.iter().map(|variant| variant.block.len() + variant.head.len());
+        variants.sum::<usize>() + self.route.queues.len() * size_of::<usize>()
+    }
+
     /// Adds a variant. A full cache evicts the one after the last match.
     fn add(&mut self, variant: Variant) {
         if self.variants.len() < VARIANTS {
@@ -59,14 +70,21 @@ impl CachedPublish {
 }
 
 impl PublishCache {
-    /// The cached publish.
+    /// Selects the cached publish with this method frame; false if there is none.
+    pub fn select(&mut self, payload: &[u8]) -> bool {
+        let found = self.methods.iter().rposition(|method| method.payload == payload);
+        self.selected = found.unwrap_or(self.selected);
+        found.is_some()
+    }
+
+    /// The publish that was selected or cached last.
     pub fn last(&self) -> Option<&CachedPublish> {
-        self.last.as_ref()
+        self.methods.get(self.selected)
     }
 
     /// Whether a property block is cached, and so known to be valid. Selects its variant for [`hit`](Self::hit).
     pub fn knows(&mut self, block: &[u8]) -> bool {
-        let Some(last) = &mut self.last else { return false };
+        let Some(last) = self.methods.get_mut(self.selected) else { return false };
         let found = last.variants.iter().position(|variant| variant.block == block);
         last.at = found.unwrap_or(last.at);
         found.is_some()
@@ -75,7 +93,7 @@ impl PublishCache {
     /// The selected variant, if it has this property block and its route is still valid.
     #[inline]
     pub fn hit(&mut self, block: &[u8], publisher: &Publisher) -> Option<(&CachedPublish, &Variant)> {
-        let last = self.last.as_ref().filter(|last| publisher.may_reuse(&last.route))?;
+        let last = self.methods.get(self.selected).filter(|last| publisher.may_reuse(&last.route))?;
         let variant = last.variants.get(last.at).filter(|variant| variant.block == block)?;
         self.misses = 0;
         Some((last, variant))
@@ -88,16 +106,26 @@ impl PublishCache {
         self.misses.is_power_of_two() || self.misses.is_multiple_of(SAMPLE_INTERVAL)
     }
 
-    /// Caches a publish beside those with the same method and route, or in place of others.
-    pub fn insert(&mut self, publish: CachedPublish) {
+    /// Caches a publish beside those with the same method and route, or in place of those with another route.
+    pub fn insert(&mut self, mut publish: CachedPublish) {
         // Messages that all differ are not worth searching among many.
         let differ = self.misses >= SAMPLE_INTERVAL;
-        match &mut self.last {
-            Some(last) if !differ && last.has_route_of(&publish) => {
-                publish.variants.into_iter().for_each(|variant| last.add(variant));
+        if differ {
+            self.methods.clear();
+        } else if self.select(&publish.payload) {
+            let mut known = self.methods.remove(self.selected);
+            if known.has_route_of(&publish) {
+                publish.variants.into_iter().for_each(|variant| known.add(variant));
+                publish = known;
             }
-            last => *last = Some(publish),
         }
+        self.methods.retain(|method| method.bytes() <= METHOD_BYTES);
+        if self.methods.len() == METHODS {
+            self.methods.remove(0);
+        }
+        self.selected = self.methods.len();
+        self.methods.reserve_exact(1);
+        self.methods.push(publish);
     }
 }
 
@@ -123,8 +151,25 @@ mod tests {
     fn known_priority(cache: &mut PublishCache, priority: u8) -> Option<u8> {
         let block = Properties { priority: Some(priority), ..Properties::default() }.to_bytes();
         let known = cache.knows(&block);
-        let last = cache.last.as_ref()?;
+        let last = cache.last()?;
         known.then(|| last.variants[last.at].traits.priority)?
+    }
+
+    #[test]
+    fn the_newest_small_methods_stay_cached() {
+        let mut cache = PublishCache::default();
+        let keys: Vec<&'static [u8]> = b"0123456789".chunks(1).collect();
+        keys.iter().for_each(|key| cache.insert(cached(key, key[0], 1)));
+        for (age, key) in keys.iter().rev().enumerate() {
+            assert_eq!(cache.select(key), age < METHODS);
+            assert_eq!(known_priority(&mut cache, key[0]), (age < METHODS).then_some(key[0]));
+        }
+        let mut large = cached(b"large", 1, 1);
+        large.variants[0].head = vec![0; METHOD_BYTES].into();
+        cache.insert(large);
+        assert!(cache.select(b"large"));
+        cache.insert(cached(b"small", 1, 1));
+        assert!(!cache.select(b"large") && cache.select(b"9"));
     }
 
     #[test]
@@ -141,7 +186,7 @@ mod tests {
             cache.insert(cached(b"a", priority, 1));
             assert_eq!(known_priority(&mut cache, priority), Some(priority));
         }
-        assert_eq!(cache.last.as_ref().map(|last| last.variants.len()), Some(VARIANTS));
+        assert_eq!(cache.last().map(|last| last.variants.len()), Some(VARIANTS));
     }
 
     #[test]
