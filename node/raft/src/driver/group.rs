@@ -58,6 +58,8 @@ pub(crate) struct Group<M: StateMachine> {
     /// Index and bytes of entries appended and not yet committed, while leading.
     pub uncommitted: VecDeque<(u64, usize)>,
     pub uncommitted_bytes: usize,
+    /// Until this time no request waits to share an entry.
+    pub bulk_until_ms: u64,
     pub commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
@@ -144,6 +146,7 @@ impl<M: StateMachine> Group<M> {
             appended_version: version,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
+            bulk_until_ms: 0,
             commit_latency: CommitLatency::default(),
             announced: 0,
             lengthy: 0,

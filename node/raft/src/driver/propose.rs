@@ -15,6 +15,8 @@ const MAX_COMMANDS_PER_REQUEST: usize = 64;
 const FEW_REQUESTS: usize = 32;
 /// Small requests wait for an entry's commit only while it is this young: slower replication needs pipelining.
 const HOLD_MS: u64 = 2;
+/// They do not wait for this long after larger requests: consumers, whose acks are small, would fall behind publishers.
+const BULK_MS: u64 = 20;
 
 impl<M: StateMachine> Group<M> {
     /// Takes requests in, or refuses them.
@@ -62,9 +64,13 @@ impl<M: StateMachine> Group<M> {
         if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
             return;
         }
-        // Proposed when the last entry commits, they share an entry and its messages.
-        let commits_soon = self.commit() < self.last_index() && self.now_ms(shared) <= self.state.last_ts + HOLD_MS;
-        if commits_soon && self.has_little_queued() {
+        let now = self.now_ms(shared);
+        if !self.has_little_queued() {
+            self.bulk_until_ms = now + BULK_MS;
+        }
+        // Proposed when the last entry commits, small requests share an entry and its messages.
+        let commits_soon = self.commit() < self.last_index() && now <= self.state.last_ts + HOLD_MS;
+        if commits_soon && now >= self.bulk_until_ms {
             return;
         }
         let cx = self.cx(shared);

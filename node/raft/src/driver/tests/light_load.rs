@@ -39,3 +39,12 @@ fn only_urgent_followers_are_sent_each_commit() {
     };
     assert!(notices(urgent) >= 50 && notices(other) < 25, "{} and {}", notices(urgent), notices(other));
 }
+
+#[test]
+fn small_requests_do_not_wait_beside_large_ones() {
+    let (mut c, leader) = settled();
+    for ask in [Ask::Push(0), Ask::PushSmall(1), Ask::PushSmall(2)] {
+        c.ask(leader, &[ask]);
+    }
+    assert_eq!(c.machine(leader).proposed.len(), 3);
+}
