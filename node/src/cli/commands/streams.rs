@@ -66,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .about("Moves a stream's leader, without disconnecting its clients"),
     command("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
-        .of(STREAMS)
+        .of(&[Tool::Diagnostics, Tool::Streams])
         .within(600)
         .about("Lists the segments with a chunk that no running replica has"),
     command("discard_lost_segments", &["queue"], "Discarding lost segments of stream {queue} ...", LOST)
