@@ -89,6 +89,11 @@ impl Socket {
         self.tls.as_ref().and_then(|tls| tls.info())
     }
 
+    /// The application protocol that the TLS handshake negotiated, if any.
+    pub fn alpn_protocol(&self) -> Option<&[u8]> {
+        self.tls.as_ref()?.alpn_protocol()
+    }
+
     /// The other end's certificate. There is one only if it was verified.
     pub fn peer_certificate(&self) -> Option<Certificate> {
         self.tls_info()?.peer_certificate

@@ -39,7 +39,10 @@ impl Loaded {
 
 /// Accepts TLS connections. Changed files apply to new connections within seconds. Clones share them.
 #[derive(Clone)]
-pub struct TlsAcceptor(pub(super) Arc<ArcSwap<Loaded>>);
+pub struct TlsAcceptor {
+    pub(super) loaded: Arc<ArcSwap<Loaded>>,
+    pub(super) alpn: &'static [&'static str],
+}
 
 impl fmt::Debug for TlsAcceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,12 +53,23 @@ impl fmt::Debug for TlsAcceptor {
 impl TlsAcceptor {
     /// Loads and checks the files, and starts watching them.
     pub fn new(options: &TlsOptions) -> Result<Self, TlsError> {
-        reload::watch(options.clone(), Loaded::new).map(TlsAcceptor)
+        reload::watch(options.clone(), Loaded::new).map(|loaded| TlsAcceptor { loaded, alpn: &[] })
+    }
+
+    /// Negotiates one of these application protocols (RFC 7301), preferring the first. A client that offers only others is
+    /// refused; one that offers none is accepted.
+    #[must_use]
+    pub fn with_alpn(self, alpn: &'static [&'static str]) -> Self {
+        TlsAcceptor { alpn, ..self }
     }
 
     /// Runs the handshake. The caller bounds its time.
     pub async fn accept(&self, socket: Socket) -> Result<Socket, HandshakeError> {
-        let connection = ServerConnection::new(self.0.load().config.clone())?;
+        let mut config = self.loaded.load().config.clone();
+        if !self.alpn.is_empty() {
+            Arc::make_mut(&mut config).alpn_protocols = self.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        }
+        let connection = ServerConnection::new(config)?;
         socket.start_tls(connection.into()).await
     }
 
@@ -73,11 +87,11 @@ impl TlsAcceptor {
 
     /// The certificates in use from `certfile`, the listener's own first.
     pub fn certfile(&self) -> Option<CertificateFile> {
-        self.0.load().material.certfile.clone()
+        self.loaded.load().material.certfile.clone()
     }
 
     /// The certificates in use from `cacertfile`.
     pub fn cacertfile(&self) -> Option<CertificateFile> {
-        self.0.load().material.cacertfile.clone()
+        self.loaded.load().material.cacertfile.clone()
     }
 }

@@ -31,7 +31,7 @@ impl PeerTls {
             loaded.connector = Some(TlsConnector::from_material(options, &loaded.material)?);
             Ok(loaded)
         })?;
-        Ok(PeerTls { acceptor: TlsAcceptor(loaded), required })
+        Ok(PeerTls { acceptor: TlsAcceptor { loaded, alpn: &[] }, required })
     }
 
     /// Whether peers without TLS must be refused.
@@ -55,7 +55,7 @@ impl PeerTls {
 
     /// Runs the handshake with the node at `host`.
     pub async fn connect(&self, socket: Socket, host: &str) -> Result<Socket, HandshakeError> {
-        let connector = self.acceptor.0.load().connector.clone();
+        let connector = self.acceptor.loaded.load().connector.clone();
         connector.expect("every load of peer files builds a connector").connect(socket, host).await
     }
 }

@@ -97,6 +97,10 @@ impl Session {
         })
     }
 
+    pub fn alpn_protocol(&self) -> Option<&[u8]> {
+        self.connection.alpn_protocol()
+    }
+
     /// Whether a read has a result even though the socket is not readable.
     pub fn has_input(&self) -> bool {
         self.eof || !self.overflow.is_empty()
