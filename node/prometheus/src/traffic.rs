@@ -53,7 +53,9 @@ pub fn protocols(stats: &Stats) -> [Row<&ProtocolStats>; Protocol::ALL.len()] {
 
 pub fn write(page: &mut Page, stats: &Stats) {
     let clients: &[Column<&ProtocolStats>] = &[
-        ("global_publishers", "Open channels that have published.", |p| p.publishers.load(Relaxed)),
+        ("global_publishers", "Open channels that have published, or AMQP 1.0 sender links.", |p| {
+            p.publishers.load(Relaxed)
+        }),
         ("global_consumers", "Consumers connected to this node.", |p| p.consumers.load(Relaxed)),
     ];
     page.table(clients, &protocols(stats));

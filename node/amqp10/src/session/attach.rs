@@ -100,7 +100,7 @@ impl Session {
             Ok(link) => self.links.insert(id.handle, link),
             Err(fault) => return self.fail(id.handle, fault, io),
         };
-        self.set_alarm(self.alarm, io);
+        self.links_changed(io);
         if let Some(Link::Incoming(link)) = self.links.get(&id.handle) {
             self.windows.write_flow(Some(link.flow()), io);
         } else if let Some(grant) = grant {

@@ -51,7 +51,7 @@ impl Session {
         }
         self.leave_pair(detach.handle);
         io.send(self.channel, detach);
-        self.set_alarm(self.alarm, io);
+        self.links_changed(io);
         credit
     }
 

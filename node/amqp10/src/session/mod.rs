@@ -219,9 +219,18 @@ impl Session {
     /// Closes the incoming window during a resource alarm. A session that only manages keeps it, so that it can purge.
     pub fn set_alarm(&mut self, alarm: bool, io: &mut Io) {
         self.alarm = alarm;
+        self.windows.set_closed(alarm && (self.pairs.is_empty() || self.publishers() > 0), io);
+    }
+
+    fn publishers(&self) -> usize {
         let publishes =
-            |link: &Link| matches!(link, Link::Incoming(link) if !matches!(link.destination, Destination::Management));
-        self.windows.set_closed(alarm && (self.pairs.is_empty() || self.links.values().any(publishes)), io);
+            |link: &&Link| matches!(link, Link::Incoming(link) if !matches!(link.destination, Destination::Management));
+        self.links.values().filter(publishes).count()
+    }
+
+    fn links_changed(&mut self, io: &mut Io) {
+        self.queues.count_publishers(self.publishers());
+        self.set_alarm(self.alarm, io);
     }
 
     /// Bytes of publishes and management requests that are in progress.

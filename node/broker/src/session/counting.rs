@@ -19,6 +19,13 @@ impl Session {
         self.recorder = Some(Box::new(recorder));
     }
 
+    /// Reports how many publishers share the session.
+    pub fn count_publishers(&mut self, publishers: usize) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.set_publishers(publishers);
+        }
+    }
+
     #[inline]
     pub(super) fn count_publish(&mut self, route: &Route, size: usize, options: PublishOptions) {
         let Some(recorder) = &mut self.recorder else { return };

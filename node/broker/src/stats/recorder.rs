@@ -49,7 +49,8 @@ pub struct Recorder {
     queues: FxHashMap<GroupId, Pending>,
     dirty: Vec<(GroupId, QueueKind)>,
     exchanges: Vec<(Arc<str>, Pending)>,
-    has_published: bool,
+    /// `None` until the client publishes or reports a number.
+    publishers: Option<u64>,
     consumers: u64,
 }
 
@@ -68,7 +69,7 @@ impl Recorder {
             queues: FxHashMap::default(),
             dirty: Vec::new(),
             exchanges: Vec::new(),
-            has_published: false,
+            publishers: None,
             consumers: 0,
         }
     }
@@ -127,6 +128,14 @@ impl Recorder {
         }
     }
 
+    /// Reports the client's current number of publishers. One that never does counts as one from its first message on.
+    pub fn set_publishers(&mut self, publishers: usize) {
+        let change = (publishers as u64).wrapping_sub(self.publishers.replace(publishers as u64).unwrap_or(0));
+        if change != 0 && self.stats.is_enabled() {
+            self.stats.protocol(self.protocol).publishers.fetch_add(change, Relaxed);
+        }
+    }
+
     /// Adds the counts to the shared meters.
     pub fn flush(&mut self) {
         if self.dirty.is_empty() && self.counts == Counts::default() {
@@ -160,10 +169,10 @@ impl Recorder {
     }
 
     fn flush_publishes(&mut self) {
-        let protocol = self.stats.protocol(self.protocol);
-        if !std::mem::replace(&mut self.has_published, true) {
-            protocol.publishers.fetch_add(1, Relaxed);
+        if self.publishers.is_none() {
+            self.set_publishers(1);
         }
+        let protocol = self.stats.protocol(self.protocol);
         for (bucket, count) in protocol.sizes.iter().zip(take(&mut self.sizes)).filter(|(_, count)| *count > 0) {
             bucket.fetch_add(count.into(), Relaxed);
         }
@@ -184,6 +193,6 @@ impl Drop for Recorder {
     fn drop(&mut self) {
         self.flush();
         self.set_consumers(0);
-        self.stats.protocol(self.protocol).publishers.fetch_sub(self.has_published.into(), Relaxed);
+        self.set_publishers(0);
     }
 }
