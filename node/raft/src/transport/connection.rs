@@ -51,6 +51,7 @@ pub(crate) enum Standing {
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub remote: Option<SocketAddr>,
+    pub local: Option<SocketAddr>,
     /// The other end's verified certificate; `None` without TLS.
     pub certificate: Option<Arc<Certificate>>,
     pub standing: Arc<Mutex<Standing>>,
@@ -87,11 +88,11 @@ impl Accepted {
             Socket::Tcp(_) => (Standing::Stranger(None), Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIME)))),
             Socket::Unix(_) => (Standing::Local, None),
         };
-        let certificate = match &socket {
-            Socket::Tcp(socket) => socket.peer_certificate().map(Arc::new),
-            Socket::Unix(_) => None,
+        let (local, certificate) = match &socket {
+            Socket::Tcp(socket) => (Some(socket.local_addr()), socket.peer_certificate().map(Arc::new)),
+            Socket::Unix(_) => (None, None),
         };
-        let connection = Connection { remote, certificate, standing: Arc::new(Mutex::new(standing)) };
+        let connection = Connection { remote, local, certificate, standing: Arc::new(Mutex::new(standing)) };
         Accepted { socket, connection, deadline, _permit: permit }
     }
 }

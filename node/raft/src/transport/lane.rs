@@ -85,6 +85,8 @@ struct State {
     waker: Option<Waker>,
     /// Whether that stream's listener takes fragments.
     fragments: bool,
+    /// Bytes of the frames that streams have taken.
+    sent: u64,
 }
 
 enum Link {
@@ -110,6 +112,7 @@ impl Outbox {
                 attempt: next_attempt(),
                 waker: None,
                 fragments: false,
+                sent: 0,
             }),
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -169,6 +172,10 @@ impl Outbox {
     /// Bytes of the frames that wait.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.state.lock().sent
     }
 
     /// Number of frames waiting.
@@ -276,6 +283,9 @@ impl Stream for LaneStream {
             }
             this.fragments = state.fragments;
             std::mem::swap(&mut state.waiting, &mut this.taken);
+            // The length that is kept with a huge frame is capped.
+            let size = |(frame, len): &(Frame, usize)| if *len > fragment::LARGE { frame.encoded_len() } else { *len };
+            state.sent += this.taken.iter().map(size).sum::<usize>() as u64;
         }
         let Some((frame, len)) = this.taken.pop_front() else {
             return Poll::Pending;

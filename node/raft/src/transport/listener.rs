@@ -1,15 +1,17 @@
 //! The listening half: challenge, lanes in, calls in.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::Stream;
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
@@ -48,6 +50,10 @@ const MAX_NAME: usize = 512;
 #[derive(Default)]
 pub(crate) struct Inlet {
     current: Mutex<Current>,
+    /// The local and the remote end of that stream.
+    pub addresses: Mutex<Option<(SocketAddr, SocketAddr)>>,
+    /// Bytes of the frames of all streams so far.
+    pub received: AtomicU64,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -265,6 +271,7 @@ impl PeerService {
                     break;
                 }
             };
+            inlet.received.fetch_add(frame.encoded_len() as u64, Ordering::Relaxed);
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.noted(peer.node, life, beat);
                 if !self.inner.answers_by_beat(peer.node, beat) && beat.sequence % ANSWER_EVERY == 0 {
@@ -334,6 +341,7 @@ impl Peer for PeerService {
             info!(peer = %peer.name, remote = %connection.remote(), "peer connected");
             self.inner.control_opened(peer.node, Life { incarnation: peer.incarnation, start: peer.start });
         }
+        *inlet.addresses.lock() = connection.local.zip(connection.remote);
         if follows {
             self.inner.emit(PeerEvent::Gap(peer.node, lane));
         }

@@ -22,6 +22,7 @@ mod socket_path;
 mod tested;
 mod threads;
 mod tls;
+mod traffic;
 pub(crate) mod wire;
 
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use lane::Lane;
 pub use liveness::{BEAT_INTERVAL, Suspicion};
 #[cfg(feature = "test-service")]
 pub use tested::MetaKv;
+pub use traffic::PeerTraffic;
 
 use dial::Identity;
 use link::Link;

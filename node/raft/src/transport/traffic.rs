@@ -1,0 +1,42 @@
+//! What the lanes to and from each peer have carried.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+
+use warren_proto::ids::NodeId;
+
+use super::{Lane, Transport};
+
+/// The frames of all lanes between this node and a peer. Calls, and the framing of HTTP/2 and TLS, do not count.
+#[derive(Debug, Clone)]
+pub struct PeerTraffic {
+    /// The peer.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The local and the remote end of the last control lane that the peer opened.
+    pub addresses: Option<(SocketAddr, SocketAddr)>,
+    /// Bytes sent since the peer got its address.
+    pub sent: u64,
+    /// Bytes received.
+    pub received: u64,
+}
+
+impl Transport {
+    /// The traffic with every peer that is set.
+    pub fn traffic(&self) -> Vec<PeerTraffic> {
+        let inlets = self.inner.inlets.lock().clone();
+        let mut peers = Vec::new();
+        for link in self.inner.links.read().values() {
+            let inlet = |lane| inlets.get(&(link.node, lane));
+            peers.push(PeerTraffic {
+                node: link.node,
+                name: link.name.clone(),
+                addresses: inlet(Lane::Control).and_then(|inlet| *inlet.addresses.lock()),
+                sent: link.lanes.iter().map(|lane| lane.sent_bytes()).sum(),
+                received: Lane::ALL.into_iter().filter_map(inlet).map(|inlet| inlet.received.load(Relaxed)).sum(),
+            });
+        }
+        peers
+    }
+}
