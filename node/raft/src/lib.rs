@@ -2,6 +2,7 @@
 
 pub mod driver;
 pub mod failpoint;
+pub mod histogram;
 pub mod log_store;
 pub mod machine;
 pub mod meter;

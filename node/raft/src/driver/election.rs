@@ -18,6 +18,9 @@ pub(crate) struct Election {
     hasty: u32,
     /// Ticks for which this member has left it to others to stand.
     abstained: usize,
+    /// What is counted already: the pre-vote under way, and the last term with a candidacy.
+    counted_pre_vote: bool,
+    counted_term: u64,
 }
 
 /// Rounds at the short timeout before the normal one applies again.
@@ -42,6 +45,18 @@ impl<M: StateMachine> Group<M> {
         let timeout =
             if self.election.hasty > 0 { max - 1 } else { min + (self.draw(shared) % (max - min) as u64) as usize };
         self.raw.raft.set_randomized_election_timeout(timeout);
+    }
+
+    /// Counts a pre-vote or an election that began since the last call. A sole voter leads at once.
+    pub fn count_candidacy(&mut self, shared: &mut Shared) {
+        let (state, term) = (self.raw.raft.state, self.raw.raft.term);
+        let pre_vote = state == StateRole::PreCandidate;
+        shared.counters.pre_votes += u64::from(pre_vote && !self.election.counted_pre_vote);
+        self.election.counted_pre_vote = pre_vote;
+        if matches!(state, StateRole::Candidate | StateRole::Leader) && self.election.counted_term != term {
+            self.election.counted_term = term;
+            shared.counters.elections += 1;
+        }
     }
 
     fn draw(&self, shared: &Shared) -> u64 {

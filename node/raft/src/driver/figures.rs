@@ -2,7 +2,9 @@
 
 use std::ops::AddAssign;
 
-use super::Driver;
+use warren_proto::ids::GroupId;
+
+use super::{Counters, Driver};
 use crate::machine::{Role, StateMachine};
 
 /// Sums over the groups of a driver. Each has its bound in [`DriverConfig`](super::DriverConfig).
@@ -67,6 +69,17 @@ impl AddAssign for DriverFigures {
 }
 
 impl<M: StateMachine> Driver<M> {
+    /// What the groups have done so far.
+    pub fn counters(&self) -> Counters {
+        self.shared.counters
+    }
+
+    /// A leader's last commit latency, or its wait so far if that is longer; 0 on a follower.
+    pub fn commit_latency_ms(&self, group: GroupId) -> Option<u64> {
+        let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
+        Some(group.commit_latency.millis(self.shared.now_ms))
+    }
+
     /// What the groups hold now. Looks at each of them.
     pub fn figures(&self) -> DriverFigures {
         let mut sum = DriverFigures { writes_in_flight: self.in_flight.len() as u64, ..DriverFigures::default() };

@@ -263,7 +263,8 @@ impl<M: StateMachine> Group<M> {
             }
             self.update_role(shared);
             self.settle_alone(shared);
-            self.commit_latency.committed(self.raw.raft.raft_log.committed, shared.now_ms);
+            self.count_candidacy(shared);
+            self.commit_latency.committed(self.commit(), shared.now_ms, &mut shared.counters.commit_ms);
             self.propose_waiting(shared);
             self.ask_reads();
             self.announce_commit();

@@ -9,6 +9,7 @@ mod applier;
 mod change;
 mod commit_latency;
 mod config;
+mod counters;
 mod election;
 mod entry_cache;
 mod fault;
@@ -44,6 +45,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 pub use alone::make_alone;
 pub use config::DriverConfig;
+pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
 pub use fault::Fault;
 pub use figures::DriverFigures;
@@ -89,6 +91,7 @@ impl<M: StateMachine> Driver<M> {
         let transfers = config::mix(&[config.seed, config.node.0, 0x7472_616e]) >> 1;
         Driver {
             shared: Shared {
+                counters: Counters::default(),
                 append_reads: Meter::new(config.max_read_bytes),
                 transfer_reads: Meter::new(config.max_read_bytes),
                 config,

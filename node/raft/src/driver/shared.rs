@@ -6,6 +6,7 @@ use rustc_hash::FxHashSet;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::config::DriverConfig;
+use super::counters::Counters;
 use super::entry_cache::EntryCache;
 use super::output::{Event, Outgoing, Work};
 use crate::log_store::{LogStore, Write};
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub elections: usize,
     /// The node leaves leading to others while one of them can.
     pub abstains: bool,
+    pub counters: Counters,
 }
 
 impl Shared {

@@ -355,6 +355,7 @@ impl<M: StateMachine> Group<M> {
         self.follow_time(shared);
         self.lacks_live = false;
         self.snapshot_replaced(meta.index, meta.state_len, shared);
+        shared.counters.snapshots_installed += 1;
         shared.events.push(Event::Membership { group: self.id, membership: meta.membership.clone() });
         tracing::info!(group = self.id.0, index = meta.index, "snapshot installed");
     }

@@ -138,6 +138,7 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.state_len = meta.state_len;
         crate::failpoint!("snap.write");
         let write = shared.write(self.id, Write::Snapshot(self.id, meta.clone(), state));
+        shared.counters.snapshots_written += 1;
         self.snapshots.writing = Some((write, Arc::new(meta)));
     }
 

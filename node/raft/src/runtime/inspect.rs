@@ -22,6 +22,19 @@ impl<M: StateMachine> Host<M> {
         groups: &[GroupId],
         read: impl Fn(&M) -> R + Copy + Send + 'static,
     ) -> Vec<(GroupId, R)> {
+        self.ask_drivers(groups, move |driver, group| driver.machine(group).map(read)).await
+    }
+
+    /// The [commit latency](Driver::commit_latency_ms) of `groups`, on the same terms.
+    pub async fn commit_latencies_ms(&self, groups: &[GroupId]) -> Vec<(GroupId, u64)> {
+        self.ask_drivers(groups, |driver, group| driver.commit_latency_ms(group)).await
+    }
+
+    async fn ask_drivers<R: Send + 'static>(
+        &self,
+        groups: &[GroupId],
+        read: impl Fn(&Driver<M>, GroupId) -> Option<R> + Copy + Send + 'static,
+    ) -> Vec<(GroupId, R)> {
         let shards = self.inner.mailboxes.len();
         let mut results = Vec::with_capacity(groups.len());
         for shard in 0..shards {
@@ -29,7 +42,7 @@ impl<M: StateMachine> Host<M> {
             for chunk in own.chunks(CHUNK) {
                 let ((send, receive), groups) = (oneshot::channel::<Vec<_>>(), chunk.to_vec());
                 let inspection: Inspection<M> = Box::new(move |driver| {
-                    let found = groups.into_iter().filter_map(|group| Some((group, read(driver.machine(group)?))));
+                    let found = groups.into_iter().filter_map(|group| Some((group, read(driver, group)?)));
                     let _ = send.send(found.collect());
                 });
                 if self.post(chunk[0], Mail::Inspect(inspection)).is_ok() {

@@ -27,9 +27,10 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    ChangeError, Driver, DriverConfig, DriverFigures, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange,
-    MemberStatus, OpenError, Output, shard_of,
+    ChangeError, Counters, Driver, DriverConfig, DriverFigures, EntryCache, Event, GroupSpec, GroupStatus, Lane,
+    MemberChange, MemberStatus, OpenError, Output, shard_of,
 };
+use crate::histogram::Histogram;
 use crate::log_store::{GroupRecord, LogStore, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
 use backlog::Backlog;
@@ -173,6 +174,8 @@ impl<M: StateMachine> Drop for Inner<M> {
 pub struct HostStats {
     /// Synced writes of the log.
     pub syncs: u64,
+    /// Log entries in them.
+    pub entries: u64,
     /// Shards' batches in them.
     pub batches: u64,
     /// Bytes in them, before the database's own framing.
@@ -196,6 +199,12 @@ pub struct HostFigures {
     pub waiting_writes: u64,
     /// Counters of the log's writer.
     pub written: HostStats,
+    /// Microseconds that each synced write took.
+    pub sync_us: Histogram,
+    /// Bytes in each.
+    pub sync_bytes: Histogram,
+    /// `None` if a shard was too busy to reply: a partial sum would look like a restart.
+    pub counters: Option<Counters>,
 }
 
 impl<M: StateMachine> Host<M> {
@@ -541,6 +550,7 @@ impl<M: StateMachine> Host<M> {
     pub fn stats(&self) -> HostStats {
         HostStats {
             syncs: self.inner.stats.syncs.load(Ordering::Relaxed),
+            entries: self.inner.stats.entries.load(Ordering::Relaxed),
             batches: self.inner.stats.batches.load(Ordering::Relaxed),
             bytes: self.inner.stats.bytes.load(Ordering::Relaxed),
         }
@@ -548,15 +558,17 @@ impl<M: StateMachine> Host<M> {
 
     /// What the host holds now. Every shard looks at each of its groups.
     pub async fn figures(&self) -> HostFigures {
-        let mut groups = DriverFigures::default();
+        let (mut groups, mut counters, mut replies) = (DriverFigures::default(), Counters::default(), 0);
         let waiting_mail = self.inner.mailboxes.iter().map(|m| m.len() as u64).sum();
         for mailbox in &self.inner.mailboxes {
             let (send, receive) = oneshot::channel();
             // A shard whose mailbox is full has no time for this.
             if mailbox.try_send(Mail::Figures(send)).is_ok()
-                && let Ok(figures) = receive.await
+                && let Ok((figures, counted)) = receive.await
             {
                 groups += figures;
+                counters += counted;
+                replies += 1;
             }
         }
         let (cache_bytes, cache_limit) = self.inner.cache.bytes();
@@ -568,6 +580,9 @@ impl<M: StateMachine> Host<M> {
             waiting_mail,
             waiting_writes: self.inner.stats.waiting.load(Ordering::Relaxed),
             written: self.stats(),
+            sync_us: *self.inner.stats.sync_us.lock(),
+            sync_bytes: *self.inner.stats.sync_bytes.lock(),
+            counters: (replies == self.inner.mailboxes.len()).then_some(counters),
         }
     }
 

@@ -19,8 +19,8 @@ use super::registry::Registry;
 use super::writer::{self, Handed};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
-    ChangeError, Driver, DriverFigures, Event, GroupSpec, Lane, MemberChange, MemberStatus, OpenError, Output, Work,
-    WorkDone,
+    ChangeError, Counters, Driver, DriverFigures, Event, GroupSpec, Lane, MemberChange, MemberStatus, OpenError,
+    Output, Work, WorkDone,
 };
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
@@ -46,7 +46,7 @@ pub(super) enum Mail<M: StateMachine> {
     Snapshot(GroupId),
     Campaign(GroupId),
     Abstain(bool),
-    Figures(oneshot::Sender<DriverFigures>),
+    Figures(oneshot::Sender<(DriverFigures, Counters)>),
     Inspect(super::inspect::Inspection<M>),
     Digest(GroupId, oneshot::Sender<Option<(u64, u64)>>),
     Alone(GroupId, oneshot::Sender<Result<(), ChangeError>>),
@@ -309,7 +309,7 @@ impl<M: StateMachine> Core<M> {
             }
             Mail::Snapshot(group) => self.driver.force_snapshot(group),
             Mail::Figures(answer) => {
-                let _ = answer.send(self.driver.figures());
+                let _ = answer.send((self.driver.figures(), self.driver.counters()));
             }
             Mail::Inspect(inspection) => inspection(&self.driver),
             Mail::Digest(group, answer) => {

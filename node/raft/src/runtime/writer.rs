@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select, Sender};
+use parking_lot::Mutex;
 
 use super::mailbox::Waker;
 use super::watch::Progress;
 use crate::driver::WriteBatch;
+use crate::histogram::Histogram;
 use crate::log_store::{LogStore, StoreError, Write};
 use crate::meter::Charge;
 
@@ -38,8 +41,22 @@ pub(super) struct WriterStats {
     pub syncs: AtomicU64,
     pub batches: AtomicU64,
     pub bytes: AtomicU64,
+    pub entries: AtomicU64,
+    pub sync_us: Mutex<Histogram>,
+    pub sync_bytes: Mutex<Histogram>,
     /// Batches that waited when the last write began.
     pub waiting: AtomicU64,
+}
+
+impl WriterStats {
+    fn synced(&self, writes: &[Write], bytes: u64, began: Instant) {
+        let entries = |write: &Write| if let Write::Append(_, entries) = write { entries.len() as u64 } else { 0 };
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.entries.fetch_add(writes.iter().map(entries).sum(), Ordering::Relaxed);
+        self.sync_us.lock().record(began.elapsed().as_micros() as u64);
+        self.sync_bytes.lock().record(bytes);
+    }
 }
 
 pub(super) fn channel() -> (Sender<Handed>, Receiver<Handed>) {
@@ -77,6 +94,7 @@ pub(super) fn run(
         }
         stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
         progress.step();
+        let began = Instant::now();
         let written = store.write(&writes);
         progress.step();
         if let Err(error) = written {
@@ -87,8 +105,7 @@ pub(super) fn run(
             return;
         }
         crate::failpoint!("raft.after_persist");
-        stats.syncs.fetch_add(1, Ordering::Relaxed);
-        stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        stats.synced(&writes, bytes as u64, began);
         writes.clear();
         charges.clear();
         for (shard, number) in shards.iter().zip(&mut newest) {
