@@ -14,7 +14,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint bench jepsen jepsen-full jepsen-upgrade
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench jepsen jepsen-full jepsen-upgrade
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -89,6 +89,9 @@ lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences 
 	$(CARGO) clippy --locked --workspace --bin warren --test command_line -- -D warnings
 	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
+
+fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
+	@cluster-tests/fuzz/run.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'
 
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren

@@ -1,4 +1,4 @@
-//! SQL and property filters, applied to any message.
+//! SQL and property filters, applied to any message. The first line is the filter.
 
 #![no_main]
 
@@ -6,10 +6,11 @@ use libfuzzer_sys::fuzz_target;
 use warren_proto::amqp10::filter::Filter;
 use warren_proto::amqp10::{Sections, Value};
 
-fuzz_target!(|input: (&str, &[u8], &[u8])| {
-    let (sql, mut map, message) = input;
-    let mut filters = vec![Filter::sql(sql)];
-    if let Ok(Value::Map(map)) = Value::read(&mut map) {
+fuzz_target!(|data: &[u8]| {
+    let mut parts = data.splitn(2, |byte| *byte == b'\n');
+    let (mut filter, message) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let mut filters = Vec::from_iter(str::from_utf8(filter).map(Filter::sql));
+    if let Ok(Value::Map(map)) = Value::read(&mut filter) {
         filters.extend([Filter::properties(map), Filter::application_properties(map)]);
     }
     for filter in filters.into_iter().flatten() {

@@ -17,6 +17,7 @@ fuzz_target!(|data: &[u8]| {
     let Some(chunk) = builder.finish(0, 0, 0) else { return };
     assert_eq!(Chunk::split_from(&mut chunk.stored().clone()).as_ref(), Ok(&chunk));
     for (offset, record) in chunk.messages() {
-        let _ = Message::parse(Record::parse(record).container("s", offset, &mut BytesMut::new())).map(Message::into_amqp091);
+        let _ = Message::parse(Record::parse(record).container("s", offset, &mut BytesMut::new()))
+            .map(Message::into_amqp091);
     }
 });

@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code)]
-#[path = "../../src/cluster/identity_file.rs"]
+#[path = "../../broker/src/cluster/identity_file.rs"]
 mod identity_file;
-#[path = "../../src/random.rs"]
+#[path = "../../broker/src/random.rs"]
 mod random;
 
 use identity_file::{Cluster, Founder, NodeIdentity};

@@ -1,0 +1,14 @@
+//! AMQP 1.0 addresses, stream offsets, ages and expirations.
+
+#![no_main]
+
+use warren_proto::amqp10::address::{Address, MAX_NAME, of_queue};
+use warren_proto::message::parse_expiration;
+use warren_proto::stream::{OffsetSpec, parse_age};
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    let _ = (Address::parse(text), OffsetSpec::parse(text, 1 << 40), parse_age(text), parse_expiration(text));
+    if (1..=MAX_NAME).contains(&text.len()) {
+        assert_eq!(Address::parse(&of_queue(text)).expect("every queue has an address").route(), ("", text));
+    }
+});
