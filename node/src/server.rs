@@ -570,6 +570,7 @@ impl Server {
             event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
             auth_backends: settings.auth.backends.clone(),
             http_auth_backends: settings.auth.http_backends.clone(),
+            track_login_sources: settings.auth.track_sources,
             loopback_users: settings.auth.loopback_users.clone(),
             shards: 0,
             max_connections: count(settings.limits.max_connections),

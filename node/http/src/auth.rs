@@ -67,7 +67,7 @@ pub async fn authenticate(api: &Api, peer: Peer, headers: &HeaderMap) -> Result<
         _ => None,
     };
     let Some((name, password)) = credentials else {
-        api.broker.stats().login(Protocol::Http, false);
+        api.broker.stats().login(Protocol::Http, peer.address.ip(), "", false);
         return Err(unauthenticated("Login failed"));
     };
     login(api, peer, &name, &password).await
@@ -81,11 +81,11 @@ fn basic(encoded: &str) -> Option<(String, String)> {
 /// Checks a password, or with an empty name an OAuth 2 token.
 pub async fn login(api: &Api, peer: Peer, name: &str, password: &str) -> Result<Arc<Principal>> {
     if api.settings.disable_basic_auth && !name.is_empty() {
+        api.broker.stats().login(Protocol::Http, peer.address.ip(), name, false);
         return Err(ApiError::refused("HTTP access denied: basic auth disabled"));
     }
     let result =
         api.broker.authenticate_http(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
-    api.broker.stats().login(Protocol::Http, result.is_ok());
     result.map_err(|error| {
         let error = ApiError::from(error);
         tracing::warn!(peer = %peer.address, error = error.reason, "HTTP login refused");

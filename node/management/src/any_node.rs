@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::wire::{LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, Request};
-use crate::{Actor, Process, Progress, Result, maintenance, node, peers, stats};
+use crate::wire::{LOCAL_LOGIN_SOURCES, LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, Request};
+use crate::{Actor, Process, Progress, Result, logins, maintenance, node, peers};
 
 /// Draining transfers every leader of the node.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -19,7 +19,9 @@ pub enum Operation {
     Drain,
     /// [`maintenance::revive`].
     Revive,
-    /// [`stats::reset_logins`].
+    /// [`logins::by_source`].
+    LoginSources,
+    /// [`logins::reset`].
     ResetLogins,
     /// Forgets the history of its statistics.
     ResetHistory,
@@ -28,13 +30,14 @@ pub enum Operation {
 /// Runs an operation on a running node, and returns its result as JSON.
 pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Operation) -> Result<Value> {
     let broker = process.broker()?;
-    if operation != Operation::MemoryBreakdown {
+    if !matches!(operation, Operation::MemoryBreakdown | Operation::LoginSources) {
         actor.require_administrator()?;
         tracing::info!(%actor, node, ?operation, "node operation requested");
     }
     if node != broker.name() {
         let (command, timeout) = match operation {
             Operation::MemoryBreakdown => ("memory_breakdown", peers::TIMEOUT),
+            Operation::LoginSources => (LOCAL_LOGIN_SOURCES, peers::TIMEOUT),
             Operation::Drain => ("drain", CHANGE_TIMEOUT),
             Operation::Revive => ("revive", CHANGE_TIMEOUT),
             Operation::ResetHistory => (LOCAL_RESET_HISTORY, peers::TIMEOUT),
@@ -45,10 +48,11 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
     }
     match operation {
         Operation::MemoryBreakdown => return Ok(json!(node::memory_breakdown(process).await?)),
+        Operation::LoginSources => return Ok(logins::by_source(broker).into()),
         Operation::Drain => return Ok(json!(maintenance::drain(process, actor).await?)),
         Operation::Revive => maintenance::revive(process, actor).await?,
         Operation::ResetHistory => broker.stats().reset_history(),
-        Operation::ResetLogins => stats::reset_logins(broker),
+        Operation::ResetLogins => logins::reset(broker),
     }
     Ok(Value::Null)
 }

@@ -20,6 +20,7 @@ pub mod groups;
 pub mod health;
 pub mod lifecycle;
 pub mod listener_health;
+pub mod logins;
 pub mod maintenance;
 pub mod members;
 pub mod messages;

@@ -41,7 +41,8 @@ impl Mqtt {
         let certificate = socket.peer_certificate();
         let client_id = self.client_id(connect, certificate.as_ref())?;
         let login = self.authenticate(connect, client_id, socket, certificate.as_ref()).await;
-        self.broker.stats().login(protocol(connect.version), login.is_ok());
+        let user = login.as_ref().map_or(connect.user_name.unwrap_or_default(), |login| &*login.user.name);
+        self.broker.stats().login(protocol(connect.version), socket.peer_addr().ip(), user, login.is_ok());
         let Err(fault) = login else { return login };
         tracing::warn!(peer = %socket.peer_addr(), client_id = connect.client_id, reason = fault.text, "MQTT login failed");
         tokio::time::sleep(self.settings.auth_failure_delay).await;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use rustix::process::{Resource, getrlimit};
-use warren_broker::stats::{Metric, ProtocolStats};
+use warren_broker::stats::{LoginCounts, Metric, ProtocolStats};
 use warren_broker::{Broker, identity};
 use warren_management::Process;
 use warren_management::node::{MemoryBreakdown, NOT_APPLICABLE};
@@ -113,6 +113,22 @@ pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, brok
         ];
         page.table(logins, &protocols(broker.stats()));
     }
+    if !selection.is_aggregated() && selection.has_family("auth_attempt_detailed_metrics") {
+        write_login_sources(page, broker);
+    }
+}
+
+fn write_login_sources(page: &mut Page, broker: &Broker) {
+    let columns: &[Column<LoginCounts>] = &[
+        ("auth_attempts_detailed_total", "Logins by source.", |counts| counts.succeeded + counts.failed),
+        ("auth_attempts_detailed_succeeded_total", "Logins by source that succeeded.", |counts| counts.succeeded),
+        ("auth_attempts_detailed_failed_total", "Logins by source that failed.", |counts| counts.failed),
+    ];
+    let rows = broker.stats().login_sources().into_iter().map(|(source, counts)| {
+        let address = source.address.to_string();
+        (labels(&[("remote_address", &address), ("username", &source.user), ("protocol", source.protocol)]), counts)
+    });
+    page.table(columns, &rows.collect::<Vec<_>>());
 }
 
 fn disk_read_bytes() -> Option<u64> {

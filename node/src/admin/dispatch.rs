@@ -251,9 +251,10 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
             done()
         }
         wire::LOCAL_RESET_LOGINS => {
-            management::stats::reset_logins(broker);
+            management::logins::reset(broker);
             done()
         }
+        wire::LOCAL_LOGIN_SOURCES => value(management::logins::by_source(broker)),
         wire::LOCAL_CHANNELS => rows(management::connections::local_channels(broker)),
         wire::LOCAL_CLOSE => reply(management::connections::close_for_peer(broker, request)),
         wire::LOCAL_GROUPS => rows(groups::local_replicas(broker)),

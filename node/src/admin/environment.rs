@@ -166,6 +166,7 @@ fn limits(settings: &Settings) -> Row {
         ("cluster_formation.dns.hostname", json!(settings.cluster.dns)),
         ("cluster_tags", json!(settings.cluster.tags)),
         ("statistics.enabled", json!(settings.statistics)),
+        ("track_auth_attempt_source", json!(settings.auth.track_sources)),
         ("node_tags", json!(settings.cluster.node_tags)),
         (
             "metadata_store.fail_fast_after",

@@ -212,6 +212,8 @@ pub struct Auth {
     pub http_backends: Option<warren_auth::Chain>,
     /// Users who may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
+    /// `track_auth_attempt_source`.
+    pub track_sources: bool,
     /// The user of anonymous logins and its password; `None`: no anonymous logins.
     pub anonymous: Option<(String, String)>,
     /// SASL mechanisms, the preferred one first.
@@ -517,6 +519,7 @@ impl Default for Settings {
             auth: Auth {
                 backends: warren_auth::Chain::default(),
                 http_backends: None,
+                track_sources: false,
                 loopback_users: vec!["guest".to_owned()],
                 anonymous: Some(("guest".to_owned(), "guest".to_owned())),
                 mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous],

@@ -87,7 +87,14 @@ impl Handshake<'_> {
                     .array(self.settings.mechanisms.iter().map(Mechanism::name), FrameWriter::string),
                 Call::SaslAuthenticate { mechanism, response } => {
                     let user = self.authenticate(&mechanism, &response).await;
-                    self.broker.stats().login(Protocol::Stream, user.is_ok());
+                    let claimed = plain(&response).map_or("", |(name, _)| name);
+                    let name = user.as_ref().map_or(claimed, |user| &*user.name);
+                    self.broker.stats().login(
+                        Protocol::Stream,
+                        self.transport.socket.peer_addr().ip(),
+                        name,
+                        user.is_ok(),
+                    );
                     let code = if let Err(End::Refused(code, _)) = &user { *code } else { Code::Ok };
                     if code != Code::Ok {
                         tokio::time::sleep(self.settings.auth_failure_delay).await;

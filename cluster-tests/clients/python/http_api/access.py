@@ -107,6 +107,23 @@ def test_refusals_say_why(case: Case) -> None:
     equal((counts["http"]["auth_attempts_failed"], counts["amqp091"]["auth_attempts_succeeded"]), (4, 1))
 
 
+def test_logins_are_counted_by_source(case: Case) -> None:
+    sources = f"auth/attempts/{case.nodes[1]['name']}/source"
+    case.expect(204, f"DELETE {sources}")
+    for user, password, status in [("guest", "guest", 200), ("guest", "x", 401), ("n" * 5000, "x", 401)]:
+        case.on(1).expect(status, "GET whoami", authorization=basic(user, password))
+    case.channel(1)
+    fields = ["remote_address", "username", "protocol", "auth_attempts", "auth_attempts_failed"]
+    equal(
+        [[row[field] for field in fields] for row in case.get(sources)],
+        [
+            ["127.0.0.1", "guest", "amqp091", 1, 0],
+            ["127.0.0.1", "guest", "http", 2, 1],
+            ["127.0.0.1", "n" * 255, "http", 1, 1],
+        ],
+    )
+
+
 def test_a_token_works_on_all_nodes_until_the_password_changes(case: Case) -> None:
     case.user("u", "management")
     session = case.login(f"{case.vhost}-u", "secret")

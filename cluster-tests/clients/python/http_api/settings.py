@@ -54,3 +54,7 @@ def test_depths_are_shown_without_statistics(case: Case) -> None:
     case.publish("q")
     has(case.get("queues/$/q"), messages=1, message_stats=None)
     has(case.get("overview"), rates_mode="none")
+
+
+def test_sources_of_logins_are_not_kept_unasked(case: Case) -> None:
+    equal(case.get(f"auth/attempts/{case.nodes[0]['name']}/source"), [])

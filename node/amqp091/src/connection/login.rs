@@ -59,7 +59,9 @@ pub(super) async fn login(
     let (peer, name) = (socket.peer_addr(), start_ok.mechanism.as_str());
     if let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) {
         let attempt = authenticate(broker, settings, socket, mechanism, &start_ok.response).await;
-        broker.stats().login(Protocol::Amqp091, matches!(attempt, Some((_, Ok(_)))));
+        let user =
+            attempt.as_ref().map_or("", |(claimed, user)| user.as_ref().map_or(claimed.as_str(), |user| &*user.name));
+        broker.stats().login(Protocol::Amqp091, peer.ip(), user, matches!(attempt, Some((_, Ok(_)))));
         match attempt {
             Some((_, Ok(user))) => return Ok((mechanism, user)),
             Some((user, Err(error))) => {

@@ -33,9 +33,11 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     let frame = transport.read_frame(FrameKind::Sasl, settings.initial_frame_max).await?;
     let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
     let login = login(&offered, &init, &transport.socket, broker).await;
-    broker.stats().login(Protocol::Amqp10, login.is_ok());
+    let peer = transport.socket.peer_addr();
+    let claimed = plain(init.initial_response.unwrap_or_default().0).map_or("", |(user, _)| user);
+    let user = login.as_ref().map_or(claimed, |login| &*login.user.name);
+    broker.stats().login(Protocol::Amqp10, peer.ip(), user, login.is_ok());
     if let Err(error) = &login {
-        let peer = transport.socket.peer_addr();
         tracing::warn!(%peer, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
         broker.connections().amqp10_login_failures.fetch_add(1, Relaxed);
         tokio::time::sleep(settings.auth_failure_delay).await;

@@ -10,6 +10,7 @@ use super::{Principal, vhost_refused};
 use crate::error::BrokerError;
 use crate::events::EventKind;
 use crate::node::Broker;
+use crate::stats::Protocol;
 
 /// Bounds text that an unauthenticated client chose, so that an event's headers fit the smallest frame.
 fn clipped(text: &str) -> &str {
@@ -27,7 +28,7 @@ impl Broker {
         self.login(&self.config.auth_backends, name, Some(password), client).await
     }
 
-    /// As [`authenticate`](Self::authenticate), for the HTTP API and metrics.
+    /// As [`authenticate`](Self::authenticate), for the HTTP API and metrics. Counts the attempt.
     pub async fn authenticate_http(
         &self,
         name: &str,
@@ -35,7 +36,10 @@ impl Broker {
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
         let chain = self.config.http_auth_backends.as_ref().unwrap_or(&self.config.auth_backends);
-        self.login(chain, name, Some(password), client).await
+        let address = client.ip;
+        let login = self.login(chain, name, Some(password), client).await;
+        self.stats().login(Protocol::Http, address, login.as_ref().map_or(name, |user| &*user.name), login.is_ok());
+        login
     }
 
     /// Finds the user that a verified client certificate names.

@@ -165,6 +165,8 @@ pub struct NodeConfig {
     pub http_auth_backends: Option<warren_auth::Chain>,
     /// Users who may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
+    /// Whether authentication attempts are also counted by address and user.
+    pub track_login_sources: bool,
     /// Raft shards for queue groups; 0 = one per core, at most 8.
     pub shards: usize,
     /// Connections of this node at most.

@@ -104,7 +104,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         links: Arc::clone(&hosts.links),
         metadata: boot.metadata.clone(),
         flags: Arc::clone(&boot.flags),
-        stats: Arc::new(Stats::new(boot.config.statistics)),
+        stats: Arc::new(Stats::new(boot.config.statistics).with_login_sources(boot.config.track_login_sources)),
         entries,
         settings: ClientSettings {
             consumer_timeout_ms: boot.config.consumer_timeout_ms,

@@ -5,11 +5,13 @@
 //! traffic has no meter.
 
 mod history;
+mod login_sources;
 mod meter;
 mod mqtt;
 mod protocol;
 mod recorder;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +21,8 @@ use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 
 pub use history::{INTERVAL_S, Retention};
+use login_sources::LoginSources;
+pub use login_sources::{LoginCounts, LoginSource};
 pub use meter::{Meter, Metric};
 pub use mqtt::MqttStats;
 pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
@@ -60,6 +64,7 @@ pub struct Stats {
     protocols: [ProtocolStats; Protocol::ALL.len()],
     mqtt: MqttStats,
     sampled_at: AtomicU64,
+    login_sources: Option<Mutex<LoginSources>>,
     stream_errors: Mutex<FxHashMap<u16, u64>>,
 }
 
@@ -80,8 +85,13 @@ impl Stats {
             protocols: Default::default(),
             mqtt: MqttStats::default(),
             sampled_at: AtomicU64::new(0),
+            login_sources: None,
             stream_errors: Mutex::default(),
         }
+    }
+
+    pub(crate) fn with_login_sources(self, tracked: bool) -> Self {
+        Stats { login_sources: tracked.then(Mutex::default), ..self }
     }
 
     /// Whether messages are counted and history is kept.
@@ -104,11 +114,26 @@ impl Stats {
         &self.mqtt
     }
 
-    /// Counts an authentication attempt.
-    pub fn login(&self, protocol: Protocol, succeeded: bool) {
+    /// Counts an authentication attempt. `user` is who logged in, or else the name that the client claimed.
+    pub fn login(&self, protocol: Protocol, address: IpAddr, user: &str, succeeded: bool) {
         let stats = self.protocol(protocol);
         let counter = if succeeded { &stats.logins_succeeded } else { &stats.logins_failed };
         counter.fetch_add(1, Relaxed);
+        if let Some(sources) = &self.login_sources {
+            sources.lock().count(protocol, address, user, succeeded);
+        }
+    }
+
+    /// Authentication attempts by source, sorted. Empty unless they are tracked.
+    pub fn login_sources(&self) -> Vec<(LoginSource, LoginCounts)> {
+        self.login_sources.as_ref().map(|sources| sources.lock().list()).unwrap_or_default()
+    }
+
+    /// Forgets the attempts by source.
+    pub fn reset_login_sources(&self) {
+        if let Some(sources) = &self.login_sources {
+            *sources.lock() = LoginSources::default();
+        }
     }
 
     /// Counts a frame of the stream protocol that reports an error.

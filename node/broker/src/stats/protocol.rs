@@ -29,6 +29,11 @@ impl Protocol {
     pub const ALL: [Self; 7] =
         [Self::Amqp091, Self::Amqp10, Self::Mqtt310, Self::Mqtt311, Self::Mqtt50, Self::Stream, Self::Http];
 
+    /// Its name in counts of logins, where the versions of MQTT are one.
+    pub fn family(self) -> &'static str {
+        if matches!(self, Self::Mqtt310 | Self::Mqtt311 | Self::Mqtt50) { "mqtt" } else { self.name() }
+    }
+
     /// Its label in metrics.
     pub fn name(self) -> &'static str {
         match self {

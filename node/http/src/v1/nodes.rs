@@ -24,12 +24,8 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /config/effective", Administrator, "This node's configuration, without secrets", config),
         Route::new("GET /auth/attempts/{node}", Monitoring, "Authentication attempts by protocol", attempts),
         Route::new("DELETE /auth/attempts/{node}", Administrator, "Reset those counts", reset_attempts),
-        Route::new(
-            "GET /auth/attempts/{node}/source",
-            Monitoring,
-            "Always empty: sources are logged, not counted",
-            sources,
-        ),
+        Route::new("GET /auth/attempts/{node}/source", Monitoring, "Attempts by address and user", sources).paged(),
+        Route::new("DELETE /auth/attempts/{node}/source", Administrator, "Reset those counts", reset_attempts),
     ]
 }
 
@@ -136,6 +132,5 @@ async fn reset_attempts(call: Call) -> Result {
 }
 
 async fn sources(call: Call) -> Result {
-    existing(&call)?;
-    call.list(Vec::new())
+    call.list(run(&call, Operation::LoginSources).await?.as_array_mut().map(std::mem::take).unwrap_or_default())
 }
