@@ -7,7 +7,8 @@ CARGO ?= cargo
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/warren-target
 export WARREN_TEST_ENV ?= $(HOME)/.cache/warren-test-env
 export WARREN_TOOLS ?= $(HOME)/.cache/warren-tools
-export PATH := $(WARREN_TOOLS)/bin:$(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin
+# Debian gives only root /usr/sbin, but iptables also works in a user namespace.
+export PATH := $(WARREN_TOOLS)/bin:$(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:/usr/sbin
 
 # RocksDB is compiled once for every profile and clone, by cluster-tests/rocksdb.sh.
 export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/.*"\(.*\)"/\1/p}' Cargo.lock)

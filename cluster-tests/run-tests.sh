@@ -13,7 +13,10 @@ if [ "${1:-}" = --quick ]; then
   exec cargo test --locked --workspace --features warren/tested --lib --bins "$@"
 fi
 
-[ "$(id -u)" = 0 ] || echo "SKIPPED without root: tests that need loop devices, TAP devices or network namespaces" >&2
+if [ "$(id -u)" != 0 ]; then
+  echo "SKIPPED without root: tests that need loop devices, TAP devices or network namespaces" >&2
+  export NEXTEST_PROFILE=${NEXTEST_PROFILE:-unprivileged}
+fi
 # .config/nextest.toml keeps the cluster tests from crowding each other
 has_nextest && exec cargo nextest run --locked --workspace --features warren/tested "$@"
 cargo test --locked --workspace --features warren/tested --lib --bins --tests --exclude warren-cluster-tests "$@"

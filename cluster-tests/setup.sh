@@ -62,6 +62,7 @@ missing_for() {
     clients)
       missing_for venv
       have openssl || echo openssl
+      have xz || echo xz-utils
       have node || echo nodejs
       have mosquitto_pub || echo mosquitto-clients
       # python-qpid-proton is built from source, with TLS only if it finds OpenSSL.

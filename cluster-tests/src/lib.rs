@@ -17,6 +17,7 @@ mod disk;
 mod load;
 mod node;
 mod ports;
+mod privileges;
 pub mod process;
 mod program;
 pub mod table_files;
@@ -26,6 +27,7 @@ pub use disk::{DiskFault, mounts_are_refused};
 pub use load::Load;
 pub use node::{Node, Stop};
 pub use ports::Claim;
+pub use privileges::{namespaces_are_refused, skipped};
 pub use program::{Program, Running, Verdict, clients_folder};
 
 use std::time::{Duration, Instant};

@@ -1,25 +1,15 @@
 //! Real file systems that stand still or are full. They need root, to mount them; without it each test says that it was
 //! skipped.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use lapin::Channel;
-use warren_cluster_tests::{Cluster, Load, Setup, amqp, mounts_are_refused, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Load, Setup, amqp, mounts_are_refused, runtime, skipped, wait_for};
 
 /// The exit status of a node that stopped since its log cannot be written.
 const LOG_FAILED: i32 = 74;
-
-/// Whether the test can run here; says so if it cannot.
-fn skipped(test: &str) -> bool {
-    let refused = mounts_are_refused();
-    if let Some(why) = &refused {
-        // Not with `eprintln`, whose lines nobody sees of a test that passes.
-        let _ = writeln!(io::stderr(), "SKIPPED {test}: {why}");
-    }
-    refused.is_some()
-}
 
 /// Publishes the numbers of a range, each of which must be confirmed within the time.
 async fn publish(channel: &Channel, queue: &str, numbers: std::ops::Range<u32>, limit: Duration) {
@@ -47,7 +37,7 @@ fn raft_state(cluster: &Cluster, queue: &str, index: usize) -> Option<String> {
 
 #[test]
 fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_the_thaw() {
-    if skipped("a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_the_thaw") {
+    if skipped(mounts_are_refused()) {
         return;
     }
     let mut cluster = Setup::new().own_disks(256).start(3);
@@ -87,7 +77,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
 
 #[test]
 fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
-    if skipped("a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw") {
+    if skipped(mounts_are_refused()) {
         return;
     }
     // It gives up the process after six times that.
@@ -135,7 +125,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
 
 #[test]
 fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_more() {
-    if skipped("a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_more") {
+    if skipped(mounts_are_refused()) {
         return;
     }
     let mut cluster = Setup::new().own_disks(256).start(3);
@@ -169,7 +159,7 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
 
 #[test]
 fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confirmed() {
-    if skipped("file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confirmed") {
+    if skipped(mounts_are_refused()) {
         return;
     }
     // No alarm stops the publishers before the disks are full.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Setup, wait_for};
+use warren_cluster_tests::{Cluster, Program, Setup, namespaces_are_refused, skipped, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
@@ -19,6 +19,9 @@ fn fixture(file: &str) -> PathBuf {
 fn isolated(test: fn()) {
     if std::env::var_os(ISOLATED).is_some() {
         return test();
+    }
+    if skipped(namespaces_are_refused()) {
+        return;
     }
     let output = Command::new("unshare")
         .args(["-Urn", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
