@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bincode::{Decode, Encode};
 use crc32c::crc32c;
+use warren_disk_stats::{Counted, INDEX_READS, INDEX_WRITES};
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};
@@ -77,13 +78,13 @@ pub(crate) fn save(path: &Path, value: &impl Encode) -> Result<()> {
         let mut data = vec![VERSION];
         bincode::encode_into_std_write(value, &mut data, bincode::config::standard()).map_err(io::Error::other)?;
         data.extend(crc32c(&data).to_le_bytes());
-        directory::open(path, File::options().write(true).create(true).truncate(true))?.write_all(&data)
+        Counted(directory::open(path, File::options().write(true).create(true).truncate(true))?).write_all(&data)
     };
-    write().map_err(at(path))
+    INDEX_WRITES.time(write).map_err(at(path))
 }
 
 pub(crate) fn load<T: Decode<()>>(path: &Path) -> Option<T> {
-    let file = directory::read(path).ok()?;
+    let file = INDEX_READS.time(|| directory::read(path)).ok()?;
     let (data, checksum) = file.split_last_chunk()?;
     let encoded = data.strip_prefix(&[VERSION]).filter(|_| crc32c(data) == u32::from_le_bytes(*checksum))?;
     let config = bincode::config::standard().with_limit::<DECODE_LIMIT>();

@@ -6,6 +6,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use warren_disk_stats::{READS, SYNCS};
+
 use crate::error::{Result, at};
 
 /// How long a quarantined file is kept.
@@ -138,14 +140,16 @@ pub(crate) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
 /// A whole file; empty if there is none.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
     let mut data = Vec::new();
-    let read = open(path, File::options().read(true)).and_then(|mut file| io::Read::read_to_end(&mut file, &mut data));
-    unless_missing(read.map(drop)).map_err(at(path))?;
+    let read = open(path, File::options().read(true))
+        .and_then(|mut file| READS.time(|| io::Read::read_to_end(&mut file, &mut data)));
+    unless_missing(read.map(|bytes| READS.add_bytes(bytes))).map_err(at(path))?;
     Ok(data)
 }
 
 /// Syncs a file or directory, if it exists.
 pub(crate) fn sync(path: &Path) -> Result<()> {
-    unless_missing(open(path, File::options().read(true)).and_then(|file| file.sync_all())).map_err(at(path))
+    unless_missing(open(path, File::options().read(true)).and_then(|file| SYNCS.time(|| file.sync_all())))
+        .map_err(at(path))
 }
 
 pub(crate) fn truncate(path: &Path, len: usize) -> Result<()> {

@@ -11,6 +11,7 @@ use crate::directory::SegmentId;
 use crate::record::{BlockHeader, BodyId, Key, Summary, bit, bits_below};
 use crate::removals::Removal;
 use crate::segment::Location;
+use crate::traffic::{DiskTraffic, Traffic};
 
 /// A block in the index: 40 bytes.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +85,7 @@ pub(crate) struct Index {
     /// For a block that compaction has copied, its earlier places in segments that still exist.
     originals: FxHashMap<Location, Vec<Location>>,
     pub cache: Cache,
+    pub traffic: Traffic,
     pub segments: BTreeMap<SegmentId, Usage>,
     /// Not written yet.
     pub removals: Vec<Removal>,
@@ -146,6 +148,14 @@ impl Index {
             Key::Block { queue, first } => self.block(queue, first).map(|block| block.location),
             Key::Body(id) => self.bodies.get(&id).map(|body| body.location),
         }
+    }
+
+    /// The same for a record that a queue is about to read, which is counted.
+    pub fn begin_read(&mut self, key: Key) -> Option<Location> {
+        let Key::Block { queue, first } = key else { return self.location(key) };
+        let Block { live, location, .. } = *self.block(queue, first)?;
+        self.traffic.add(queue, DiskTraffic { reads: live.count_ones().into(), writes: 0 });
+        Some(location)
     }
 
     /// A queue's cached messages and bytes. Eviction goes by age, so they are its newest.
@@ -213,6 +223,8 @@ impl Index {
                         let mut originals = self.originals.remove(&old.location).unwrap_or_default();
                         originals.push(old.location);
                         self.originals.insert(location, originals);
+                    } else {
+                        self.traffic.add(header.queue, DiskTraffic { reads: 0, writes: new.stored.into() });
                     }
                 }
                 if new.live != header.present {

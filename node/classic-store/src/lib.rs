@@ -21,6 +21,7 @@ mod recovery;
 mod removals;
 mod segment;
 mod store;
+mod traffic;
 mod writer;
 
 pub use error::StoreError;
@@ -28,6 +29,7 @@ pub use reader::Reader;
 pub use record::NewMessage;
 pub use recovery::Recovered;
 pub use store::{Store, StoreConfig, StoreStats};
+pub use traffic::DiskTraffic;
 
 #[cfg(test)]
 mod tests;

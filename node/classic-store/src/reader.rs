@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
         let mut location = {
             let index = &mut self.shared.state.lock().index;
             match index.cache.get(key) {
-                None if source == Source::CacheOrDisk => index.location(key),
+                None if source == Source::CacheOrDisk => index.begin_read(key),
                 cached => return Ok(cached),
             }
         };

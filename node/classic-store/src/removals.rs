@@ -8,6 +8,7 @@ use std::io::Write;
 use bytes::{Buf, BufMut};
 use crc32c::crc32c_append;
 use rustc_hash::FxHashMap;
+use warren_disk_stats::{Counted, INDEX_READS, INDEX_WRITES, SYNCS};
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};
@@ -34,8 +35,11 @@ pub(crate) fn append(directory: &Directory, mut removals: Vec<Removal>, sync: bo
             data.put_u32_le(crc32c_append(removal.segment, &data[data.len() - CHECKED_BYTES..]));
         }
         let path = directory.path(same[0].segment, Part::Removals);
-        let mut file = directory::open(&path, File::options().append(true).create(true)).map_err(at(&path))?;
-        file.write_all(&data).and_then(|()| if sync { file.sync_data() } else { Ok(()) }).map_err(at(&path))?;
+        let file = directory::open(&path, File::options().append(true).create(true)).map_err(at(&path))?;
+        INDEX_WRITES.time(|| Counted(&file).write_all(&data)).map_err(at(&path))?;
+        if sync {
+            SYNCS.time(|| file.sync_data()).map_err(at(&path))?;
+        }
     }
     Ok(())
 }
@@ -43,7 +47,7 @@ pub(crate) fn append(directory: &Directory, mut removals: Vec<Removal>, sync: bo
 /// What is left of a segment's blocks, by offset. A corrupt entry is skipped: its messages are delivered again.
 pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMap<u32, u64>> {
     let path = directory.path(segment, Part::Removals);
-    let data = directory::read(&path)?;
+    let data = INDEX_READS.time(|| directory::read(&path))?;
     let mut live = FxHashMap::default();
     let mut bytes = data.len() % ENTRY_BYTES;
     if bytes > 0 {

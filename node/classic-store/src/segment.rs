@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
 use crc32c::crc32c;
+use warren_disk_stats::{Counted, READS, REOPENS, SYNCS};
 
 use crate::checkpoint::Checkpoint;
 use crate::directory::{self, Directory, Part, SegmentId};
@@ -52,14 +53,14 @@ pub(crate) struct ActiveSegment {
     pub id: SegmentId,
     pub checkpoint: Checkpoint,
     path: PathBuf,
-    file: BufWriter<File>,
+    file: BufWriter<Counted<File>>,
 }
 
 impl ActiveSegment {
     pub fn create(directory: &Directory, id: SegmentId) -> Result<Self> {
         let path = directory.path(id, Part::Records);
         let file = directory::open(&path, File::options().write(true).create_new(true)).map_err(at(&path))?;
-        let mut file = BufWriter::with_capacity(WRITE_BUFFER, file);
+        let mut file = BufWriter::with_capacity(WRITE_BUFFER, Counted(file));
         file.write_all(MAGIC).map_err(at(&path))?;
         Ok(ActiveSegment { id, checkpoint: Checkpoint::new(MAGIC.len() as u32), path, file })
     }
@@ -79,7 +80,7 @@ impl ActiveSegment {
 
     pub fn flush(&mut self, sync: bool) -> Result<()> {
         self.file.flush().map_err(at(&self.path))?;
-        if sync { self.file.get_ref().sync_data().map_err(at(&self.path)) } else { Ok(()) }
+        if sync { SYNCS.time(|| self.file.get_ref().0.sync_data()).map_err(at(&self.path)) } else { Ok(()) }
     }
 }
 
@@ -93,10 +94,11 @@ impl SegmentReader {
         let path = || directory.path(segment, Part::Records);
         let file = match self.0.take().filter(|(open, _)| *open == segment) {
             Some((_, file)) => Ok(file),
-            None => directory::open(&path(), File::options().read(true)),
+            None => REOPENS.time(|| directory::open(&path(), File::options().read(true))),
         };
         let mut frame = vec![0; len as usize];
-        match file.and_then(|file| self.0.insert((segment, file)).1.read_exact_at(&mut frame, offset.into())) {
+        let file = file.map(|file| &self.0.insert((segment, file)).1);
+        match file.and_then(|file| READS.transfer(len as usize, || file.read_exact_at(&mut frame, offset.into()))) {
             Ok(()) if unframe(segment, offset, &frame).is_some() => Ok(Bytes::from(frame).slice(FRAME_HEADER..)),
             Err(source) if !matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound) => {
                 Err(StoreError::Io { path: path(), source })

@@ -19,6 +19,7 @@ use crate::reader::Reader;
 use crate::record::{self, BLOCK_SPAN, BODY_HEADER, BlockHeader, BodyId, Key, NewMessage};
 use crate::recovery::{self, Recovered};
 use crate::segment::Location;
+use crate::traffic::DiskTraffic;
 use crate::writer::Writer;
 
 /// Content bytes of a block, unless one message has more. Reading a message reads its whole block.
@@ -187,6 +188,7 @@ impl Store {
     /// Removes all messages of a queue.
     pub fn delete_queue(&self, queue: GroupId) {
         self.remove_ranges(queue, std::iter::once(0..u64::MAX));
+        self.shared.state.lock().index.traffic.by_queue.remove(&queue);
     }
 
     /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days. Returns how many,
@@ -217,6 +219,12 @@ impl Store {
     /// How many of a queue's messages are in memory, and the bytes of their records.
     pub fn in_memory(&self, queue: GroupId) -> (u64, u64) {
         self.shared.state.lock().index.in_memory(queue)
+    }
+
+    /// What a queue has moved to and from the disk; without one, what all queues have.
+    pub fn traffic(&self, queue: Option<GroupId>) -> DiskTraffic {
+        let traffic = &self.shared.state.lock().index.traffic;
+        queue.map_or(traffic.total, |queue| traffic.by_queue.get(&queue).copied().unwrap_or_default())
     }
 
     /// Disk and memory in use.

@@ -171,6 +171,10 @@ pub struct StoreFigures {
     pub memory_bytes: u64,
     /// Segments of the log that hold something.
     pub segments: u64,
+    /// Files of the write-ahead log.
+    pub wal_files: u64,
+    /// Tables of log entries in memory: the open one, and those that wait to be flushed.
+    pub mem_tables: u64,
 }
 
 /// Where the logs of many groups live.
@@ -204,6 +208,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// What the store takes, for whoever watches the node.
     fn figures(&self) -> StoreFigures {
         StoreFigures::default()
+    }
+
+    /// The number of segments with entries of a group; 0 in a store without segments.
+    fn segments_of(&self, _group: GroupId) -> u64 {
+        0
     }
 
     /// Work that may be done now and then off the hot path: dropping dead segments, closing an idle open one.

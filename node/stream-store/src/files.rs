@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
+use warren_disk_stats::{READS, SYNCS, WRITES};
 use warren_proto::peer::StreamSegment;
 use warren_proto::stream::Chunk;
 
@@ -26,7 +27,7 @@ pub struct Indexed {
 impl Indexed {
     pub fn read(index: &File, number: u64) -> io::Result<Self> {
         let mut record = [0; INDEX_RECORD as usize];
-        index.read_exact_at(&mut record, number * INDEX_RECORD)?;
+        READS.transfer(record.len(), || index.read_exact_at(&mut record, number * INDEX_RECORD))?;
         let (mut fields, mut crc) = record.split_at(24);
         if crc.get_u32() != crc32fast::hash(fields) {
             return Err(io::Error::other("index is corrupt"));
@@ -50,7 +51,7 @@ impl Files {
     pub fn write_chunks(&self, after: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
         let (file, mut position) = (self.open_to_write(after.first_offset, SEGMENT)?, after.bytes);
         for chunk in chunks {
-            file.write_all_at(chunk.stored(), position)?;
+            WRITES.transfer(chunk.stored().len(), || file.write_all_at(chunk.stored(), position))?;
             position += chunk.stored().len() as u64;
         }
         Ok(())
@@ -67,7 +68,8 @@ impl Files {
             records.put_u32(crc32fast::hash(&records[start..]));
             segment.push(chunk);
         }
-        self.open_to_write(after.first_offset, INDEX)?.write_all_at(&records, after.chunks * INDEX_RECORD)?;
+        let index = self.open_to_write(after.first_offset, INDEX)?;
+        WRITES.transfer(records.len(), || index.write_all_at(&records, after.chunks * INDEX_RECORD))?;
         Ok(segment)
     }
 
@@ -86,7 +88,7 @@ impl Files {
 
     pub fn sync(&self, segment: u64) -> io::Result<()> {
         for kind in [SEGMENT, INDEX] {
-            if_exists(File::open(self.path(segment, kind)).and_then(|file| file.sync_data()))?;
+            if_exists(File::open(self.path(segment, kind)).and_then(|file| SYNCS.time(|| file.sync_data())))?;
         }
         Ok(())
     }
@@ -96,7 +98,7 @@ impl Files {
         self.0
             .ancestors()
             .take(3)
-            .try_for_each(|path| if_exists(File::open(path).and_then(|dir| dir.sync_all())).map(drop))
+            .try_for_each(|path| if_exists(File::open(path).and_then(|dir| SYNCS.time(|| dir.sync_all()))).map(drop))
     }
 
     pub fn remove(&self, unwanted: impl Fn(u64) -> bool) -> io::Result<()> {

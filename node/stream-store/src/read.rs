@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use bytes::Bytes;
+use warren_disk_stats::{READS, REOPENS, SEEKS};
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkError};
 
@@ -109,10 +110,10 @@ impl Files {
 
     fn read_bytes(&self, segment: &StreamSegment, position: u64, len: u64) -> io::Result<Bytes> {
         let len = len.min(segment.bytes.saturating_sub(position));
-        let mut file = File::open(self.path(segment.first_offset, SEGMENT))?;
-        file.seek(SeekFrom::Start(position))?;
+        let mut file = REOPENS.time(|| File::open(self.path(segment.first_offset, SEGMENT)))?;
+        SEEKS.time(|| file.seek(SeekFrom::Start(position)))?;
         let mut bytes = Vec::with_capacity(len as usize);
-        file.take(len).read_to_end(&mut bytes)?;
+        READS.add_bytes(READS.time(|| file.take(len).read_to_end(&mut bytes))?);
         Ok(bytes.into())
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use rocksdb::{DB, DBRecoveryMode, Direction, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch, WriteOptions};
+use warren_disk_stats::{SYNCS, WRITES};
 use warren_metastore::legacy::{Replica, Row, Tables};
 use warren_raft::log_store::StoreError;
 
@@ -137,7 +138,9 @@ impl Disk {
         batch.put(HEADER_KEY, [FORMAT, &header.encode_to_vec()].concat());
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.db().and_then(|db| db.write_opt(batch, &options)).map_err(|error| StoreError::Write(error.to_string()))
+        self.db()
+            .and_then(|db| SYNCS.time(|| WRITES.transfer(batch.size_in_bytes(), || db.write_opt(batch, &options))))
+            .map_err(|error| StoreError::Write(error.to_string()))
     }
 
     /// Closes the database for good and moves it aside.

@@ -42,6 +42,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
 use rustc_hash::{FxHashMap, FxHashSet};
+use warren_disk_stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, StoreFigures, Write};
@@ -295,7 +296,10 @@ impl RocksStore {
         options.set_sync(self.config.sync);
         let bytes = batch.size_in_bytes();
         writer.unflushed += bytes;
-        self.db.write_opt(batch, &options).map_err(|e| fail(writer, e.to_string()))?;
+        // RocksDB writes and syncs in one call, so its time counts for both.
+        let write = || WRITES.transfer(bytes, || self.db.write_opt(batch, &options));
+        let written = if self.config.sync { SYNCS.time(write) } else { write() };
+        written.map_err(|e| fail(writer, e.to_string()))?;
         writer.room.wrote(bytes);
         crate::failpoint!("wal.fsync", Err(fail(writer, "failpoint wal.fsync".to_owned())));
         Ok(())
@@ -406,7 +410,9 @@ impl LogStore for RocksStore {
     }
 
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
-        self.of_group(group, self.read_entries(group, from, to, max_bytes))
+        let entries = self.of_group(group, READS.time(|| self.read_entries(group, from, to, max_bytes)))?;
+        READS.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
+        Ok(entries)
     }
 
     fn term(&self, group: GroupId, index: u64) -> Result<Option<u64>, StoreError> {
@@ -420,11 +426,15 @@ impl LogStore for RocksStore {
     }
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError> {
-        self.of_group(group, self.read_indexes(group, indexes))
+        let entries = self.of_group(group, READS.time(|| self.read_indexes(group, indexes)))?;
+        READS.add_bytes(entries.iter().flatten().map(|entry| entry.data.len()).sum());
+        Ok(entries)
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {
-        self.of_group(group, self.read_snapshot(group))
+        let snapshot = self.of_group(group, READS.time(|| self.read_snapshot(group)))?;
+        READS.add_bytes(snapshot.as_ref().map_or(0, |(_, state)| state.len()));
+        Ok(snapshot)
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
@@ -433,6 +443,11 @@ impl LogStore for RocksStore {
 
     fn figures(&self) -> StoreFigures {
         self.read_figures()
+    }
+
+    fn segments_of(&self, group: GroupId) -> u64 {
+        let Some(index) = self.index(group) else { return 0 };
+        index.runs.iter().map(|run| run.segment).collect::<FxHashSet<_>>().len() as u64
     }
 
     fn maintain(&self) -> Result<(), StoreError> {

@@ -45,8 +45,11 @@ struct OnDisk {
 impl RocksStore {
     /// Looks at the folder's files and asks the database; waits for a write that is under way.
     pub(super) fn read_figures(&self) -> StoreFigures {
-        let files = std::fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let disk_bytes = files.filter_map(|file| file.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len()).sum();
+        let files: Vec<_> = std::fs::read_dir(&self.path).into_iter().flatten().flatten().collect();
+        let wal_files =
+            files.iter().filter(|file| file.path().extension().is_some_and(|end| end == "log")).count() as u64;
+        let disk_bytes =
+            files.iter().filter_map(|file| file.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len()).sum();
         let of = |name: &properties::PropName| {
             let families = [LOG, META, SNAP].into_iter().filter_map(|family| self.db.cf_handle(family));
             families.filter_map(|cf| self.db.property_int_value_cf(cf, name).ok().flatten()).sum::<u64>()
@@ -54,9 +57,12 @@ impl RocksStore {
         let tables = of(properties::CUR_SIZE_ALL_MEM_TABLES) + of(properties::ESTIMATE_TABLE_READERS_MEM);
         // One cache for all families.
         let log = self.db.cf_handle(LOG);
-        let cache = log.and_then(|cf| self.db.property_int_value_cf(cf, properties::BLOCK_CACHE_USAGE).ok().flatten());
+        let of_log =
+            |name: &properties::PropName| log.and_then(|cf| self.db.property_int_value_cf(cf, name).ok().flatten());
+        let cache = of_log(properties::BLOCK_CACHE_USAGE);
+        let mem_tables = 1 + of_log(properties::NUM_IMMUTABLE_MEM_TABLE).unwrap_or_default();
         let segments = self.writer.lock().segments.values().filter(|s| s.entries > 0).count() as u64;
-        StoreFigures { disk_bytes, memory_bytes: tables + cache.unwrap_or_default(), segments }
+        StoreFigures { disk_bytes, memory_bytes: tables + cache.unwrap_or_default(), segments, wal_files, mem_tables }
     }
 
     pub(super) fn run_upkeep(&self) -> Result<(), StoreError> {

@@ -185,6 +185,11 @@ impl ClassicHost {
         Some(entries.map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect())
     }
 
+    /// The messages that a queue has moved to and from the disk; without one, those of all classic queues.
+    pub fn disk_traffic(&self, queue: Option<GroupId>) -> warren_classic_store::DiskTraffic {
+        self.cx.store.traffic(queue)
+    }
+
     /// Disk and memory that the messages of all classic queues take.
     pub fn store_stats(&self) -> StoreStats {
         self.cx.store.stats()
