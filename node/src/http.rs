@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use warren_broker::Broker;
-use warren_http::Route;
+use warren_http::{ALPN, Route};
 use warren_net::{ConnectionLimit, ListenerOptions, reserved_descriptors};
 
 use crate::admin::state::NodeState;
@@ -33,7 +33,7 @@ pub fn add_listeners(
     ] {
         let Some(address) = address else { continue };
         let handler = warren_http::handler(state.clone(), Arc::clone(broker), api.clone(), endpoint.options, routes());
-        let options = ListenerOptions { tls, ..plain.clone() };
+        let options = ListenerOptions { tls: tls.map(|tls| tls.with_alpn(ALPN)), ..plain.clone() };
         listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
     }
     if !management.names_http_port() {
@@ -60,7 +60,8 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
         let Some(address) = address else { continue };
         let handler =
             warren_http::serve(warren_prometheus::router(state.clone(), metrics.endpoint.clone()), binding.options);
-        let options = ListenerOptions { tls, limit: limit.clone(), ..plain.clone() };
+        let options =
+            ListenerOptions { tls: tls.map(|tls| tls.with_alpn(ALPN)), limit: limit.clone(), ..plain.clone() };
         listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
         if binding.port.is_none() {
             listeners.make_optional(protocol);

@@ -1,6 +1,6 @@
 //! The HTTP API over TLS, with every setting changed.
 
-use warren_cluster_tests::{Claim, Setup};
+use warren_cluster_tests::{Claim, Program, Setup};
 
 use super::pki::Pki;
 
@@ -8,6 +8,7 @@ const SETTINGS: &str = "management.path_prefix = /broker/
 management.http.max_body_size = 10000
 management.login_session_timeout = 3s
 management.tcp.idle_timeout = 2000
+management.ssl.idle_timeout = 3000
 management.tcp.compress = false
 management.cors.allow_origins.1 = https://tools.example
 management.hsts.policy = max-age=60
@@ -27,6 +28,11 @@ fn the_http_api_follows_its_settings() {
     let cluster = setup.line(&format!("management.ssl.port = {}", ports.amqp(0))).start(1);
     crate::http_api::suite(&cluster, "settings")
         .arg("--other-port", ports.amqp(0))
+        .arg("--ca-file", pki.path("ca.pem"))
+        .pass();
+    Program::node("http2.js")
+        .arg("--ports", cluster.ports())
+        .arg("--url", format!("https://127.0.0.1:{}", ports.amqp(0)))
         .arg("--ca-file", pki.path("ca.pem"))
         .pass();
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::StatusCode;
+use axum::body::{Body, HttpBody};
+use axum::http::{StatusCode, Version};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
@@ -27,7 +27,7 @@ pub const MAX_NAME: usize = 255;
 
 /// Reads a body. One above `limit` is read to its end and dropped, so that the client gets to see the error.
 /// It counts against the intake until the [`Inflow`] is dropped.
-pub async fn read(mut body: Body, limit: usize, intake: &Arc<Intake>) -> Result<(Bytes, Inflow)> {
+pub async fn read(mut body: Body, version: Version, limit: usize, intake: &Arc<Intake>) -> Result<(Bytes, Inflow)> {
     let reading = async {
         let (mut kept, mut total, mut inflow) = (BytesMut::new(), 0, Inflow::default());
         while let Some(frame) = body.frame().await {
@@ -39,6 +39,10 @@ pub async fn read(mut body: Body, limit: usize, intake: &Arc<Intake>) -> Result<
                     inflow.retry().await;
                 }
             }
+        }
+        // hyper reports a stream that was reset without an error code as if its body were complete.
+        if version == Version::HTTP_2 && !body.is_end_stream() {
+            return Err(ApiError::bad_request("the request was cancelled"));
         }
         if total > limit {
             return Err(ApiError::bad_request(format!("Exceeded HTTP request body size limit of {limit} bytes")));

@@ -1,6 +1,7 @@
 //! What pages of other origins may do.
 
 use axum::http::request::Parts;
+use axum::http::uri::Authority;
 use axum::http::{HeaderName, Method, StatusCode};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
@@ -28,12 +29,13 @@ pub fn cors(settings: &Settings) -> Option<CorsLayer> {
 pub fn refuse_cross_site_write(settings: &Settings, request: &Parts) -> Result<()> {
     let header = |name| request.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let origin = header("origin");
+    let own_host = request.uri.authority().map(Authority::as_str).or(header("host"));
     let same_origin = match (header("sec-fetch-site"), origin) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),
         // A proxy may rewrite the host. Another origin cannot send the web UI's header without a preflight.
         (None, Some(origin)) => {
             header("x-requested-with") == Some("warren-ui")
-                || origin.split_once("://").is_some_and(|(_, host)| Some(host) == header("host"))
+                || origin.split_once("://").is_some_and(|(_, host)| Some(host) == own_host)
         }
         (None, None) => true,
     };

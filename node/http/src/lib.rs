@@ -27,5 +27,5 @@ pub use call::Call;
 pub use error::{ApiError, Result};
 pub use reply::{created, no_content, ok};
 pub use route::{Role, Route};
-pub use serve::{Peer, ServeOptions, serve};
+pub use serve::{ALPN, Peer, ServeOptions, serve};
 pub use settings::Settings;

@@ -1,6 +1,9 @@
-//! Serves HTTP/1.1 on the sockets of a `warren_net` listener.
+//! Serves HTTP/1.1 and HTTP/2 on the sockets of a `warren_net` listener.
+
+mod http2;
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::time::Duration;
 
 use axum::Router;
@@ -18,6 +21,10 @@ use warren_net::{Handler, Socket};
 
 /// Bytes of a request's line and headers. OAuth 2 tokens can take tens of kilobytes.
 const MAX_HEAD: usize = 128 << 10;
+/// The application protocols that a TLS listener of [`serve`] offers.
+pub const ALPN: &[&str] = &["h2", "http/1.1", "http/1.0"];
+
+type Io = TokioIo<Pin<Box<TimeoutWriter<Socket>>>>;
 
 /// The client of a request. Every request has it as an extension.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +33,8 @@ pub struct Peer {
     pub address: SocketAddr,
     /// Whether it is on this machine.
     pub loopback: bool,
+    /// Whether it connected with TLS.
+    pub tls: bool,
 }
 
 /// How a listener treats its connections.
@@ -51,16 +60,27 @@ pub fn serve(router: Router, options: ServeOptions) -> Handler {
 }
 
 async fn connection(socket: Socket, router: Router, idle_timeout: Duration) {
-    let peer = Peer { address: socket.peer_addr(), loopback: socket.is_loopback() };
+    let peer = Peer { address: socket.peer_addr(), loopback: socket.is_loopback(), tls: socket.tls_info().is_some() };
+    let is_http2 = socket.alpn_protocol().is_some_and(|name| name == b"h2");
+    let mut socket = TimeoutWriter::new(socket);
+    socket.set_timeout(Some(idle_timeout));
+    let io = TokioIo::new(Box::pin(socket));
+    let ended = if is_http2 {
+        http2::serve(io, peer, router, idle_timeout).await
+    } else {
+        serve_http1(io, peer, router, idle_timeout).await
+    };
+    if let Err(error) = ended {
+        tracing::debug!(peer = %peer.address, %error, "HTTP connection ended");
+    }
+}
+
+async fn serve_http1(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -> hyper::Result<()> {
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer);
         router.clone().oneshot(request)
     });
-    let mut socket = TimeoutWriter::new(socket);
-    socket.set_timeout(Some(idle_timeout));
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(MAX_HEAD).half_close(true);
-    if let Err(error) = builder.serve_connection(TokioIo::new(Box::pin(socket)), service).await {
-        tracing::debug!(peer = %peer.address, %error, "HTTP connection ended");
-    }
+    builder.serve_connection(io, service).await
 }
