@@ -105,7 +105,7 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     browser::refuse_cross_site_write(&api.settings, &head)?;
     let (user, limit) = match route.role {
         Role::Anyone => (auth::nobody(), MAX_ANONYMOUS_BODY),
-        _ => (auth::authenticate(api, peer, &head.headers).await?, api.settings.max_body_size),
+        _ => (auth::authenticate(api, peer, &head).await?, api.settings.max_body_size),
     };
     auth::require(&user, route.role)?;
     let mut call = Call::new(api, route, segments, head, peer, user)?;

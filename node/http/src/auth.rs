@@ -1,11 +1,12 @@
-//! Who is calling: Basic credentials, a login token or an OAuth 2 token.
+//! Who is calling: Basic credentials, a login token in a header or cookie, or an OAuth 2 token.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aes_gcm::aead::Aead;
 use aes_gcm::{Aes256Gcm, KeyInit};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use sha2::{Digest, Sha256};
 use warren_broker::access::{Client, Principal};
@@ -14,12 +15,12 @@ use warren_management::Error;
 use warren_metastore::records::User;
 
 use crate::api::Api;
-use crate::{ApiError, Peer, Result, Role};
+use crate::{ApiError, Peer, Result, Role, browser, cookie};
 
 /// The `error` of a request without valid credentials.
 pub const NOT_AUTHENTICATED: &str = "not_authorized";
 /// Tells login tokens from OAuth 2 tokens.
-const TOKEN_PREFIX: &str = "warren.";
+pub const TOKEN_PREFIX: &str = "warren.";
 const NONCE_BYTES: usize = 12;
 
 /// Login tokens: credentials and an expiry, encrypted with a key from the cluster secret. Any node accepts one and checks
@@ -57,9 +58,12 @@ pub fn nobody() -> Arc<Principal> {
     Principal::internal(&User::default())
 }
 
-pub async fn authenticate(api: &Api, peer: Peer, headers: &HeaderMap) -> Result<Arc<Principal>> {
-    let header = headers.get("authorization").and_then(|value| value.to_str().ok()?.split_once(' '));
-    let (scheme, value) = header.ok_or_else(|| unauthenticated("Not authenticated"))?;
+pub async fn authenticate(api: &Api, peer: Peer, request: &Parts) -> Result<Arc<Principal>> {
+    let (scheme, value) = match (request.headers.get("authorization"), cookie::token(&request.headers)) {
+        (Some(header), _) => header.to_str().ok().and_then(|header| header.split_once(' ')).unwrap_or_default(),
+        (None, Some(token)) => browser::require_preflight(request).map(|()| ("bearer", token))?,
+        (None, None) => return Err(unauthenticated("")),
+    };
     let credentials = match (scheme.to_ascii_lowercase().as_str(), value.trim()) {
         ("basic", encoded) => basic(encoded),
         ("bearer", token) if token.starts_with(TOKEN_PREFIX) => api.tokens.open(token),

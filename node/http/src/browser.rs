@@ -50,3 +50,12 @@ pub fn refuse_cross_site_write(settings: &Settings, request: &Parts) -> Result<(
     }
     Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", "the origin is not in management.cors.allow_origins"))
 }
+
+/// A write on the strength of the cookie needs a header that no form can send. `SameSite` does not suffice: other ports
+/// and sibling domains are the same site.
+pub fn require_preflight(request: &Parts) -> Result<()> {
+    if request.method.is_safe() || request.headers.contains_key("x-requested-with") {
+        return Ok(());
+    }
+    Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", "a write with the login cookie needs x-requested-with"))
+}

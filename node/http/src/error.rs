@@ -1,7 +1,7 @@
 //! Failed requests, with RabbitMQ's status codes and bodies.
 
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use warren_management::{Code, Error};
 
@@ -11,7 +11,7 @@ const MAX_REASON: usize = 4096;
 /// The result of a handler.
 pub type Result<T = Response> = std::result::Result<T, ApiError>;
 
-/// A response of the form `{"error": ..., "reason": ...}`.
+/// A response of the form `{"error": ..., "reason": ...}`. Without a reason it has no body.
 #[derive(Debug)]
 pub struct ApiError {
     pub(crate) status: StatusCode,
@@ -48,6 +48,9 @@ impl ApiError {
     }
 
     pub(crate) fn response(&self) -> Response {
+        if self.reason.is_empty() {
+            return self.status.into_response();
+        }
         crate::reply::json(self.status, &json!({"error": self.error, "reason": self.reason}))
     }
 }

@@ -9,6 +9,7 @@ mod auth;
 mod body;
 mod browser;
 mod call;
+mod cookie;
 mod error;
 mod listing;
 mod openapi;

@@ -29,16 +29,19 @@ pub async fn document(call: Call) -> Result {
     for (status, description) in ERRORS {
         errors[status] = json!({"description": description, "content": content(&["error:string?", "reason:string"])});
     }
+    // It has no body if the request had no credentials.
+    errors["401"]["content"] = json!({});
     ok(json!({
         "openapi": "3.1.0",
         "info": {"title": "Warren HTTP API", "version": identity::VERSION},
         "servers": [{"url": format!("{}/api", call.api.settings.path_prefix)}],
-        "security": [{"basic": []}, {"bearer": []}],
+        "security": [{"basic": []}, {"bearer": []}, {"cookie": []}],
         "components": {
             "responses": errors,
             "securitySchemes": {
                 "basic": {"type": "http", "scheme": "basic"},
                 "bearer": {"type": "http", "scheme": "bearer"},
+                "cookie": {"type": "apiKey", "in": "cookie", "name": "auth"},
             },
         },
         "paths": paths,

@@ -95,7 +95,8 @@ def test_policymakers_cannot_lift_limits(case: Case) -> None:
 
 
 def test_refusals_say_why(case: Case) -> None:
-    assert "Basic" in case.send("GET", "whoami", authorization="").headers["www-authenticate"]
+    challenge = case.send("GET", "whoami", authorization="")
+    equal((challenge.status, challenge.headers["www-authenticate"].split()[0], challenge.body), (401, "Basic", b""))
     assert "www-authenticate" not in case.send("GET", "whoami", authorization="", x_requested_with="ui").headers
     attempts = f"auth/attempts/{case.nodes[0]['name']}"
     case.on(1).expect(204, f"DELETE {attempts}")
@@ -132,6 +133,24 @@ def test_a_token_works_on_all_nodes_until_the_password_changes(case: Case) -> No
     has(session.get("whoami"), tags=["monitoring"])
     case.expect(204, "PUT users/$-u", {"tags": "management", "password": "new"})
     session.expect(401, "GET whoami")
+
+
+def test_the_cookie_reads_but_lets_no_form_write(case: Case) -> None:
+    case.user("u", "management")
+    browser = replace(case.on(0), authorization="")
+    login = browser.send("POST", "login", f"username={case.vhost}-u&password=secret".encode())
+    pair, *attributes = login.headers["set-cookie"].split("; ")
+    equal(attributes, ["Max-Age=28800", "HttpOnly", "SameSite=Strict"])
+    cookie = f"auth=foreign; city=Zürich; {pair}"
+    has(browser.expect(200, "GET whoami", cookie=cookie), name=f"{case.vhost}-u")
+    has(case.expect(200, "GET whoami", cookie=cookie), name="guest")
+    browser.expect(401, "GET whoami", cookie=cookie[:-4])
+    browser.expect(403, "PUT queues/$/q", cookie=cookie)
+    browser.expect(403, "PUT queues/$/q", cookie=cookie, x_requested_with="page", origin="http://127.0.0.1:1")
+    browser.expect(201, "PUT queues/$/q", cookie=cookie, x_requested_with="page")
+    assert browser.send("DELETE", "login").headers["set-cookie"].startswith("auth=; Max-Age=0;")
+    case.expect(204, "PUT users/$-u", {"tags": "management", "password": "new"})
+    browser.expect(401, "GET whoami", cookie=cookie)
 
 
 def test_other_sites_cannot_write(case: Case) -> None:

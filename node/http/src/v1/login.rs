@@ -7,13 +7,13 @@ use warren_broker::access::Principal;
 
 use crate::Role::{Anyone, Management};
 use crate::body::missing;
-use crate::{Call, Result, Route, auth, no_content, ok};
+use crate::{Call, Result, Route, auth, cookie, no_content, ok};
 
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /auth", Anyone, "How the web UI logs in", |_| async { ok(json!({"oauth_enabled": false})) }),
         Route::new("POST /login", Anyone, "Exchange the form fields username and password for a bearer token", login),
-        Route::new("DELETE /login", Anyone, "Log out; the client discards its token", |_| async { no_content() }),
+        Route::new("DELETE /login", Anyone, "Clear the login cookie", logout),
         Route::new("GET /whoami", Management, "The current user", whoami),
     ]
 }
@@ -24,8 +24,14 @@ async fn login(call: Call) -> Result {
     let (name, password) = (field("username")?, field("password")?);
     let user = auth::login(&call.api, call.peer, name, password).await?;
     auth::require(&user, Management)?;
-    let token = call.api.tokens.issue(name, password, call.api.settings.login_session_timeout)?;
-    ok(json!({"token": {"type": "bearer", "value": token}, "user": view(&call, &user)}))
+    let lifetime = call.api.settings.login_session_timeout;
+    let token = call.api.tokens.issue(name, password, lifetime)?;
+    let response = ok(json!({"token": {"type": "bearer", "value": token}, "user": view(&call, &user)}))?;
+    Ok(cookie::set(response, &call, &token, lifetime))
+}
+
+async fn logout(call: Call) -> Result {
+    Ok(cookie::clear(no_content()?, &call))
 }
 
 async fn whoami(call: Call) -> Result {

@@ -1,4 +1,4 @@
-// The HTTP API client. It authenticates with a bearer token, which browsers never attach to other sites' requests.
+// The HTTP API client. It sends a bearer token, because clusters on different ports of one host share the login cookie.
 
 import { textOrJson } from "./format.js";
 import { selectedVhost, stored } from "./state.js";

@@ -62,7 +62,8 @@ async function load() {
   } catch (error) {
     if (id !== latestLoad) return;
     loginExpired = error instanceof ApiError && error.needsLogin;
-    if (loginExpired) logOut();
+    // The cookie is as invalid as the token, so it may stay.
+    if (loginExpired) logOut().catch(() => {});
     if (error instanceof ApiError && error.status < 500) loaded = null;
     draw(error);
   }

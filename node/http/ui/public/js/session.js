@@ -47,7 +47,9 @@ export async function logIn(credentials) {
   invalidateSession();
 }
 
-export function logOut() {
+/** Fails if the node cannot be reached: only its reply can clear the cookie. */
+export async function logOut() {
   store("token", "");
   session.user = null;
+  await request("login", { method: "DELETE", keepalive: true });
 }

@@ -1,5 +1,6 @@
 // The navigation and the top bar.
 
+import { toast } from "./components/dialog.js";
 import { button, note, when } from "./components/display.js";
 import { picker } from "./components/fields.js";
 import { allowedSections, currentSection, GROUPS } from "./routes.js";
@@ -27,7 +28,7 @@ function navigation() {
 }
 
 function leave() {
-  logOut();
+  logOut().catch(() => toast("The node did not clear the login cookie. Delete it if others use this browser."));
   refresh();
 }
 

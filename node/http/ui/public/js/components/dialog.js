@@ -20,7 +20,7 @@ const TOAST_MS = 5000;
  */
 
 /** @param {string} text */
-function toast(text) {
+export function toast(text) {
   const element = Object.assign(document.createElement("p"), { textContent: text });
   document.getElementById("toasts")?.append(element);
   setTimeout(() => element.remove(), TOAST_MS);
