@@ -124,6 +124,7 @@ impl Json {
 
     pub(crate) fn optional_flag(&self, key: &str) -> Result<Option<bool>> {
         self.read(key, "a boolean", |value| value.as_bool().or_else(|| value.as_str()?.parse().ok()))
+            .map_err(|error| error.tagged("not_boolean"))
     }
 
     /// An optional integer, which may be written as a string.

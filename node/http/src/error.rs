@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
+use warren_broker::metadata::WriteError;
 use warren_management::{Code, Error};
 
 /// Reasons may quote the request, so their length is limited.
@@ -47,6 +48,11 @@ impl ApiError {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
     }
 
+    /// Puts RabbitMQ's word for the problem before the reason, for clients that look for it.
+    pub(crate) fn tagged(self, word: &str) -> Self {
+        Self::new(self.status, self.error, format!("{word}: {}", self.reason))
+    }
+
     pub(crate) fn response(&self) -> Response {
         if self.reason.is_empty() {
             return self.status.into_response();
@@ -65,8 +71,26 @@ impl<E: Into<Error>> From<E> for ApiError {
             // The API is served only by a running broker, so `Unavailable` means that an object's state forbids it.
             Code::Invalid | Code::Exists | Code::Unavailable | Code::WrongState => Self::bad_request(message),
             Code::AccessRefused => Self::refused(message),
+            // Nodes exchange only a code and a message, and this refusal shares its code with timeouts.
+            Code::Timeout if message.ends_with(&WriteError::NoQuorum.to_string()) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "service_unavailable", message)
+            }
             Code::Timeout => Self::new(StatusCode::SERVICE_UNAVAILABLE, "timeout", message),
             Code::Internal => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal_server_error", message),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_was_not_tried_is_told_from_one_with_an_unknown_outcome() {
+        let errors = [WriteError::NoQuorum, WriteError::Timeout].map(ApiError::from);
+        assert_eq!(
+            errors.map(|error| (error.status.as_u16(), error.error)),
+            [(503, "service_unavailable"), (503, "timeout")]
+        );
     }
 }

@@ -12,7 +12,7 @@ INVALID = [
     ("PUT queues/$/n", "{}", "doubly encoded"),
     ("PUT queues/$/n", b"[" * 100_000, "nested"),
     ("PUT queues/$/n", {"a": [0] * 100_001}, "values"),
-    ("PUT queues/$/n", {"durable": "foo"}, "durable"),
+    ("PUT queues/$/n", {"durable": "foo"}, "not_boolean: durable"),
     ("PUT queues/$/n", {"arguments": 1}, "arguments"),
     ("PUT queues/$/n", {"arguments": {"a": "x" * 200_000}}, "arguments"),
     ("PUT queues/$/n", {"arguments": {"x-max-length": "1"}}, "x-max-length"),
@@ -24,9 +24,10 @@ INVALID = [
     ("POST bindings/$/e/amq.topic/q/q", {"routing_key": "k" * 256}, "routing_key"),
     ("DELETE queues/$/q?if-empty=yes", None, "if-empty"),
     (PUBLISH, {**MESSAGE, "payload": None}, "key_missing,payload"),
-    (PUBLISH, {**MESSAGE, "payload": 1}, "payload"),
-    (PUBLISH, {**MESSAGE, "payload": "!", "payload_encoding": "base64"}, "base64"),
-    (PUBLISH, {**MESSAGE, "properties": {"delivery_mode": "2"}}, "delivery_mode"),
+    (PUBLISH, {**MESSAGE, "payload": 1}, "payload_not_string"),
+    (PUBLISH, {**MESSAGE, "payload": "!", "payload_encoding": "base64"}, "not_base64: payload"),
+    (PUBLISH, {**MESSAGE, "properties": {"delivery_mode": "2"}}, "not_int: properties.delivery_mode"),
+    (PUBLISH, {**MESSAGE, "properties": {"headers": {"a": [None]}}}, "null_not_allowed: properties.headers"),
     (PUBLISH, {**MESSAGE, "properties": {"expiration": "soon"}}, "expiration"),
     (PUBLISH, {**MESSAGE, "properties": {"user_id": "other"}}, "user_id"),
     (PUBLISH, {**MESSAGE, "properties": {"headers": {"CC": 1}}}, "CC"),
@@ -46,9 +47,12 @@ INVALID = [
     ("PUT permissions/absent/guest", FULL, "vhost"),
     ("PUT permissions/$/guest", {**FULL, "read": "("}, "regular expression"),
     ("PUT policies/$/p", {"pattern": "", "definition": {"foo": 1}}, "not recognised"),
+    ("PUT policies/$/p", {"pattern": "", "definition": {"max-length": 1}, "priority": "1"}, "priority"),
     ("PUT vhost-limits/$/max-foo", {"value": 1}, "max-foo"),
     ("PUT feature-flags/absent/enable", {}, "absent"),
     ("POST definitions", {"users": [{"name": "half", "password": "p"}], "queues": [{"name": "n"}]}, "virtual host"),
+    ("POST definitions", {"exchanges": [{"name": "n"}]}, "invalid_definitions_file"),
+    ("POST definitions", b"{", "failed_to_parse_json"),
     ("POST definitions/$", [], "definitions"),
     ("POST definitions", b'{"parameters": [{"value":' + b"[" * 100_000, "recursion"),
 ]
@@ -66,6 +70,7 @@ def test_each_names_its_field(case: Case) -> None:
 
 def test_unknown_paths_and_methods(case: Case) -> None:
     equal(case.expect(404, "GET nothing"), {"error": "Object Not Found", "reason": "Not Found"})
+    equal(case.expect(404, "PUT queues/absent/q"), {"error": "not_found", "reason": "vhost_not_found"})
     case.expect(405, "DELETE queues/$/")
     equal(case.expect(200, "HEAD overview"), None)
 

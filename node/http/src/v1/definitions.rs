@@ -5,6 +5,7 @@ use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
 use axum::http::{Method, StatusCode};
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use warren_broker::definitions::Document;
 use warren_broker::identity;
@@ -82,13 +83,21 @@ async fn document(call: &Call) -> Result<Body> {
 async fn import(call: Call) -> Result {
     let (text, vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
     let with_summary = call.flag("summary")?;
-    let parse = move || match vhost {
-        Some(vhost) => vhost_definitions::parse(&text, &vhost).map_err(ApiError::from),
-        None => Document::parse(&text).map_err(ApiError::bad_request),
-    };
+    let parse = move || parse(&text, vhost.as_deref());
     let document = tokio::task::spawn_blocking(parse).await.map_err(Error::internal)??;
     let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
     if with_summary { ok(json!(summary)) } else { no_content() }
+}
+
+fn parse(text: &[u8], vhost: Option<&str>) -> Result<Document> {
+    let document = match vhost {
+        Some(vhost) => vhost_definitions::parse(text, vhost).map_err(ApiError::from),
+        None => Document::parse(text).map_err(ApiError::bad_request),
+    };
+    document.map_err(|error| {
+        let json = serde_json::from_slice::<IgnoredAny>(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text));
+        error.tagged(if json.is_ok() { "invalid_definitions_file" } else { "failed_to_parse_json" })
+    })
 }
 
 /// The body, or its multipart field `file`.

@@ -58,13 +58,13 @@ async fn publish(call: Call) -> Result {
 }
 
 fn payload(body: &Json, limit: usize) -> Result<Vec<u8>> {
-    let text = body.text("payload")?;
+    let text = body.value("payload")?.as_str().ok_or_else(|| ApiError::bad_request("payload_not_string"))?;
     let bytes =
         match choice("payload_encoding", body.text("payload_encoding")?, &[("string", false), ("base64", true)])? {
             // Some encoders wrap lines.
             true => BASE64_STANDARD
                 .decode(text.replace(['\r', '\n'], ""))
-                .map_err(|_| ApiError::bad_request("payload is not base64"))?,
+                .map_err(|_| ApiError::bad_request("not_base64: payload is not base64"))?,
             false => text.into(),
         };
     if bytes.len() > limit {

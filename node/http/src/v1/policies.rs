@@ -57,6 +57,9 @@ async fn get(call: Call, kind: Kind) -> Result {
 async fn put(call: Call, kind: Kind) -> Result {
     check_unrestricted(&call, kind)?;
     let body = call.json()?;
+    if body.value("priority").is_ok_and(Value::is_string) {
+        return Err(ApiError::bad_request("priority must be a number, not a string"));
+    }
     let spec = PolicySpec {
         vhost: call.param("vhost").to_owned(),
         name: call.param("name").to_owned(),

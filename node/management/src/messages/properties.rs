@@ -23,19 +23,31 @@ fn texts(properties: &mut Properties) -> [(&'static str, &mut Option<ShortStr>);
 
 /// Unknown keys are ignored.
 pub fn parse(json: &Value) -> Result<Properties> {
+    if json["headers"].as_object().is_some_and(|headers| headers.values().any(has_null)) {
+        return Err(Error::new(Code::Invalid, "null_not_allowed: properties.headers has a null"));
+    }
+    let not_int = |error: Error| Error::new(error.code, format!("not_int: {error}"));
     let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
     let headers = json.get("headers").map(field_json::table).transpose();
     let mut properties = Properties {
         headers: headers.map_err(|why| Error::new(Code::Invalid, format!("properties.headers: {why}")))?,
-        delivery_mode: field(json, "delivery_mode", "an integer from 0 to 255", byte)?,
-        priority: field(json, "priority", "an integer from 0 to 255", byte)?,
-        timestamp: field(json, "timestamp", "a non-negative integer", Value::as_u64)?,
+        delivery_mode: field(json, "delivery_mode", "an integer from 0 to 255", byte).map_err(not_int)?,
+        priority: field(json, "priority", "an integer from 0 to 255", byte).map_err(not_int)?,
+        timestamp: field(json, "timestamp", "a non-negative integer", Value::as_u64).map_err(not_int)?,
         ..Properties::default()
     };
     for (name, text) in texts(&mut properties) {
         *text = field(json, name, "a string of at most 255 bytes", |value| ShortStr::try_from(value.as_str()?).ok())?;
     }
     Ok(properties)
+}
+
+fn has_null(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_null),
+        Value::Object(fields) => fields.values().any(has_null),
+        _ => value.is_null(),
+    }
 }
 
 fn field<T>(json: &Value, name: &str, expected: &str, read: fn(&Value) -> Option<T>) -> Result<Option<T>> {

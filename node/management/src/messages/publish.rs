@@ -40,7 +40,7 @@ pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Public
     session.submit(&route, message, PublishOptions { token: Some(1), mandatory: true })?;
     let outcome = tokio::time::timeout(CONFIRM_TIMEOUT, outcome(&mut session, &mut events)).await;
     drop(session.close());
-    let outcome = outcome.map_err(|_| Error::new(Code::Timeout, "confirm_timeout: the message may still arrive"))?;
+    let outcome = outcome.map_err(|_| invalid("confirm_timeout: the message may still arrive"))?;
     match outcome.failures.first().map(|failure| failure.cause) {
         None => Ok(outcome.unroutable.is_empty()),
         Some(Cause::Deleted) => Ok(false),
