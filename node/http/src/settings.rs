@@ -42,6 +42,7 @@ impl Default for Settings {
             ("x-content-type-options", "nosniff"),
             ("referrer-policy", "same-origin"),
             ("cache-control", "no-cache"),
+            ("vary", "accept, accept-encoding, origin"),
         ];
         let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         Settings {

@@ -20,6 +20,8 @@ def test_a_deleted_vhost_comes_back_from_an_export(case: Case) -> None:
     case.expect(201, "PUT global-parameters/$", b'{"value":' + b"[" * 31 + b"]" * 31 + b"}")
     export = case.send("GET", "definitions?download=all.json")
     equal(export.headers["content-disposition"], "attachment; filename=all.json")
+    head = case.send("HEAD", "definitions").headers
+    equal((head["content-length"], head["vary"]), (None, "accept, accept-encoding, origin"))
     case.expect(204, "DELETE vhosts/$")
     case.expect(200, "GET definitions", if_none_match=export.headers["etag"])
     case.expect(204, "POST definitions", b"\xef\xbb\xbf" + export.body)

@@ -71,7 +71,8 @@ async fn export(call: Call) -> Result {
 
 async fn document(call: &Call) -> Result<Body> {
     if call.head.method == Method::HEAD {
-        return Ok(Body::empty());
+        // Of unknown length: an empty body would be announced as `content-length: 0`.
+        return Ok(Body::from_stream(futures_util::stream::empty::<warren_management::Result<String>>()));
     }
     if let Some(vhost) = call.optional_param("vhost") {
         return Ok(vhost_definitions::export(&call.broker, &call.actor(), vhost).await?.into());
