@@ -87,8 +87,10 @@ class Api:
     def fetch(self, queue: str, ackmode: str = "ack_requeue_false") -> list[dict]:
         return self.expect(200, f"POST queues/$/{queue}/get", {"count": "10", "ackmode": ackmode, "encoding": "auto"})
 
-    def upload(self, status: int, name: str, document: dict) -> None:
+    def upload(self, status: int, name: str, document: dict, redirect: str = "") -> None:
         head = f'--b\r\ncontent-disposition: form-data; name="file"; filename="{name}"\r\n\r\n'
+        if redirect:
+            head = f'--b\r\ncontent-disposition: form-data; name="redirect"\r\n\r\n{redirect}\r\n{head}'
         form = f"{head}{json.dumps(document)}\r\n--b--\r\n".encode()
         self.expect(status, "POST definitions/$", form, content_type="multipart/form-data; boundary=b")
 

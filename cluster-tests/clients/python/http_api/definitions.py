@@ -36,7 +36,11 @@ def test_a_vhost_is_copied_by_upload(case: Case) -> None:
     fill(case)
     document, copy = case.get("definitions/$"), replace(case.on(0), vhost=f"{case.vhost}-copy")
     copy.expect(201, "PUT vhosts/$")
+    for elsewhere in ["https://other.example", "//other.example", "/\\other.example", "/\t/other.example"]:
+        copy.upload(400, "defs.json", document, elsewhere)
+    equal(copy.names("queues/$"), [])
     copy.upload(204, "defs.json", document)
+    copy.upload(303, "defs.json", document, "../../#/queues")
     equal([len(document[section]) for section in SECTIONS], [1] * 5)
     has(copy.get("definitions/$"), **{section: document[section] for section in SECTIONS})
 

@@ -17,6 +17,8 @@ use crate::body::missing;
 use crate::reply::with_header;
 use crate::{ApiError, Call, Result, Route, no_content, ok};
 
+/// Bytes of the address that an upload redirects to.
+const MAX_REDIRECT: usize = 2048;
 const SECTIONS: &[&str] = &[
     "users:array?",
     "vhosts:array?",
@@ -82,12 +84,16 @@ async fn document(call: &Call) -> Result<Body> {
 }
 
 async fn import(call: Call) -> Result {
-    let (text, vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
+    let ((text, redirect), vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
     let with_summary = call.flag("summary")?;
     let parse = move || parse(&text, vhost.as_deref());
     let document = tokio::task::spawn_blocking(parse).await.map_err(Error::internal)??;
     let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
-    if with_summary { ok(json!(summary)) } else { no_content() }
+    match redirect {
+        Some(location) => Ok(with_header(StatusCode::SEE_OTHER.into_response(), "location", &location)),
+        None if with_summary => ok(json!(summary)),
+        None => no_content(),
+    }
 }
 
 fn parse(text: &[u8], vhost: Option<&str>) -> Result<Document> {
@@ -101,25 +107,37 @@ fn parse(text: &[u8], vhost: Option<&str>) -> Result<Document> {
     })
 }
 
-/// The body, or its multipart field `file`.
-async fn upload(call: &Call) -> Result<Bytes> {
+/// The body, or its multipart fields `file` and `redirect`.
+async fn upload(call: &Call) -> Result<(Bytes, Option<String>)> {
     if !call.header("content-type").is_some_and(|kind| kind.starts_with("multipart/form-data")) {
-        return Ok(call.body.clone());
+        return Ok((call.body.clone(), None));
     }
     let mut request = Request::from_parts(call.head.clone(), Body::from(call.body.clone()));
     DefaultBodyLimit::disable().apply(&mut request);
     let mut form = Multipart::from_request(request, &()).await.map_err(ApiError::bad_request)?;
+    let (mut file, mut redirect) = (None, None);
     while let Some(field) = form.next_field().await.map_err(ApiError::bad_request)? {
-        if field.name() != Some("file") {
-            continue;
-        }
         let is_json = field.file_name().is_some_and(|name| name.to_lowercase().ends_with(".json"));
-        if call.api.settings.require_json_extension && !is_json {
-            return Err(ApiError::bad_request("file must have the extension .json"));
+        match field.name() {
+            Some("file") if call.api.settings.require_json_extension && !is_json => {
+                return Err(ApiError::bad_request("file must have the extension .json"));
+            }
+            Some("file") if file.is_some() => return Err(ApiError::bad_request("file is given twice")),
+            Some("file") => file = Some(field.bytes().await.map_err(ApiError::bad_request)?),
+            Some("redirect") => redirect = Some(field.text().await.map_err(ApiError::bad_request)?),
+            _ => {}
         }
-        return field.bytes().await.map_err(ApiError::bad_request);
     }
-    Err(missing("file"))
+    if !redirect.as_deref().is_none_or(is_local) {
+        return Err(ApiError::bad_request("redirect must be a path on this server"));
+    }
+    Ok((file.ok_or_else(|| missing("file"))?, redirect))
+}
+
+/// Browsers read a backslash as a slash, and skip tabs and line breaks.
+fn is_local(location: &str) -> bool {
+    let plain = location.len() <= MAX_REDIRECT && location.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    plain && location.starts_with(['/', '.']) && !location.starts_with("//")
 }
 
 async fn prune(call: Call) -> Result {
