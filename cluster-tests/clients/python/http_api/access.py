@@ -10,7 +10,7 @@ TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
 RULES = [
     (r"GET /(auth|openapi.json)$|\w+ /login$|GET /health/checks/(is-in-|below-|ready-|reached-)", "anyone"),
     (r"GET /(nodes|cluster$|cluster/|raft|auth/attempts|shovels|federation-links)", "monitoring"),
-    (r"GET /(policies|operator-policies)", "management"),
+    (r"GET /(policies|operator-policies|users/.*/queues)", "management"),
     (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),
     (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),
     (r"GET /config/|POST .*/actions$", "administrator"),
@@ -65,6 +65,8 @@ def test_no_listing_shows_a_foreign_vhost(case: Case) -> None:
         if method == "GET" and "{" not in path:
             assert f'"{case.vhost}"'.encode() not in outsider.send(method, path[1:]).body, path
     equal(set(outsider.get("overview")["object_totals"].values()), {0})
+    equal(outsider.names("users/guest/queues"), [])
+    assert "hidden" in monitor.names("users/guest/queues")
     assert "hidden" in monitor.names("queues")
     monitor.expect(401, "GET queues/$/hidden/peek")
 

@@ -23,16 +23,16 @@ use crate::{ApiError, Call, Result, Route, no_content};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn routes() -> Vec<Route> {
-    let list = |pattern, role, summary| {
-        Route::new(pattern, role, summary, list)
+    let list = |pattern, summary| {
+        Route::new(pattern, Management, summary, list)
             .paged()
             .query(&["disable_stats:boolean?", "enable_queue_totals:boolean?"])
     };
     vec![
-        list("GET /queues", Management, "List queues"),
-        list("GET /queues/detailed", Management, "List queues"),
-        list("GET /queues/{vhost}", Management, "List the queues of a virtual host"),
-        list("GET /users/{user}/queues", Administrator, "List the queues that a user declared"),
+        list("GET /queues", "List queues"),
+        list("GET /queues/detailed", "List queues"),
+        list("GET /queues/{vhost}", "List the queues of a virtual host"),
+        list("GET /users/{user}/queues", "List the queues that a user declared"),
         Route::new("GET /queues/{vhost}/{queue}", Management, "Get a queue with its consumers", get)
             .query(rates::PARAMETERS),
         Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).body(&[
