@@ -238,6 +238,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "list_channels" => listing(management::connections::channels(broker, timeout).await, "nodes"),
         "list_mqtt_connections" => listing(management::mqtt::list(broker, "MQTT", timeout).await, "nodes"),
         "list_web_mqtt_connections" => listing(management::mqtt::list(broker, "Web MQTT", timeout).await, "nodes"),
+        "list_node_auth_attempt_stats" if request.flag("by-source") => rows(management::logins::by_source(broker)),
+        "list_node_auth_attempt_stats" => rows(management::logins::by_protocol(broker)),
         "close_connection" => connections::close(broker, request).await,
         "close_all_connections" => connections::close_all(broker, request).await,
         "close_all_user_connections" => connections::close_all_of_user(broker, request).await,
@@ -250,7 +252,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
             broker.stats().reset_history();
             done()
         }
-        wire::LOCAL_RESET_LOGINS => {
+        wire::LOCAL_RESET_LOGINS | "reset_node_auth_attempt_metrics" => {
             management::logins::reset(broker);
             done()
         }

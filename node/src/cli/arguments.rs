@@ -111,6 +111,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("queue-pattern", None, true),
     ("errors-only", None, false),
     ("across-all-vhosts", None, false),
+    ("by-source", None, false),
     ("i-accept-data-loss", None, false),
     ("format", None, true),
     ("skip-if-unchanged", None, false),

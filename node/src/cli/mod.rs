@@ -146,7 +146,8 @@ impl Call {
         alarms::limit(command.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
         let columns = match command.kind {
             Kind::Listing { columns, default } => {
-                arguments::columns(rest, columns, if default.is_empty() { columns } else { default })?
+                let all = default.is_empty() || args.get("by-source") == Some(&Value::Bool(true));
+                arguments::columns(rest, columns, if all { columns } else { default })?
             }
             _ if !rest.is_empty() => return Err(Refused::Usage("too many arguments".to_owned())),
             _ => Vec::new(),

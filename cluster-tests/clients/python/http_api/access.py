@@ -125,6 +125,10 @@ def test_logins_are_counted_by_source(case: Case) -> None:
             ["127.0.0.1", "n" * 255, "http", 1, 1],
         ],
     )
+    assert "\n127.0.0.1\tguest\thttp\t2\t1\t1\n" in case.ctl(1, "list_node_auth_attempt_stats", "--by-source")
+    assert "\nhttp\t3\t2\t1\n" in case.ctl(1, "list_node_auth_attempt_stats")
+    case.ctl(1, "reset_node_auth_attempt_metrics")
+    equal(case.get(sources), [])
 
 
 def test_a_token_works_on_all_nodes_until_the_password_changes(case: Case) -> None:

@@ -124,6 +124,6 @@ class Case(Api):
         credentials = pika.PlainCredentials(*((f"{self.vhost}-{user}", "secret") if user else ("guest", "guest")))
         return self.scenario.connect(node, virtual_host=self.vhost, credentials=credentials).channel()
 
-    def ctl(self, node: int, *arguments: str) -> None:
+    def ctl(self, node: int, *arguments: str) -> str:
         command = [*self.nodes[node]["warren"], "ctl", "-q", "-n", self.nodes[node]["name"], *arguments]
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+        return subprocess.check_output(command, text=True)

@@ -68,6 +68,35 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists the certificates that the listeners have loaded"),
+    command(
+        "list_node_auth_attempt_stats",
+        &[],
+        "Listing authentication attempts for node {node} ...",
+        Kind::Listing {
+            columns: &[
+                "remote_address",
+                "username",
+                "protocol",
+                "auth_attempts",
+                "auth_attempts_failed",
+                "auth_attempts_succeeded",
+            ],
+            default: &["protocol", "auth_attempts", "auth_attempts_failed", "auth_attempts_succeeded"],
+        },
+    )
+    .options(&["by-source"])
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Counts the node's logins by protocol, or also by address and user"),
+    command(
+        "reset_node_auth_attempt_metrics",
+        &[],
+        "Resetting authentication attempts for node {node} ...",
+        Kind::Done(""),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Sets the node's counts of logins to zero"),
     command("tls_versions", &[], "Listing all TLS versions supported by the runtime...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
