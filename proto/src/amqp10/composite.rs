@@ -144,6 +144,8 @@ pub mod descriptor {
         COORDINATOR = 0x30 "coordinator:list",
         SASL_MECHANISMS = 0x40 "sasl-mechanisms:list",
         SASL_INIT = 0x41 "sasl-init:list",
+        SASL_CHALLENGE = 0x42 "sasl-challenge:list",
+        SASL_RESPONSE = 0x43 "sasl-response:list",
         SASL_OUTCOME = 0x44 "sasl-outcome:list",
         HEADER = 0x70 "header:list",
         DELIVERY_ANNOTATIONS = 0x71 "delivery-annotations:map",

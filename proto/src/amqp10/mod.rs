@@ -25,7 +25,7 @@ pub use frame::{
 pub use messaging::{Accepted, DeliveryState, Header, Modified, Properties, Rejected, Released, Source, Target};
 pub use performative::{
     Attach, Begin, Close, Detach, Disposition, End, Error, Flow, Open, Performative, ReceiverSettleMode, Role,
-    SaslInit, SaslMechanisms, SaslOutcome, SenderSettleMode, Transfer,
+    SaslChallenge, SaslInit, SaslMechanisms, SaslOutcome, SaslResponse, SenderSettleMode, Transfer,
 };
 pub use sections::{Sections, check_annotations};
 pub use serial::{DeliveryCount, DeliveryId, TransferId};

@@ -188,6 +188,16 @@ composites! {
         hostname: Option<&'a str>,
     }
 
+    /// The server asks for more.
+    SaslChallenge<'a> = SASL_CHALLENGE {
+        challenge: Binary<'a>,
+    }
+
+    /// The client's reply to a challenge.
+    SaslResponse<'a> = SASL_RESPONSE {
+        response: Binary<'a>,
+    }
+
     /// The result of authentication: 0 for success, 1 for bad credentials.
     SaslOutcome<'a> = SASL_OUTCOME {
         code: u8,

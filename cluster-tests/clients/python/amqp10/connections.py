@@ -8,7 +8,7 @@ import struct
 import proton
 from proton import symbol, ushort
 
-from amqp10.case import becomes, equal
+from amqp10.case import Case, becomes, equal
 from amqp10.raw import AMQP, BODY, SASL, make, properties, section
 
 
@@ -25,6 +25,16 @@ def test_bad_credentials_get_outcome_1(case):
         raw.send("init", mechanism=symbol(mechanism), response=response)
         equal((raw.read(8), raw.expect("outcome").code, raw.read(1)), (SASL, 1, b""))
     equal(case.metric("warren_amqp10_login_failures_total"), 3)
+
+
+def test_plain_without_an_initial_response_is_challenged(case: Case) -> None:
+    for password, code in [(b"guest", 0), (b"wrong", 1)]:
+        raw = case.socket()
+        raw.output = SASL
+        raw.send("init", mechanism=symbol("PLAIN"))
+        equal((raw.read(8), raw.expect("challenge").challenge), (SASL, b""))
+        raw.send("response", response=b"\0guest\0" + password)
+        equal(raw.expect("outcome").code, code)
 
 
 def test_both_protocols_are_in_one_listing(case):

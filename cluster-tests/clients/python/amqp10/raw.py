@@ -30,6 +30,8 @@ TYPES = {
     "coordinator": (0x30, ""),
     "mechanisms": (0x40, "names"),
     "init": (0x41, "mechanism response"),
+    "challenge": (0x42, "challenge"),
+    "response": (0x43, "response"),
     "outcome": (0x44, "code"),
     "header": (0x70, "durable priority ttl"),
     "properties": (0x73, "id user to subject reply_to correlation"),
@@ -96,7 +98,7 @@ class Raw:
 
     def send(self, kind, payload=b"", channel=0, **fields):
         body = encode(make(kind, **fields)) + payload
-        self.output += struct.pack(">IBBH", len(body) + 8, 2, kind == "init", channel) + body
+        self.output += struct.pack(">IBBH", len(body) + 8, 2, kind in ("init", "response"), channel) + body
 
     def read(self, count):
         if self.output:

@@ -9,7 +9,8 @@ use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_net::Socket;
 use warren_proto::amqp10::{
-    Decode, Encoded, FrameKind, SASL_HEADER, SaslInit, SaslMechanisms, SaslOutcome, Value, write_sasl_frame,
+    Binary, Decode, Encoded, FrameKind, SASL_HEADER, SaslChallenge, SaslInit, SaslMechanisms, SaslOutcome,
+    SaslResponse, Value, write_sasl_frame,
 };
 
 use super::End;
@@ -31,7 +32,14 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     transport.write_all(&mut out).await?;
 
     let frame = transport.read_frame(FrameKind::Sasl, settings.initial_frame_max).await?;
-    let init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
+    let mut init = SaslInit::decode(Value::read(&mut &frame[..])?)?;
+    let response;
+    let is_plain = offered.iter().any(|m| matches!(m, Mechanism::Plain) && m.name() == init.mechanism.0);
+    if is_plain && init.initial_response.is_none() {
+        // A client may wait for an empty challenge before it sends its credentials (RFC 4422).
+        response = challenge(transport, b"", settings).await?;
+        init.initial_response = Some(Binary(&response));
+    }
     let login = login(&offered, &init, &transport.socket, broker).await;
     let peer = transport.socket.peer_addr();
     let claimed = plain(init.initial_response.unwrap_or_default().0).map_or("", |(user, _)| user);
@@ -45,6 +53,15 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     write_sasl_frame(&mut out, &SaslOutcome { code: login.is_err().into(), additional_data: None });
     transport.write_all(out).await?;
     login.map_err(|_| End::Closed)
+}
+
+/// One round of a mechanism. Returns the client's response.
+async fn challenge(transport: &mut Transport, challenge: &[u8], settings: &Settings) -> Result<Vec<u8>, End> {
+    let mut out = BytesMut::new();
+    write_sasl_frame(&mut out, &SaslChallenge { challenge: Binary(challenge) });
+    transport.write_all(out).await?;
+    let frame = transport.read_frame(FrameKind::Sasl, settings.initial_frame_max).await?;
+    Ok(SaslResponse::decode(Value::read(&mut &frame[..])?)?.response.0.to_vec())
 }
 
 async fn login(
