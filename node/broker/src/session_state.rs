@@ -42,6 +42,8 @@ pub struct OutgoingLink {
     pub filter: Vec<LinkFilter>,
     pub delivery_count: u32,
     pub credit: u32,
+    /// Whether the link is paused until it settles deliveries that timed out.
+    pub consumer_timeout: bool,
 }
 
 /// An entry of a source's filter set that is in force.

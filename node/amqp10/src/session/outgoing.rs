@@ -37,6 +37,8 @@ pub struct Outgoing {
     /// Counts the messages that wait for the session's window too.
     delivery_count: DeliveryCount,
     pub credit: u32,
+    /// Unsettled deliveries that the queue took back after the consumer timeout.
+    pub timed_out: u32,
     /// The reply to the client's `attach`, until the queue has the consumer.
     pub unsent_attach: Option<Encoded>,
     pub prefix: Prefix,
@@ -54,6 +56,7 @@ impl Outgoing {
             max_message_size: attach.max_message_size.filter(|size| *size > 0).unwrap_or(u64::MAX),
             delivery_count: DeliveryCount(0),
             credit: 0,
+            timed_out: 0,
             unsent_attach: None,
             prefix: Prefix::default(),
             filters: Vec::new(),
@@ -73,6 +76,7 @@ impl Outgoing {
             filter: self.filters.clone(),
             delivery_count: self.delivery_count.0,
             credit: self.credit,
+            consumer_timeout: self.timed_out > 0,
         }
     }
 

@@ -11,7 +11,7 @@ use warren_proto::amqp10::{
 
 use super::confirms::ranges;
 use super::windows::delivery_id;
-use super::{Io, Session};
+use super::{Io, Link, Session};
 use crate::fault::Fault;
 
 impl Session {
@@ -37,6 +37,11 @@ impl Session {
             numbers(disposition.first, disposition.last.unwrap_or(disposition.first), unsettled.next_number());
         let mut modified = Vec::new();
         unsettled.retain(numbers, |_, delivery| {
+            if delivery.timed_out
+                && let Some(Link::Outgoing(link)) = self.links.get_mut(&delivery.handle)
+            {
+                link.timed_out -= 1;
+            }
             match modification {
                 Some(_) => modified.push(delivery.tag),
                 None => _ = self.queues.settle(delivery.tag, false, settlement),
@@ -56,7 +61,14 @@ impl Session {
     pub(super) fn report_released(&mut self, tags: &[u64], io: &mut Io) {
         let (mut ids, state) = (Vec::new(), Encoded::new(Released {}));
         self.windows.unsettled.retain(0..=u64::MAX, |number, delivery| {
-            ids.extend(tags.binary_search(&delivery.tag).map(|_| delivery_id(number)));
+            if !delivery.timed_out
+                && tags.binary_search(&delivery.tag).is_ok()
+                && let Some(Link::Outgoing(link)) = self.links.get_mut(&delivery.handle)
+            {
+                delivery.timed_out = true;
+                link.timed_out += 1;
+                ids.push(delivery_id(number));
+            }
             true
         });
         for (first, last) in ranges(ids) {

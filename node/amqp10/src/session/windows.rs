@@ -47,6 +47,7 @@ pub struct Envelope {
 pub struct Unsettled {
     pub handle: u32,
     pub tag: u64,
+    pub timed_out: bool,
 }
 
 enum Pending {
@@ -274,7 +275,7 @@ impl Windows {
             self.remote_incoming -= 1;
             self.next_outgoing_id = self.next_outgoing_id.plus(1);
             let id = *id.get_or_insert_with(|| match tag.filter(|_| !settled) {
-                Some(tag) => delivery_id(self.unsettled.push(Unsettled { handle, tag })),
+                Some(tag) => delivery_id(self.unsettled.push(Unsettled { handle, tag, timed_out: false })),
                 None => delivery_id(self.unsettled.skip()),
             });
             let id_bytes = id.0.to_be_bytes();
