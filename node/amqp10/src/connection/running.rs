@@ -178,6 +178,7 @@ impl Running {
     fn set_alarm(&mut self, alarm: bool) {
         self.alarm = alarm;
         self.sessions.values_mut().flatten().for_each(|session| session.set_alarm(alarm, &mut self.io));
+        self.note_activity();
     }
 
     fn handle_events(&mut self, mut event: SessionEvent) -> Result<(), End> {
