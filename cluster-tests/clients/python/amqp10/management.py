@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from proton import symbol, uint, ulong
 
-from amqp10.case import becomes, both_types, equal
+from amqp10.case import Case, becomes, both_types, equal
 from amqp10.raw import BODY, UNSETTLED, Pair, encode, make, properties, section
 
 QUORUM = {"arguments": {"x-queue-type": "quorum"}}
@@ -155,6 +155,25 @@ def test_a_request_needs_credit_for_its_response(case):
         manage.send("PUT", "/queues/q")
         equal(manage.raw.condition("end"), "precondition-failed")
     equal(Pair(case.raw())("GET", "/queues/q"), 404)
+
+
+def test_a_drain_is_answered_behind_pending_responses(case: Case) -> None:
+    raw = case.raw()
+    manage = Pair(raw, 5)
+    for name in "ab":
+        manage.send("PUT", f"/queues/{name}")
+    raw.flow(handle=manage.responses, credit=5, drain=True)
+    flow = raw.expect("flow", handle=manage.responses)
+    equal((len(raw.seen("transfer")), flow.count, flow.credit, flow.available), (2, 5, 0, 0))
+
+
+def test_a_new_response_link_gets_no_response_of_the_old_one(case: Case) -> None:
+    raw = case.raw()
+    manage = Pair(raw)
+    manage.send("PUT", "/queues/q", id="old")
+    raw.send("detach", handle=manage.responses, closed=True)
+    manage.responses = raw.receiver("/management", 1, **Pair.options())
+    equal((manage("GET", "/queues/q", id="new"), manage.correlation), (200, "new"))
 
 
 def test_a_response_obeys_the_window_and_the_size_limit(case):

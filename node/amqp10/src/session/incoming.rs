@@ -86,6 +86,8 @@ pub struct Incoming {
     full_credit: u32,
     /// Deliveries that queues, or the management node, have not finished with.
     pub unconfirmed: u32,
+    /// Whether new credit is withheld.
+    pub paused: bool,
     /// Messages and bytes confirmed since `full_credit` was last set.
     confirmed: (u64, u64),
     partial: Option<Box<Partial>>,
@@ -114,6 +116,7 @@ impl Incoming {
             credit,
             full_credit: credit,
             unconfirmed: 0,
+            paused: false,
             confirmed: (0, 0),
             partial: None,
             prepared: Prepared::default(),
@@ -163,7 +166,7 @@ impl Incoming {
 
     /// Restores the credit if half is used and the queues keep up. Returns whether it did.
     pub fn replenish(&mut self, max_credit: u32) -> bool {
-        if self.credit.max(self.unconfirmed) > self.full_credit / 2 {
+        if self.paused || self.credit.max(self.unconfirmed) > self.full_credit / 2 {
             return false;
         }
         let ((messages, bytes), full) = (self.confirmed, u64::from(self.full_credit));

@@ -128,8 +128,9 @@ impl Session {
             Origin::Queue(_) => {
                 self.queues.grant(&consumer_tag(handle), CreditGrant { credit: link.credit, drain, echo })
             }
-            _ if drain || echo => self.windows.send_flow(link.report(0, drain, None), io),
-            Origin::Replies(_) | Origin::Management => {}
+            Origin::Management => self.response_flow(handle, drain, echo, io),
+            Origin::Replies(_) if drain || echo => self.windows.send_flow(link.report(0, drain, None), io),
+            Origin::Replies(_) => {}
         }
     }
 }

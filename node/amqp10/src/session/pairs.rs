@@ -23,9 +23,25 @@ pub struct Pair {
     response_link: Option<u32>,
     /// The first is being executed.
     requests: VecDeque<Bytes>,
+    /// How many of the first requests have lost their response link. A new link has granted no credit for them.
+    orphans: usize,
+    flow: Option<DueFlow>,
+}
+
+/// The reply to a drain or an echo on the response link.
+#[derive(Clone, Copy)]
+struct DueFlow {
+    drain: bool,
+    /// Responses that go first.
+    behind: usize,
 }
 
 impl Pair {
+    /// Responses that the response link's credit is promised to.
+    fn promised(&self) -> usize {
+        self.requests.len() - self.orphans
+    }
+
     pub fn queued_bytes(&self) -> usize {
         self.requests.iter().map(Bytes::len).sum()
     }
@@ -68,7 +84,9 @@ impl Session {
     pub(super) fn leave_pair(&mut self, handle: u32) {
         self.pairs.retain_mut(|pair| {
             pair.request_link.take_if(|link| *link == handle);
-            pair.response_link.take_if(|link| *link == handle);
+            if pair.response_link.take_if(|link| *link == handle).is_some() {
+                (pair.orphans, pair.flow) = (pair.requests.len(), None);
+            }
             pair.request_link.or(pair.response_link).is_some()
         });
     }
@@ -85,7 +103,7 @@ impl Session {
         let Some(Link::Outgoing(responses)) = pair.response_link.and_then(|handle| self.links.get(&handle)) else {
             return Err(Fault::new(condition::PRECONDITION_FAILED, "the response link is not attached"));
         };
-        if responses.credit as usize <= pair.requests.len() {
+        if responses.credit as usize <= pair.promised() || pair.flow.is_some_and(|flow| flow.drain) {
             return Err(Fault::new(condition::PRECONDITION_FAILED, "the response link has no credit"));
         }
         write_dispositions(self.channel, (!delivery.settled).then_some(delivery.id), Accepted {}, io);
@@ -109,8 +127,29 @@ impl Session {
     pub(super) fn pace_requests(&mut self, at: usize) {
         let pair = &self.pairs[at];
         if let Some(Link::Incoming(link)) = pair.request_link.and_then(|handle| self.links.get_mut(&handle)) {
-            link.unconfirmed = if self.windows.is_backlogged() { u32::MAX } else { pair.requests.len() as u32 };
+            (link.unconfirmed, link.paused) = (pair.requests.len() as u32, self.windows.is_backlogged());
             link.note_if_low(&mut self.low_on_credit);
+        }
+    }
+
+    /// Takes a `flow` of a response link. It replaces an earlier one that has no reply yet.
+    pub(super) fn response_flow(&mut self, handle: u32, drain: bool, echo: bool, io: &mut Io) {
+        let Some(at) = self.pairs.iter().position(|pair| pair.response_link == Some(handle)) else { return };
+        let pair = &mut self.pairs[at];
+        match &mut pair.flow {
+            _ if drain || echo => pair.flow = Some(DueFlow { drain, behind: pair.promised() }),
+            Some(flow) => flow.drain = false,
+            None => {}
+        }
+        self.send_due_flow(at, io);
+    }
+
+    fn send_due_flow(&mut self, at: usize, io: &mut Io) {
+        let pair = &mut self.pairs[at];
+        if let Some(flow) = pair.flow.take_if(|flow| flow.behind == 0 || pair.requests.is_empty())
+            && let Some(Link::Outgoing(link)) = pair.response_link.and_then(|handle| self.links.get_mut(&handle))
+        {
+            self.windows.send_flow(link.report(0, flow.drain, None), io);
         }
     }
 
@@ -122,16 +161,26 @@ impl Session {
             Ok(response) => response,
             Err(fault) => {
                 self.pairs[at].requests.clear();
+                self.pairs[at].orphans = 0;
+                self.send_due_flow(at, io);
                 return request_link.or(response_link).map_or(Ok(()), |handle| self.fail(handle, fault, io));
             }
         };
         self.execute_next(at, io);
+        if self.pairs[at].orphans > 0 {
+            self.pairs[at].orphans -= 1;
+            return Ok(());
+        }
         let Some(handle) = response_link else { return Ok(()) };
         let Some(Link::Outgoing(link)) = self.links.get_mut(&handle) else { return Ok(()) };
         match link.admit(response.len(), None) {
             Ok(envelope) => self.windows.send(envelope, &[], response, &mut self.queues, io),
             Err(fault) => return self.fail(handle, fault, io),
         }
+        if let Some(flow) = &mut self.pairs[at].flow {
+            flow.behind -= 1;
+        }
+        self.send_due_flow(at, io);
         Ok(())
     }
 }
