@@ -1,5 +1,7 @@
 //! Typed access to a request's body.
 
+use std::collections::HashSet;
+
 use warren_proto::table::{FieldTable, FieldValue};
 
 use crate::ApiError;
@@ -29,7 +31,12 @@ impl Fields {
     }
 
     pub fn arguments(&self) -> Result<FieldTable, ApiError> {
-        Ok(self.get("arguments", "a map", |value| value.as_table().cloned())?.unwrap_or_default())
+        let arguments = self.get("arguments", "a map", |value| value.as_table().cloned())?.unwrap_or_default();
+        let mut seen = HashSet::new();
+        if let Some((key, _)) = arguments.iter().find(|(key, _)| !seen.insert(*key)) {
+            return Err(ApiError::BadRequest(format!("argument '{key}' is repeated")));
+        }
+        Ok(arguments)
     }
 
     fn get<T>(&self, key: &str, expected: &str, read: fn(&FieldValue) -> Option<T>) -> Result<Option<T>, ApiError> {

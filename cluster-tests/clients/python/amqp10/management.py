@@ -208,6 +208,14 @@ def test_request_messages(case):
     equal(manage.raw.condition("detach"), "decode-error")
 
 
+def test_a_repeated_key_is_refused(case: Case) -> None:
+    manage, twice = Pair(case.raw()), {"durable": True, "DURABLE": False}
+    for body in [twice, {"arguments": twice}]:
+        request = properties(id="id", to="/queues/q", subject="PUT", reply_to="$me") + section(0x77, body)
+        manage.raw.transfer(manage.requests, request.replace(b"DURABLE", b"durable"), settled=True)
+        equal((manage.response(), "repeated" in manage.body), (400, True))
+
+
 def test_permissions(case):
     case.queue(dead_letter_exchange="dlx")
     case.queue("writable")
