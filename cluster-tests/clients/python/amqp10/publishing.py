@@ -2,7 +2,7 @@
 
 from proton import symbol, ubyte
 
-from amqp10.case import becomes, both_types, equal
+from amqp10.case import Case, becomes, both_types, equal
 from amqp10.raw import BODY, SETTLED, UNSETTLED, encode, make, properties, section
 
 
@@ -40,6 +40,17 @@ def test_addresses_of_version_1(case):
         for address in addresses:
             raw.publish(raw.sender(address), properties(subject="a/b") + BODY)
             equal(raw.message(receiver).annotations["x-routing-key"], "a/b")
+
+
+def test_a_dynamic_queue_is_named_after_its_link(case: Case) -> None:
+    raw, longest = case.raw(), "n" * 146
+    for name, part in [("a b", "-raw-a%20b"), (longest, f"-raw-{longest}"), (longest + "n", ".gen"), ("a\n", ".gen")]:
+        raw.receiver(None, name=name, source=make("source", dynamic=True))
+        assert raw.source.address.startswith(f"/queues/amq.dyn{part}-"), raw.source.address
+    case.permit("guest", configure="^amq.dyn-raw-mine-")
+    equal(raw.publish(raw.sender(None, name="mine", target=make("target", dynamic=True))).kind, "accepted")
+    raw.attach(False, None, name="other", target=make("target", dynamic=True))
+    equal(raw.condition("end"), "unauthorized-access")
 
 
 def test_the_anonymous_terminus(case):

@@ -61,20 +61,20 @@ pub async fn resolve(cx: &Context, attach: &Attach<'_>) -> Result<Terminus, Faul
     match attach.role {
         Role::Sender => {
             let target = Option::<Target<'_>>::decode(attach.target).map_err(|error| invalid("target", error))?;
-            resolve_target(cx, &target.unwrap_or_default()).await
+            resolve_target(cx, &target.unwrap_or_default(), attach.name).await
         }
         Role::Receiver => {
             let source = Option::<Source<'_>>::decode(attach.source).map_err(|error| invalid("source", error))?;
-            resolve_source(cx, &source.unwrap_or_default(), attach.snd_settle_mode).await
+            resolve_source(cx, &source.unwrap_or_default(), attach.name, attach.snd_settle_mode).await
         }
     }
 }
 
-async fn resolve_target(cx: &Context, target: &Target<'_>) -> Result<Terminus, Fault> {
+async fn resolve_target(cx: &Context, target: &Target<'_>, link: &str) -> Result<Terminus, Fault> {
     if target.dynamic {
         check_dynamic(target.address, target.capabilities, TEMPORARY_QUEUE)?;
         cx.check_exchange("")?;
-        let queue = TemporaryQueue::declare(cx, temporary::DYNAMIC_PREFIX).await?;
+        let queue = TemporaryQueue::declare(cx, &temporary::dynamic_prefix(cx, link)).await?;
         return Ok(Terminus { node: Node::Destination(to_queue(cx, queue.name()).await?), temporary: Some(queue) });
     }
     let destination = match target.address {
@@ -88,7 +88,12 @@ async fn resolve_target(cx: &Context, target: &Target<'_>) -> Result<Terminus, F
     Ok(Node::Destination(destination).into())
 }
 
-async fn resolve_source(cx: &Context, source: &Source<'_>, mode: SenderSettleMode) -> Result<Terminus, Fault> {
+async fn resolve_source(
+    cx: &Context,
+    source: &Source<'_>,
+    link: &str,
+    mode: SenderSettleMode,
+) -> Result<Terminus, Fault> {
     if source.dynamic && source.capabilities.multiple().any(|name| name.as_str() == Some(VOLATILE_QUEUE)) {
         check_dynamic(source.address, source.capabilities, VOLATILE_QUEUE)?;
         let expires = source.expiry_policy == Some(Symbol("link-detach")) && source.timeout.unwrap_or(0) == 0;
@@ -99,7 +104,7 @@ async fn resolve_source(cx: &Context, source: &Source<'_>, mode: SenderSettleMod
     }
     if source.dynamic {
         check_dynamic(source.address, source.capabilities, TEMPORARY_QUEUE)?;
-        let queue = TemporaryQueue::declare(cx, temporary::DYNAMIC_PREFIX).await?;
+        let queue = TemporaryQueue::declare(cx, &temporary::dynamic_prefix(cx, link)).await?;
         return Ok(Terminus { node: from_queue(cx, queue.name()).await?, temporary: Some(queue) });
     }
     let address = source.address.ok_or_else(|| Fault::invalid("the source has no address"))?;

@@ -13,7 +13,18 @@ use warren_proto::table::FieldTable;
 use crate::context::Context;
 use crate::fault::Fault;
 
-pub const DYNAMIC_PREFIX: &str = "amq.dyn";
+/// Bytes of container id and link name from which a dynamic queue is not named after them.
+const MAX_NAMES: usize = 150;
+/// A frame size that holds an `attach` with such a name, percent-encoded.
+const ROOMY_FRAME: u32 = 2048;
+
+/// Names a dynamic queue after its link, so that operators and permissions can tell whose it is.
+pub fn dynamic_prefix(cx: &Context, link: &str) -> String {
+    let container = cx.connection.info.container_id.as_deref().unwrap_or_default();
+    let fits = container.len() + link.len() < MAX_NAMES && cx.max_frame_size >= ROOMY_FRAME;
+    let named = fits.then(|| format!("amq.dyn-{container}-{link}"));
+    named.filter(|prefix| !prefix.contains(char::is_control)).unwrap_or_else(|| "amq.dyn.gen".to_owned())
+}
 
 /// An exclusive queue that is deleted on drop. If that fails, it still goes with its connection.
 pub struct TemporaryQueue {
@@ -30,9 +41,10 @@ impl TemporaryQueue {
             exclusive: true,
             auto_delete: false,
             nowait: false,
-            arguments: FieldTable::new().with("x-name-prefix", prefix),
+            arguments: FieldTable::new(),
         };
-        let name = cx.broker.queue_declare(&cx.caller, spec).await.map_err(|error| cx.fault(error))?.name;
+        let declared = cx.broker.queue_declare_prefixed(&cx.caller, spec, None, prefix).await;
+        let name = declared.map_err(|error| cx.fault(error))?.name;
         let vhost = &cx.caller.vhost;
         let record = cx.broker.metadata().queue(vhost, &name).ok_or_else(|| cx.fault(no_queue(vhost, &name)))?;
         Ok(TemporaryQueue { broker: Arc::clone(&cx.broker), record })

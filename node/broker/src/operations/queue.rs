@@ -96,6 +96,17 @@ impl Broker {
     ) -> Result<QueueDeclared, BrokerError> {
         spec.name = clean_name(&spec.name);
         let prefix = name_prefix(&mut spec)?;
+        self.queue_declare_prefixed(cx, spec, home, &prefix).await
+    }
+
+    /// The same for a valid or empty name, with the prefix of a generated one: at most 232 bytes, no control characters.
+    pub async fn queue_declare_prefixed(
+        &self,
+        cx: &Context,
+        mut spec: QueueSpec,
+        home: Option<NodeId>,
+        prefix: &str,
+    ) -> Result<QueueDeclared, BrokerError> {
         if spec.passive {
             return self.declare_passive(cx, &spec).await;
         }
@@ -114,7 +125,7 @@ impl Broker {
                     kind.name()
                 )));
             }
-            spec.name = generated_name(&prefix);
+            spec.name = generated_name(prefix);
         } else if spec.name.starts_with("amq.") {
             return Err(BrokerError::AccessRefused(format!(
                 "queue name '{}' contains reserved prefix 'amq.*'",
