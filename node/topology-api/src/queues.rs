@@ -51,7 +51,9 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     broker.check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
-    if ReplyAddress::decode(name.as_bytes()).is_some_and(|address| address.is_alive(broker.router())) {
+    if let Some(address) = ReplyAddress::decode(name.as_bytes())
+        && address.is_alive(broker).await
+    {
         return Ok(Response::ok(describe_reply_address(caller, name)));
     }
     let metadata = broker.metadata();

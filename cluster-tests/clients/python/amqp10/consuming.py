@@ -198,7 +198,7 @@ def test_filters_are_not_echoed(case):
 
 
 def test_direct_replies_beyond_the_credit_are_dropped(case):
-    raw, responder = case.raw(), case.raw()
+    raw, responder = case.raw(), case.raw(2)
     source = make("source", dynamic=True, expiry=symbol("link-detach"), capabilities=symbol("rabbitmq:volatile-queue"))
     link, manage = raw.receiver(None, 3, source=source, mode=SETTLED), Pair(responder)
     address = raw.source.address
@@ -209,7 +209,7 @@ def test_direct_replies_beyond_the_credit_are_dropped(case):
     becomes(lambda: case.metric("warren_amqp10_replies_dropped_total"), 1)
     raw.detach(link)
     equal((len(raw.seen("transfer")), responder.refusal(False, address)), (2, "not-found"))
-    equal(manage("GET", address), 404)
+    equal((manage("GET", address), raw.refusal(False, address)), (404, "not-found"))
 
 
 def test_outcomes_change_nothing_in_a_stream(case):

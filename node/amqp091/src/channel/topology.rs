@@ -53,7 +53,7 @@ impl Channel {
     async fn queue_declare(&mut self, declare: QueueDeclare, context: &Context) -> Result<Answer, ProtocolError> {
         let name = declare.queue;
         if name.starts_with(REPLY_TO) {
-            return declare_reply_queue(name, declare.nowait, context);
+            return declare_reply_queue(name, declare.nowait, context).await;
         }
         let spec = QueueSpec {
             name: name.to_string(),
@@ -118,9 +118,9 @@ impl Channel {
 
 /// Declaring a name of direct replies creates nothing: it tells whether somebody is there. Clients ask for the
 /// pseudo-queue itself to learn whether the server has it.
-fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
+async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
     let alive = match ReplyAddress::decode(name.as_bytes()) {
-        Some(address) => address.is_alive(context.broker.router()),
+        Some(address) => address.is_alive(&context.broker).await,
         None => &*name == REPLY_TO,
     };
     if !alive {

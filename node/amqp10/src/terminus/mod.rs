@@ -130,7 +130,9 @@ fn bad_address(address: &str) -> Fault {
 
 async fn to_queue(cx: &Context, name: &str) -> Result<Destination, Fault> {
     cx.check_exchange("")?;
-    if ReplyAddress::decode(name.as_bytes()).is_some_and(|address| address.is_alive(cx.broker.router())) {
+    if let Some(address) = ReplyAddress::decode(name.as_bytes())
+        && address.is_alive(&cx.broker).await
+    {
         return Ok(Destination::Exchange { name: String::new(), key: Some(name.to_owned()) });
     }
     let (metadata, vhost) = (cx.broker.metadata(), &cx.caller.vhost);
