@@ -611,12 +611,20 @@ fn nodes_are_upgraded_one_by_one_under_load_and_the_way_back_is_open_until_the_f
     };
     upgrade(&mut cluster, 0);
     assert_eq!(state(&cluster[0], "warren_1.1.0"), "unavailable");
+    for (node, option) in [(0, "--dry-run"), (0, "--silent"), (1, "--silent")] {
+        let output = wait_for("all nodes to be there", SOON, || {
+            let output = cluster[node].ctl(&["enable_feature_flag", "all", option]);
+            (!String::from_utf8_lossy(&output.stderr).contains("missing_clustered_nodes")).then_some(output)
+        });
+        refused(&output, 0, &["Warning: feature flag 'warren_1.1.0' is skipped", "w2@localhost", "w3@localhost"]);
+    }
     roll_back(&mut cluster, 0);
     cluster.restart(0);
     (0..3).for_each(|index| upgrade(&mut cluster, index));
     assert_eq!(state(&cluster[0], "warren_1.1.0"), "disabled");
     wait_for("all nodes to be there", SOON, || enable(&cluster[1], "all").status.success().then_some(()));
     assert_eq!(agreed(&all(&cluster), "warren_1.1.0"), "enabled");
+    assert!(!String::from_utf8_lossy(&enable(&cluster[1], "all").stderr).contains("Warning"));
     roll_back(&mut cluster, 0);
     let (code, log) = cluster[0].refused_start(READY);
     assert!(code == Some(78) && log.contains("unknown_enabled_feature_flags"), "{code:?}: {log}");

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use warren_broker::Broker;
-use warren_broker::feature_flags::EnableError;
+use warren_broker::feature_flags::{EnableError, Skipped, controller};
 
 use crate::{Actor, Code, Error, Result};
 
@@ -104,14 +104,14 @@ pub async fn deprecated_in_use(broker: &Broker) -> Vec<DeprecatedInfo> {
     deprecated(broker).await.into_iter().filter(|feature| used.contains(&feature.name)).collect()
 }
 
-/// Enables flags on all nodes.
-pub async fn enable(broker: &Broker, actor: &Actor, selection: Selection<'_>) -> Result<()> {
+/// Enables flags on all nodes. Returns a warning for each that [`Selection::AllStable`] skipped.
+pub async fn enable(broker: &Broker, actor: &Actor, selection: Selection<'_>) -> Result<Vec<String>> {
     actor.require_administrator()?;
     let flags = broker.feature_flags();
     let result = match selection {
-        Selection::AllStable => flags.enable_all().await,
-        Selection::Stable(name) => flags.enable(name, false).await,
-        Selection::OptIn(name) => flags.enable(name, true).await,
+        Selection::AllStable => flags.enable_all().await.map(|skipped| skipped.iter().map(warning).collect()),
+        Selection::Stable(name) => flags.enable(name, false).await.map(|()| Vec::new()),
+        Selection::OptIn(name) => flags.enable(name, true).await.map(|()| Vec::new()),
     };
     result.map_err(|error| classify(broker, selection, &error))
 }
@@ -130,6 +130,19 @@ pub async fn plan(broker: &Broker, selection: Selection<'_>) -> Result<Vec<Plann
         steps.extend(planned.nodes.into_iter().map(step));
     }
     Ok(steps)
+}
+
+/// The warnings that [`enable`] would return.
+pub async fn planned_warnings(broker: &Broker, selection: Selection<'_>) -> Vec<String> {
+    if !matches!(selection, Selection::AllStable) {
+        return Vec::new();
+    }
+    controller::skipped(&broker.feature_flags().inventories().await).iter().map(warning).collect()
+}
+
+fn warning(Skipped { flag, nodes }: &Skipped) -> String {
+    let nodes = nodes.join(", ");
+    format!("feature flag '{flag}' is skipped: it is not supported by {nodes}. Enable it once all nodes are upgraded")
 }
 
 /// The progress of enabling a flag; empty unless this node is coordinating it now.

@@ -4,12 +4,12 @@ use serde_json::json;
 use warren_broker::cluster::dns;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::definitions::Document;
-use warren_management::feature_flags::Selection;
+use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, LastReplica};
 use warren_management::wire::Request;
 use warren_management::{Code, Error, Process, Progress, Result, definitions, lifecycle};
 
-use super::response::{Outcome, Response, reply, text, value};
+use super::response::{Outcome, Response, reply, rows_with_warnings, text, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
 use crate::boot_definitions::hash;
@@ -86,6 +86,13 @@ pub fn flags(request: &Request) -> Result<Selection<'_>> {
         (name, true) => Ok(Selection::OptIn(name)),
         (name, false) => Ok(Selection::Stable(name)),
     }
+}
+
+/// `enable_feature_flag --dry-run`.
+pub async fn plan_flags(state: &NodeState, request: &Request) -> Outcome {
+    let (broker, selection) = (state.broker()?, flags(request)?);
+    let steps = feature_flags::plan(broker, selection).await?;
+    rows_with_warnings(steps, feature_flags::planned_warnings(broker, selection).await)
 }
 
 pub async fn import_definitions(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {

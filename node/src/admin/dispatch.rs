@@ -86,12 +86,12 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "list_feature_flags" => rows(feature_flags::list(broker).await),
         "enable_feature_flag" => {
             let enable = feature_flags::enable(broker, OPERATOR, cluster::flags(request)?);
-            reply(migration::with_progress(broker, progress, enable).await)
+            value(json!({"warnings": migration::with_progress(broker, progress, enable).await?}))
         }
         "migration_status" => value(broker.migration_status().await),
         "purge_legacy_store" => listing(migration::purge(broker, OPERATOR).await?, "nodes"),
         // Not an option of `enable_feature_flag`: a node that ignored the option would enable the flag.
-        wire::PLAN_FEATURE_FLAG => rows(feature_flags::plan(broker, cluster::flags(request)?).await?),
+        wire::PLAN_FEATURE_FLAG => cluster::plan_flags(state, request).await,
         "feature_flag_status" => rows(feature_flags::status(broker, arg("name")?)),
         "list_deprecated_features" if request.flag("used") => rows(feature_flags::deprecated_in_use(broker).await),
         "list_deprecated_features" => rows(feature_flags::deprecated(broker).await),

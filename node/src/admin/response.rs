@@ -19,6 +19,8 @@ pub enum Response {
     Value(Value),
     /// A listing.
     Rows(Vec<Row>),
+    /// A listing, and warnings for standard error.
+    Warned(Vec<Row>, Vec<String>),
     /// An incomplete listing, and the reason.
     Partial(Vec<Row>, Error),
     /// A failed check, with details for programs.
@@ -33,6 +35,10 @@ impl Response {
         match self {
             Response::Value(value) => send(replies, &Reply::Ok(value)).await.map(drop),
             Response::Rows(rows) => send_rows(replies, rows).await,
+            Response::Warned(rows, warnings) => {
+                send(replies, &Reply::Ok(json!({"warnings": warnings}))).await?;
+                send_rows(replies, rows).await
+            }
             Response::Partial(rows, error) => send_rows(replies, rows).await.and(Err(error)),
             Response::Failed(details, error) => send(replies, &Reply::Ok(details)).await.and(Err(error)),
             Response::Text(mut chunks) => {
@@ -85,6 +91,11 @@ pub fn text(text: impl Into<String>) -> Outcome {
 /// Views as rows.
 pub fn rows(views: impl IntoIterator<Item = impl Serialize>) -> Outcome {
     to_rows(views).map(Response::Rows)
+}
+
+/// Views as rows, with warnings.
+pub fn rows_with_warnings(views: impl IntoIterator<Item = impl Serialize>, warnings: Vec<String>) -> Outcome {
+    Ok(Response::Warned(to_rows(views)?, warnings))
 }
 
 /// Views as rows, with one column as JSON text, which is what scripts expect of rabbitmqctl.

@@ -232,6 +232,7 @@ impl Call {
                     let formatter = self.globals.formatter.unwrap_or(Formatter::Table);
                     let columns = ["name", "node", "callbacks"].map(str::to_owned);
                     print(&format::rows(formatter, &columns, &answer.rows, self.headers()));
+                    self.warn(&answer);
                 }
                 Err(failure) => {
                     self.failed(&failure);
@@ -333,10 +334,20 @@ impl Call {
             _ => String::new(),
         };
         print(&text);
+        self.warn(&answer);
         match &answer.refusal {
             // What programs read is the list alone.
             Some(refusal) => self.complain_of(refusal),
             None => Exit::Ok,
+        }
+    }
+
+    /// Prints what a command that succeeded has left undone, even with `--silent`.
+    fn warn(&self, answer: &Answer) {
+        if let (Kind::Done(_), Some(warnings)) = (&self.command.kind, answer.value["warnings"].as_array()) {
+            for warning in warnings.iter().filter_map(Value::as_str) {
+                complain!("Warning: {warning}");
+            }
         }
     }
 

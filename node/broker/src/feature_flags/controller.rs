@@ -6,6 +6,7 @@
 //! and puts it off where none has.
 
 mod plan;
+mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use super::member::{Answer, Ask, AskError, Behind, Lease, Member};
 use super::registry::{Properties, Stability};
 
 pub use plan::Planned;
+use selection::stable;
+pub use selection::{Skipped, skipped};
 
 /// How long a node may take to answer what it can answer at once.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -243,16 +246,21 @@ impl Controller {
         Ok(())
     }
 
-    /// Enables all flags that are stable or required, on all nodes.
-    pub async fn enable_all(&self) -> Result<(), EnableError> {
+    /// Enables all flags that are stable or required, on all nodes. Returns those that it [`skipped`].
+    pub async fn enable_all(&self) -> Result<Vec<Skipped>, EnableError> {
         self.all_running(&[]).await?;
         let turn = self.turn(Need::All).await?;
         self.work(&turn, self.enable_stable(&turn)).await
     }
 
-    async fn enable_stable(&self, turn: &Turn<'_>) -> Result<(), EnableError> {
-        let names = stable(&self.inventories(turn).await?);
-        self.enable_names(turn, &names).await
+    async fn enable_stable(&self, turn: &Turn<'_>) -> Result<Vec<Skipped>, EnableError> {
+        let inventories = self.inventories(turn).await?;
+        self.enable_names(turn, &stable(&inventories)).await?;
+        let skipped = skipped(&inventories);
+        for Skipped { flag, nodes } in &skipped {
+            tracing::warn!(feature_flag = flag, ?nodes, "feature flag skipped: not supported by all nodes");
+        }
+        Ok(skipped)
     }
 
     /// Makes the running nodes agree: what is on at one of them, and what is required, is enabled at all.
@@ -407,11 +415,11 @@ impl Controller {
     }
 
     /// Works for as long as the turn lasts.
-    async fn work(
+    async fn work<T>(
         &self,
         turn: &Turn<'_>,
-        work: impl Future<Output = Result<(), EnableError>>,
-    ) -> Result<(), EnableError> {
+        work: impl Future<Output = Result<T, EnableError>>,
+    ) -> Result<T, EnableError> {
         let outcome = tokio::select! {
             biased;
             outcome = work => outcome,
@@ -693,16 +701,6 @@ pub(super) fn lacking(name: &str, inventories: &[Inventory]) -> Vec<String> {
         !i.flags.contains_key(name) && provider.as_ref().is_none_or(|provider| i.providers.contains(provider))
     };
     inventories.iter().filter(lacks).map(|i| i.node.clone()).collect()
-}
-
-/// Flags that are stable or required and that every node can have: one that some node cannot have is no reason to leave the
-/// others out.
-fn stable(inventories: &[Inventory]) -> Vec<String> {
-    let wanted = |name: &String| {
-        let stable = |flag: Properties| !flag.is_deprecated() && flag.stability != Stability::Experimental;
-        merged(name, inventories).is_some_and(stable) && lacking(name, inventories).is_empty()
-    };
-    names(inventories).into_iter().filter(wanted).collect()
 }
 
 /// Whether a flag is enabled without any step before: its code is all that there is, and no node with it off has data from

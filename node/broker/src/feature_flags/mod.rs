@@ -22,7 +22,7 @@ pub mod states;
 #[cfg(test)]
 mod tests;
 
-pub use controller::{EnableError, Planned};
+pub use controller::{EnableError, Planned, Skipped};
 pub use inventory::{Incompatible, Inventory, check_compatible};
 pub(crate) use service::join_turn;
 pub use service::{Feature, FeatureFlags, FlagSettings, FlagsError};

@@ -516,8 +516,8 @@ impl FeatureFlags {
         self.cluster.metadata.get().is_some_and(Metadata::is_legacy)
     }
 
-    /// Enables all stable and required flags on all nodes.
-    pub async fn enable_all(&self) -> Result<(), EnableError> {
+    /// Enables all stable and required flags on all nodes. Returns those that some node lacks.
+    pub async fn enable_all(&self) -> Result<Vec<super::Skipped>, EnableError> {
         let controller = Arc::clone(&self.controller);
         on_its_own(async move { controller.enable_all().await }).await
     }
@@ -627,7 +627,9 @@ fn recreate(member: &Member, registry: &Registry, names: &[String]) -> Result<()
     Ok(())
 }
 
-async fn on_its_own(work: impl Future<Output = Result<(), EnableError>> + Send + 'static) -> Result<(), EnableError> {
+async fn on_its_own<T: Send + 'static>(
+    work: impl Future<Output = Result<T, EnableError>> + Send + 'static,
+) -> Result<T, EnableError> {
     match tokio::spawn(work).await {
         Ok(outcome) => outcome,
         Err(error) => {
