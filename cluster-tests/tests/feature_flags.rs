@@ -217,7 +217,9 @@ fn a_flag_is_enabled_on_all_nodes_that_can_have_it_or_on_none() {
     }
 
     assert_eq!(state(&cluster[0], "of_two"), "unavailable");
-    refused(&enable(&cluster[0], "of_two"), 64, &["unsupported", "w3@localhost"]);
+    let unsupported = enable(&cluster[0], "of_two");
+    refused(&unsupported, 64, &["unsupported", "not supported by node w3@localhost"]);
+    assert!(!String::from_utf8_lossy(&unsupported.stderr).contains("w1@localhost"), "{unsupported:?}");
     cluster[0].ctl_ok(&["enable_feature_flag", "of_plugin"]);
     wait_state(&[&cluster[0], &cluster[1]], "of_plugin", "enabled");
     assert!(!stored(&cluster[2]).contains(&"of_plugin".to_owned()));

@@ -163,8 +163,9 @@ fn classify(broker: &Broker, selection: Selection<'_>, error: &EnableError) -> E
                 format!("Feature flag {name} is experimental. If you understand the risk, use --opt-in to enable it");
             Error::new(Code::Invalid, text)
         }
-        EnableError::Unsupported { .. } => {
-            let text = format!("The feature flag \"{name}\" is not supported by node {}: {error}", broker.name());
+        EnableError::Unsupported { nodes, .. } => {
+            let node = nodes.first().map_or(broker.name(), String::as_str);
+            let text = format!("The feature flag \"{name}\" is not supported by node {node}: {error}");
             Error::new(Code::NotFound, text)
         }
         error => Error::new(Code::Unavailable, error.to_string()),
