@@ -1,6 +1,8 @@
 //! A pipelining AMQP 1.0 client. Its links are on one session, with handles counted from 0.
 
 mod management;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::time::Duration;
@@ -308,7 +310,9 @@ impl State {
             Performative::Attach(attach) => {
                 let link = self.links.last_mut().ok_or_else(|| io::Error::other("the broker attached a link"))?;
                 link.remote_handle = Some(attach.handle);
-                link.delivery_count = attach.initial_delivery_count.unwrap_or_default();
+                if link.role == Role::Receiver {
+                    link.delivery_count = attach.initial_delivery_count.unwrap_or_default();
+                }
                 // Without a terminus the link is refused, and a detach with the reason follows.
                 let terminus = if link.role == Role::Sender { attach.target } else { attach.source };
                 self.awaited = self.awaited.saturating_sub(usize::from(terminus != Value::Null));
