@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
 use warren_proto::message::Format;
 
-use crate::access::{Permission, Principal, Resource, check_topics};
+use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
 use crate::direct_reply::ReplyAddress;
 use crate::error::{BrokerError, no_exchange};
 use crate::node::Broker;
@@ -17,8 +17,6 @@ use crate::route::{Route, Traced};
 
 /// Exchanges in a publisher's permission cache. It is searched linearly.
 const CACHED_EXCHANGES: usize = 12;
-/// The tag of users who may publish in another user's name.
-const IMPERSONATOR: &str = "impersonator";
 
 /// One user publishing in one virtual host. Changes to bindings, permissions and tags apply to the next publish.
 pub struct Publisher {

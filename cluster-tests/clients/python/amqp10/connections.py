@@ -37,6 +37,14 @@ def test_plain_without_an_initial_response_is_challenged(case: Case) -> None:
         equal(raw.expect("outcome").code, code)
 
 
+def test_an_impersonator_may_name_another_user_and_gains_no_permission(case: Case) -> None:
+    case.ctl("add_user", "proxy", "secret")
+    case.ctl("set_user_tags", "proxy", "impersonator")
+    raw = case.socket()
+    raw.login(case.vhost, credentials=b"guest\0proxy\0secret")
+    equal(raw.condition("close"), "unauthorized-access")
+
+
 def test_both_protocols_are_in_one_listing(case):
     remote = case.proton(allowed_mechs="ANONYMOUS").conn
     equal([remote.remote_properties[key] for key in ["product", "version"]], ["RabbitMQ", "4.3.0"])

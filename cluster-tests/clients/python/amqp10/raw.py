@@ -131,9 +131,9 @@ class Raw:
     def condition(self, kind, **fields):
         return self.expect(kind, **fields).error.condition.removeprefix("amqp:")
 
-    def send_login(self, vhost, **fields):
+    def send_login(self, vhost, credentials=b"guest\0guest\0guest", **fields):
         self.output += SASL
-        self.send("init", mechanism=symbol("PLAIN"), response=b"guest\0guest\0guest")
+        self.send("init", mechanism=symbol("PLAIN"), response=credentials)
         self.output += AMQP
         self.send("open", container="raw", hostname=f"vhost:{vhost}", **fields)
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
-use warren_broker::access::{Client, Principal};
+use warren_broker::access::{Client, IMPERSONATOR, Principal};
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_net::Socket;
@@ -42,7 +42,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     }
     let login = login(&offered, &init, &transport.socket, broker).await;
     let peer = transport.socket.peer_addr();
-    let claimed = plain(init.initial_response.unwrap_or_default().0).map_or("", |(user, _)| user);
+    let claimed = plain(init.initial_response.unwrap_or_default().0).map_or("", |(_, user, _)| user);
     let user = login.as_ref().map_or(claimed, |login| &*login.user.name);
     broker.stats().login(Protocol::Amqp10, peer.ip(), user, login.is_ok());
     if let Err(error) = &login {
@@ -76,9 +76,13 @@ async fn login(
     let user = match mechanism {
         Mechanism::Plain => {
             let credentials = plain(init.initial_response.unwrap_or_default().0);
-            let (user, password) =
-                credentials.ok_or_else(|| refused("malformed response, or authzid names another user"))?;
-            broker.authenticate(user, password, Client::of(socket)).await?
+            let (authzid, name, password) = credentials.ok_or_else(|| refused("malformed response"))?;
+            let user = broker.authenticate(name, password, Client::of(socket)).await?;
+            // The tag lends another user's name, never that user's permissions.
+            if !(authzid.is_empty() || authzid == name.as_bytes() || user.has_tag(IMPERSONATOR)) {
+                return Err(refused("authzid names another user, which needs the tag 'impersonator'"));
+            }
+            user
         }
         Mechanism::Anonymous { user, password } => {
             broker.authenticate(user, password.as_bytes(), Client::of(socket)).await?
@@ -92,8 +96,8 @@ async fn login(
 }
 
 /// Reads `[authzid] NUL user NUL password` (RFC 4616).
-fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
+fn plain(response: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     let mut parts = response.splitn(3, |byte| *byte == 0);
     let (authzid, user, password) = (parts.next()?, parts.next()?, parts.next()?);
-    (authzid.is_empty() || authzid == user).then_some((std::str::from_utf8(user).ok()?, password))
+    Some((authzid, std::str::from_utf8(user).ok()?, password))
 }

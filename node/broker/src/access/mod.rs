@@ -52,6 +52,9 @@ impl Broker {
     }
 }
 
+/// The tag of users who may publish in another user's name.
+pub const IMPERSONATOR: &str = "impersonator";
+
 /// Checks the topic permission on routing keys or a binding key; of exchanges of another type, everything is allowed.
 pub fn check_topics(
     vhost: &VhostView,
