@@ -111,8 +111,13 @@ def put_token(s: Scenario, p: Provider) -> None:
         raw = open_amqp10(s, p.token())
         raw.receiver("/queues/q")
         raw.sender("/queues/q")
+        other = {"channel": 1, "next_out": 0, "window": 1, "out_window": 1}
+        raw.send("begin", **other)
         s.equal("the token is taken", Pair(raw)("PUT", "/auth/tokens", p.token(**claims).encode()), 204)
         s.equal(f"{claims} brings {ends}", raw.condition(ends), "unauthorized-access")
+        if ends == "end":
+            raw.send("flow", echo=True, **other)
+            s.equal("the other session stays", raw.expect("flow", handle=None).next_in, 0)
 
 
 def large_token(s: Scenario, p: Provider) -> None:

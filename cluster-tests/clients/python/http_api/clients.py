@@ -4,6 +4,7 @@ from contextlib import closing
 from unittest import TestCase
 from urllib.parse import quote
 
+from amqp10.raw import Raw
 from pika.exceptions import ConnectionClosedByBroker
 from proton import Described, Message, symbol
 from proton.reactor import Filter
@@ -75,3 +76,24 @@ def test_amqp10_links(case: Case) -> None:
         client.create_sender("/exchanges/amq.direct").send(Message(body="m"), error_states=[])
         becomes(lambda: case.get("vhosts/$")["message_stats"].get("return_unroutable"), 1)
         receiver.close()
+
+
+def test_a_link_that_timed_out(case: Case) -> None:
+    case.queue("q", "quorum")
+    case.publish("q")
+    raw = Raw(case.nodes[0]["amqp"])
+    with raw.socket:
+        raw.login(case.vhost)
+        raw.begin()
+        raw.receiver("/queues/q", 1, name="late", properties={symbol("rabbitmq:consumer-timeout"): 100})
+        raw.receiver("/queues/q", name="idle")
+        path = f"connections/{quote(case.names('vhosts/$/connections')[0])}/sessions"
+
+        def timed_out() -> dict[str, bool]:
+            links = [link for session in case.get(path) for link in session["outgoing_links"]]
+            return {link["link_name"]: link["consumer_timeout"] for link in links}
+
+        becomes(timed_out, {"late": True, "idle": False})
+        raw.settle(0, outcome="released")
+        raw.echo()
+        becomes(timed_out, {"late": False, "idle": False})

@@ -1,5 +1,9 @@
 """API v2."""
 
+import uuid
+
+from amqp10.management import STATUSES
+
 from .case import Case, equal, has
 
 
@@ -24,3 +28,14 @@ def test_queues_and_bindings(case: Case) -> None:
     case.publish("q1")
     equal(case.expect(200, f"DELETE {base}/queues/q1"), {"message_count": 1})
     case.expect(404, f"GET {base}/queues/q1")
+
+
+def test_statuses_are_those_of_amqp(case: Case) -> None:
+    case.channel().queue_declare("private", exclusive=True)
+    for method, target, body, status, _ in STATUSES:
+        if target == "/auth/tokens":
+            case.expect(404, f"{method} v2/vhosts/${target}")
+            continue
+        fits_json = not any(isinstance(value, uuid.UUID) for value in (body or {}).get("arguments", {}).values())
+        if fits_json and method and target.startswith("/") and " " not in target:
+            case.expect(status, f"{method} v2/vhosts/${target}", body)
