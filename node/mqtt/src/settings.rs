@@ -81,7 +81,9 @@ pub struct WebSocketSettings {
     pub hsts: Option<String>,
     /// A silent client is pinged after half of this time, and disconnected after all of it.
     pub idle_timeout: Duration,
-    /// Bytes of one frame.
+    /// Whether `permessage-deflate` is accepted.
+    pub compress: bool,
+    /// Bytes of one frame, and of a compressed message once it is inflated.
     pub max_frame_size: usize,
     /// WebSocket connections.
     pub max_connections: usize,
@@ -123,6 +125,7 @@ impl Default for Settings {
                 allowed_origins: Vec::new(),
                 hsts: None,
                 idle_timeout: Duration::from_secs(60),
+                compress: true,
                 max_frame_size: usize::MAX,
                 max_connections: usize::MAX,
             },

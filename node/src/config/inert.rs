@@ -93,7 +93,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
     ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
     ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
-    ("web_mqtt.ws_opts.compress", boolean, Why::NotYet),
     ("stomp.**", any, Why::NotYet),
     ("web_stomp.**", any, Why::NotYet),
     ("web_amqp.**", any, Why::NotYet),

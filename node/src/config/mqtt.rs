@@ -226,6 +226,7 @@ pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Str
         "allow_origins" => websocket.allowed_origins.push(text.to_owned()),
         "hsts" => websocket.hsts = Some(text.to_owned()),
         "max_connections" => websocket.max_connections = limit(text)?,
+        "compress" => websocket.compress = value::boolean(text)?,
         "max_frame_size" => websocket.max_frame_size = byte_limit(text)?,
         "idle_timeout" => websocket.idle_timeout = timeout(text)?,
         "proxy_protocol" => draft.settings.mqtt.web.proxy_protocol = value::boolean(text)?,

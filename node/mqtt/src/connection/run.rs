@@ -49,12 +49,10 @@ impl Connection {
             tokio::task::consume_budget().await;
             let (writing, stalled) =
                 (throttled || self.transport.has_output(), !self.has_room() || self.replay.is_some());
-            let (socket, mailbox) = (&self.transport.socket, &self.mailbox);
+            let (transport, mailbox) = (&self.transport, &self.mailbox);
             let wake = tokio::select! {
-                ready = async { if reading { socket.readable().await } else { socket.closed().await } } => {
-                    ready.map(|()| Wake::Read).map_err(End::Lost)?
-                }
-                ready = socket.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
+                ready = transport.readable(reading) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
+                ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?

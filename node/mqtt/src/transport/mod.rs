@@ -1,5 +1,6 @@
 //! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
 
+mod deflate;
 mod upgrade;
 mod websocket;
 
@@ -63,8 +64,39 @@ impl Transport {
         if self.websocket.is_some() { Framing::WebSocket } else { Framing::Stream }
     }
 
+    /// Waits until a read may make progress. While not `reading`, only the client's hangup does. Cancel safe.
+    pub async fn readable(&self, reading: bool) -> io::Result<()> {
+        match (reading, self.websocket.as_ref().is_some_and(|websocket| websocket.has_backlog())) {
+            (true, false) => self.socket.readable().await,
+            (false, false) => self.socket.closed().await,
+            (true, true) => {
+                tokio::task::yield_now().await;
+                Ok(())
+            }
+            // What a client has left in the socket may inflate a thousandfold, so it has to wait.
+            (false, true) => std::future::pending().await,
+        }
+    }
+
+    /// Waits until a write may make progress. Cancel safe.
+    pub async fn writable(&self) -> io::Result<()> {
+        if self.is_between_fragments() {
+            // Compressing a large message in one go would hold up the thread's other connections.
+            tokio::task::yield_now().await;
+        }
+        self.socket.writable().await
+    }
+
+    fn is_between_fragments(&self) -> bool {
+        self.websocket.as_ref().is_some_and(|websocket| websocket.is_between_fragments())
+    }
+
     /// Reads once. After an error, `input` may still hold packets that came before it.
     pub fn try_read(&mut self) -> io::Result<()> {
+        if let Some(websocket) = self.websocket.as_mut().filter(|websocket| websocket.has_backlog()) {
+            self.last_read = Instant::now();
+            return websocket.decode(&mut self.input);
+        }
         let buffer = self.websocket.as_mut().map_or(&mut self.input, |websocket| &mut websocket.input);
         if buffer.capacity() - buffer.len() < self.read_size / 2 {
             buffer.reserve(self.read_size);
@@ -82,7 +114,7 @@ impl Transport {
 
     pub async fn read(&mut self) -> io::Result<()> {
         tokio::task::consume_budget().await;
-        self.socket.readable().await?;
+        self.readable(true).await?;
         self.try_read()
     }
 
@@ -91,7 +123,7 @@ impl Transport {
             && (!self.output.is_empty() || self.websocket.as_ref().is_some_and(|websocket| websocket.has_output()))
     }
 
-    /// Writes what the socket takes now.
+    /// Writes what the socket takes now, or one fragment of a compressed message.
     pub fn try_write(&mut self) {
         while self.has_output() {
             let written = match &mut self.websocket {
@@ -107,6 +139,9 @@ impl Transport {
                 Err(_) => self.muted = true,
             }
             self.stalled_since = None;
+            if self.is_between_fragments() {
+                break;
+            }
         }
         if self.muted {
             self.output = Egress::new();
@@ -132,11 +167,9 @@ impl Transport {
 
     pub fn shrink(&mut self) {
         self.read_size = MIN_READ;
-        for buffer in [&mut self.input].into_iter().chain(self.websocket.as_mut().map(|websocket| &mut websocket.input))
-        {
-            if buffer.is_empty() {
-                *buffer = BytesMut::new();
-            }
+        release_if_empty(&mut self.input);
+        if let Some(websocket) = &mut self.websocket {
+            websocket.shrink();
         }
         if self.output.is_empty() {
             self.output = Egress::new();
@@ -145,7 +178,7 @@ impl Transport {
 
     async fn flush(&mut self) -> io::Result<()> {
         while self.has_output() {
-            self.socket.writable().await?;
+            self.writable().await?;
             self.try_write();
         }
         Ok(())
@@ -166,6 +199,12 @@ impl Transport {
         if timeout(CLOSE_TIMEOUT, closing).await.is_err() && self.has_output() {
             self.socket.abort();
         }
+    }
+}
+
+fn release_if_empty(buffer: &mut BytesMut) {
+    if buffer.is_empty() {
+        *buffer = BytesMut::new();
     }
 }
 

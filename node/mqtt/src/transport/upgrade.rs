@@ -5,10 +5,11 @@ use std::io;
 use bytes::{Buf, BufMut};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
-use tungstenite::http::{HeaderValue, StatusCode, header};
+use tungstenite::http::{HeaderName, HeaderValue, StatusCode, header};
 use warren_proto::amqp091::FrameSink;
 
 use super::Transport;
+use super::deflate::Deflate;
 use super::websocket::WebSocket;
 use crate::settings::WebSocketSettings;
 
@@ -24,25 +25,31 @@ impl Transport {
             match Request::try_parse(&self.input) {
                 Ok(Some((len, request))) => {
                     self.input.advance(len);
-                    break accept(&request, settings);
+                    break accept(&request, create_response(&request).ok(), settings);
                 }
                 Ok(None) if self.input.len() < MAX_REQUEST => {}
                 Ok(None) | Err(_) => break Err(StatusCode::BAD_REQUEST),
             }
         };
-        let response = accepted.unwrap_or_else(refusal);
+        let (response, websocket) =
+            accepted.map_or_else(|status| (refusal(status), None), |(response, websocket)| (response, Some(websocket)));
         write_response(self.output.buffer().writer(), &response).map_err(io::Error::other)?;
         self.flush().await?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let Some(websocket) = websocket else {
             return Err(io::Error::other(format!("WebSocket upgrade refused with {}", response.status())));
-        }
-        let websocket = self.websocket.insert(Box::new(WebSocket::new(settings.max_frame_size)));
+        };
+        let websocket = self.websocket.insert(websocket);
         websocket.input = std::mem::take(&mut self.input);
         websocket.decode(&mut self.input)
     }
 }
 
-fn accept(request: &Request, settings: &WebSocketSettings) -> Result<Response, StatusCode> {
+/// Checks a request and completes its `response`, which is `None` if it is no handshake in its version of HTTP.
+pub(super) fn accept(
+    request: &Request,
+    response: Option<Response>,
+    settings: &WebSocketSettings,
+) -> Result<(Response, Box<WebSocket>), StatusCode> {
     if request.uri().path() != settings.path {
         return Err(StatusCode::NOT_FOUND);
     }
@@ -52,16 +59,26 @@ fn accept(request: &Request, settings: &WebSocketSettings) -> Result<Response, S
     {
         return Err(StatusCode::FORBIDDEN);
     }
-    let lists = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok());
-    let chosen = lists
-        .flat_map(|list| list.split(','))
-        .find_map(|offered| SUBPROTOCOLS.into_iter().find(|name| *name == offered.trim()));
-    let (mut response, chosen) = create_response(request).ok().zip(chosen).ok_or(StatusCode::BAD_REQUEST)?;
+    let chosen = offers(request, header::SEC_WEBSOCKET_PROTOCOL)
+        .find_map(|offered| SUBPROTOCOLS.into_iter().find(|name| *name == offered));
+    let (mut response, chosen) = response.zip(chosen).ok_or(StatusCode::BAD_REQUEST)?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
     if let Some(policy) = settings.hsts.as_ref().and_then(|policy| HeaderValue::from_str(policy).ok()) {
         response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
     }
-    Ok(response)
+    let deflate =
+        offers(request, header::SEC_WEBSOCKET_EXTENSIONS).find_map(Deflate::accept).filter(|_| settings.compress);
+    if let Some(deflate) = deflate {
+        let value = HeaderValue::from_str(&deflate.response()).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+        response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, value);
+    }
+    Ok((response, Box::new(WebSocket::new(settings.max_frame_size, deflate))))
+}
+
+/// The elements of a header that is a list.
+fn offers(request: &Request, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lists = request.headers().get_all(name).into_iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim)
 }
 
 fn refusal(status: StatusCode) -> Response {

@@ -12,46 +12,97 @@ use warren_net::Socket;
 use warren_proto::amqp091::Egress;
 use warren_proto::mqtt::Reason;
 
+use super::deflate::{self, Deflate, Inflater};
+
 /// The largest payload of a control frame.
 const MAX_CONTROL: usize = 125;
+/// Plain bytes that are inflated or compressed at a time. Packet limits and back pressure apply between the steps.
+const DEFLATE_STEP: usize = 64 << 10;
+/// Shorter output gains too little from compression.
+const MIN_COMPRESSED: usize = 256;
 
 #[derive(Default)]
 pub struct WebSocket {
     pub input: BytesMut,
     max_frame_size: usize,
+    deflate: Option<Deflate>,
     /// Payload bytes of the current incoming frame that are still to come, and their mask.
     unread: usize,
     mask: [u8; 4],
     /// The next data frame must be a continuation.
     fragmented: bool,
+    /// Set within a compressed message.
+    inflater: Option<Inflater>,
+    backlog: bool,
     /// The rest of the current outgoing frame: these bytes, then `unwritten` bytes of output.
-    header: BytesMut,
+    frame: BytesMut,
     unwritten: usize,
+    /// Bytes of output for the later fragments of a compressed message.
+    uncompressed: usize,
     /// The next control frame. A newer one replaces it, which bounds the replies to a flood of pings.
     control: Option<(Control, Vec<u8>)>,
     failure: Option<CloseCode>,
 }
 
 impl WebSocket {
-    pub fn new(max_frame_size: usize) -> Self {
-        WebSocket { max_frame_size, ..WebSocket::default() }
+    pub fn new(max_frame_size: usize, deflate: Option<Deflate>) -> Self {
+        WebSocket { max_frame_size, deflate, ..WebSocket::default() }
     }
 
-    /// Moves the payload of binary frames from `input` to `out`.
+    /// Moves the payload of binary frames from `input` to `out`. It may leave a [backlog](Self::has_backlog).
     pub fn decode(&mut self, out: &mut BytesMut) -> io::Result<()> {
+        self.decode_frames(out).map_err(|code| {
+            self.failure = Some(code);
+            io::Error::other(format!("WebSocket closed with status {code}"))
+        })
+    }
+
+    fn decode_frames(&mut self, out: &mut BytesMut) -> Result<(), CloseCode> {
+        let mut budget = DEFLATE_STEP;
         loop {
-            let len = self.unread.min(self.input.len());
-            self.unmask(len, out);
-            self.unread -= len;
-            match self.next_frame() {
-                Ok(true) => {}
-                Ok(false) => return Ok(()),
-                Err(code) => {
-                    self.failure = Some(code);
-                    return Err(io::Error::other(format!("WebSocket closed with status {code}")));
-                }
+            self.read_payload(out, &mut budget)?;
+            self.backlog = budget == 0;
+            if self.backlog || !self.next_frame()? {
+                return Ok(());
             }
         }
+    }
+
+    fn read_payload(&mut self, out: &mut BytesMut, budget: &mut usize) -> Result<(), CloseCode> {
+        let len = self.unread.min(self.input.len());
+        self.unread -= len;
+        let Some(mut inflater) = self.inflater.take() else {
+            self.unmask(len, out);
+            return Ok(());
+        };
+        self.unmask(len, &mut inflater.input);
+        let complete = self.unread == 0 && !self.fragmented;
+        if complete {
+            inflater.end_input();
+        }
+        let before = out.len();
+        inflater.inflate(out, budget).map_err(|_| CloseCode::Invalid)?;
+        if inflater.inflated > self.max_frame_size {
+            out.truncate(before);
+            return Err(CloseCode::Size);
+        }
+        self.inflater = (!complete || *budget == 0).then_some(inflater);
+        Ok(())
+    }
+
+    /// Whether there is more to decode without further input.
+    pub fn has_backlog(&self) -> bool {
+        self.backlog
+    }
+
+    /// Whether one fragment of a compressed message is written, and another follows.
+    pub fn is_between_fragments(&self) -> bool {
+        self.uncompressed > 0 && self.frame.is_empty()
+    }
+
+    pub fn shrink(&mut self) {
+        super::release_if_empty(&mut self.input);
+        super::release_if_empty(&mut self.frame);
     }
 
     fn unmask(&mut self, len: usize, out: &mut impl BufMut) {
@@ -74,11 +125,16 @@ impl WebSocket {
         let len = usize::try_from(len).ok().filter(|len| *len <= self.max_frame_size).ok_or(CloseCode::Size)?;
         // paho-mqtt does not mask its pongs. Their payload is discarded anyway.
         let mask = header.mask.or((header.opcode == OpCode::Control(Control::Pong)).then_some([0; 4]));
-        self.mask = mask.filter(|_| !(header.rsv1 || header.rsv2 || header.rsv3)).ok_or(CloseCode::Protocol)?;
+        let compressible = self.deflate.is_some() && matches!(header.opcode, OpCode::Data(Data::Binary | Data::Text));
+        let reserved = (header.rsv1 && !compressible) || header.rsv2 || header.rsv3;
+        self.mask = mask.filter(|_| !reserved).ok_or(CloseCode::Protocol)?;
         match (header.opcode, self.fragmented) {
             (OpCode::Data(Data::Binary), false) | (OpCode::Data(Data::Continue), true) => {
                 self.input.advance(start);
                 (self.unread, self.fragmented) = (len, !header.is_final);
+                if header.rsv1 {
+                    self.inflater = Some(Inflater::new());
+                }
             }
             (OpCode::Control(kind @ (Control::Ping | Control::Pong)), _) if header.is_final && len <= MAX_CONTROL => {
                 if self.input.len() < start + len {
@@ -99,29 +155,46 @@ impl WebSocket {
     }
 
     pub fn has_output(&self) -> bool {
-        self.control.is_some() || !self.header.is_empty()
+        self.control.is_some() || !self.frame.is_empty()
     }
 
-    /// Writes once. All output that waits when a frame begins goes into that frame.
+    /// Writes once. All output that waits when a message begins goes into that message.
     pub fn write(&mut self, socket: &mut Socket, output: &mut Egress) -> io::Result<usize> {
-        if self.unwritten == 0 && self.header.is_empty() {
-            if let Some((kind, payload)) = self.control.take() {
-                self.begin_frame(OpCode::Control(kind), payload.len())?;
-                self.header.extend_from_slice(&payload);
-            } else {
-                self.unwritten = output.len();
-                self.begin_frame(OpCode::Data(Data::Binary), output.len())?;
-            }
+        if self.unwritten == 0 && self.frame.is_empty() {
+            self.begin_frame(output)?;
         }
-        let header_len = self.header.len();
-        let len = super::write(socket, &mut Buf::chain(&mut self.header, Buf::take(output, self.unwritten)))?;
-        self.unwritten -= len.saturating_sub(header_len);
+        let buffered = self.frame.len();
+        let len = super::write(socket, &mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
+        self.unwritten -= len.saturating_sub(buffered);
         Ok(len)
     }
 
-    fn begin_frame(&mut self, opcode: OpCode, len: usize) -> io::Result<()> {
-        let header = FrameHeader { opcode, ..FrameHeader::default() };
-        header.format(len as u64, &mut (&mut self.header).writer()).map_err(io::Error::other)
+    fn begin_frame(&mut self, output: &mut Egress) -> io::Result<()> {
+        let mut header = FrameHeader { opcode: OpCode::Data(Data::Binary), ..FrameHeader::default() };
+        let payload = if let Some((kind, payload)) = self.control.take() {
+            header.opcode = OpCode::Control(kind);
+            payload
+        } else if self.uncompressed > 0 {
+            header.opcode = OpCode::Data(Data::Continue);
+            self.compress_fragment(&mut header, output)?
+        } else if output.len() >= MIN_COMPRESSED && self.deflate.is_some_and(Deflate::may_compress) {
+            (header.rsv1, self.uncompressed) = (true, output.len());
+            self.compress_fragment(&mut header, output)?
+        } else {
+            self.unwritten = output.len();
+            Vec::new()
+        };
+        let len = payload.len() + self.unwritten;
+        header.format(len as u64, &mut (&mut self.frame).writer()).map_err(io::Error::other)?;
+        self.frame.extend_from_slice(&payload);
+        Ok(())
+    }
+
+    fn compress_fragment(&mut self, header: &mut FrameHeader, output: &mut Egress) -> io::Result<Vec<u8>> {
+        let plain = output.copy_to_bytes(self.uncompressed.min(DEFLATE_STEP));
+        self.uncompressed -= plain.len();
+        header.is_final = self.uncompressed == 0;
+        deflate::compress(&plain, header.is_final)
     }
 
     pub fn ping(&mut self) {
