@@ -7,12 +7,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::access::{Client, Principal};
 use warren_broker::stats::Protocol;
 use warren_metastore::records::GlobalParameter;
-use warren_net::{Certificate, Socket};
+use warren_net::Certificate;
 use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Connect, Reason, Version};
 
 use crate::fault::Fault;
 use crate::service::Mqtt;
+use crate::transport::Peer;
 
 /// Bytes of a client identifier, at most. It is repeated in the metadata for every subscription.
 const MAX_CLIENT_ID: usize = 1024;
@@ -34,17 +35,17 @@ pub fn protocol(version: Version) -> Protocol {
 
 impl Mqtt {
     /// A client whose credentials fail is kept waiting, and is not told why.
-    pub(crate) async fn login(&self, connect: &Connect<'_>, socket: &Socket) -> Result<Login, Fault> {
+    pub(crate) async fn login(&self, connect: &Connect<'_>, peer: &Peer) -> Result<Login, Fault> {
         if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
             return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
         }
-        let certificate = socket.peer_certificate();
-        let client_id = self.client_id(connect, certificate.as_ref())?;
-        let login = self.authenticate(connect, client_id, socket, certificate.as_ref()).await;
+        let certificate = peer.certificate();
+        let client_id = self.client_id(connect, certificate)?;
+        let login = self.authenticate(connect, client_id, peer, certificate).await;
         let user = login.as_ref().map_or(connect.user_name.unwrap_or_default(), |login| &*login.user.name);
-        self.broker.stats().login(protocol(connect.version), socket.peer_addr().ip(), user, login.is_ok());
+        self.broker.stats().login(protocol(connect.version), peer.address.ip(), user, login.is_ok());
         let Err(fault) = login else { return login };
-        tracing::warn!(peer = %socket.peer_addr(), client_id = connect.client_id, reason = fault.text, "MQTT login failed");
+        tracing::warn!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
         tokio::time::sleep(self.settings.auth_failure_delay).await;
         Err(Fault::new(fault.reason, "login refused; the broker's log has the reason"))
     }
@@ -73,16 +74,19 @@ impl Mqtt {
         &self,
         connect: &Connect<'_>,
         client_id: Arc<str>,
-        socket: &Socket,
+        peer: &Peer,
         certificate: Option<&Certificate>,
     ) -> Result<Login, Fault> {
         let bad = |text: String| Fault::new(Reason::BAD_USER_NAME_OR_PASSWORD, text);
-        let (vhost, name) = self.vhost(connect.user_name, socket.local_addr().port(), certificate);
+        let (vhost, name) = self.vhost(connect.user_name, peer.local.port(), certificate);
         if self.broker.metadata().vhost(&vhost).is_none() {
             return Err(bad(format!("vhost '{vhost}' not found")));
         }
-        let client =
-            Client { client_id: Some(client_id.to_string()), vhost: Some(vhost.to_string()), ..Client::of(socket) };
+        let client = Client {
+            client_id: Some(client_id.to_string()),
+            vhost: Some(vhost.to_string()),
+            ..Client::new(peer.address.ip(), peer.loopback)
+        };
         let external = certificate.zip(self.settings.certificate_login);
         let (mechanism, user) = match (name, connect.password, external, &self.settings.anonymous) {
             (Some(name), Some(password @ [_, ..]), ..) => {

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use futures_util::future::Either;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_broker::Broker;
-use warren_net::Handler;
+use warren_broker::plugins::Plugin;
+use warren_net::{Handler, Socket};
 use warren_proto::mqtt::Reason;
 
 use crate::fault::Fault;
 use crate::retained::Quotas;
 use crate::settings::Settings;
-use crate::transport::Framing;
+use crate::transport::{Framing, Transport, http2};
 use crate::{connection, sweeper};
 
 /// A connection's places within the node's limits.
@@ -26,6 +28,9 @@ pub struct Mqtt {
 }
 
 impl Mqtt {
+    /// What a TLS listener for WebSocket negotiates.
+    pub const WEBSOCKET_ALPN: &[&str] = &["h2", "http/1.1"];
+
     /// Starts the task that expires sessions and retained messages. It ends when the frontend is dropped.
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
@@ -38,13 +43,29 @@ impl Mqtt {
     /// Serves MQTT over TCP or TLS.
     pub fn handler(self: &Arc<Self>) -> Handler {
         let mqtt = Arc::clone(self);
-        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), socket, Framing::Stream))
+        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), Transport::new(socket), Framing::Stream))
     }
 
     /// Serves MQTT over WebSocket.
     pub fn websocket_handler(self: &Arc<Self>) -> Handler {
         let mqtt = Arc::clone(self);
-        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), socket, Framing::WebSocket))
+        Handler::new(move |socket| {
+            if matches!(socket.alpn_protocol(), Some(b"h2")) {
+                Either::Left(Box::pin(Arc::clone(&mqtt).serve_http2(socket)))
+            } else {
+                Either::Right(connection::serve(Arc::clone(&mqtt), Transport::new(socket), Framing::WebSocket))
+            }
+        })
+    }
+
+    async fn serve_http2(self: Arc<Self>, socket: Socket) {
+        let peer = socket.peer_addr();
+        // The connection outlives its listener.
+        let is_listening = || !self.broker.is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebMqtt);
+        let serve_stream = |transport| connection::serve(Arc::clone(&self), transport, Framing::WebSocket);
+        if let Err(error) = http2::serve(socket, &self.settings, is_listening, serve_stream).await {
+            tracing::info!(%peer, %error, "Web MQTT HTTP/2 connection lost");
+        }
     }
 
     pub(crate) fn admit(&self, framing: Framing) -> Result<Permits, Fault> {

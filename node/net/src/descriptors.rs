@@ -54,7 +54,8 @@ impl ConnectionLimit {
         self.max - self.free.available_permits()
     }
 
-    pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+    /// Takes a place until the permit is dropped, if one is free.
+    pub fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.free).try_acquire_owned().ok()
     }
 }

@@ -249,6 +249,7 @@ impl MqttDraft {
         web.secure = self.web_secure.addresses(self.web_tls.as_ref().map(|_| WEB_TLS_PORT));
         if !web.secure.is_empty() {
             *web_tls = TlsAcceptor::new(&self.web_tls.unwrap_or_default())
+                .map(|acceptor| acceptor.with_alpn(warren_mqtt::Mqtt::WEBSOCKET_ALPN))
                 .map_err(|error| refuse(format!("web_mqtt.ssl: {error}")))
                 .ok();
         }

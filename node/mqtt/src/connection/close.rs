@@ -32,7 +32,7 @@ impl Connection {
     }
 
     fn announce(&mut self, end: End) -> Reason {
-        let (peer, client_id) = (self.transport.socket.peer_addr(), &*self.client_id);
+        let (peer, client_id) = (self.transport.link.peer_addr(), &*self.client_id);
         match &end {
             End::Disconnected => tracing::info!(%peer, client_id, "MQTT connection closed"),
             End::Lost(error) => tracing::info!(%peer, client_id, %error, "MQTT connection lost"),

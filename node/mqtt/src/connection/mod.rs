@@ -24,7 +24,6 @@ use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::Claim;
 use warren_broker::{Broker, Delivered, EventReceiver, Publisher, Session};
 use warren_metastore::records::{MqttSession, Stored};
-use warren_net::Socket;
 use warren_proto::message::Message;
 use warren_proto::mqtt::Version;
 
@@ -120,9 +119,9 @@ impl Drop for Registration {
     }
 }
 
-pub fn serve(mqtt: Arc<Mqtt>, socket: Socket, framing: Framing) -> impl Future<Output = ()> + Send {
+pub fn serve(mqtt: Arc<Mqtt>, transport: Transport, framing: Framing) -> impl Future<Output = ()> + Send {
     // The phases are boxed, so that an idle connection's task holds the state of its loop alone.
-    let opening = Box::pin(open::open(mqtt, Transport::new(socket), framing));
+    let opening = Box::pin(open::open(mqtt, transport, framing));
     async move {
         let Some(mut connection) = opening.await else { return };
         let Err(end) = connection.run().await;

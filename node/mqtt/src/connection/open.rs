@@ -46,7 +46,7 @@ struct Admitted {
 }
 
 pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Framing) -> Option<Box<Connection>> {
-    let (peer, deadline) = (transport.socket.peer_addr(), transport.socket.opened_at() + mqtt.settings.login_timeout);
+    let (peer, deadline) = (transport.link.peer_addr(), transport.last_read + mqtt.settings.login_timeout);
     let first = timeout_at(deadline, first_packet(&mut transport, framing, &mqtt.settings)).await;
     match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(Frame::connect) {
         Ok(Ok(connect)) => return Box::pin(accept(mqtt, transport, &connect)).await,
@@ -71,7 +71,7 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
 }
 
 async fn first_packet(transport: &mut Transport, framing: Framing, settings: &Settings) -> io::Result<Frame> {
-    if framing == Framing::WebSocket {
+    if framing != transport.framing() {
         transport.upgrade(&settings.websocket).await?;
     }
     loop {
@@ -107,7 +107,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
             }
         }
     };
-    let peer = transport.socket.peer_addr();
+    let peer = transport.link.peer_addr();
     tracing::info!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
     let properties = fault.properties(max_packet_size(connect));
     write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
@@ -118,7 +118,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
 async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
-    let login = mqtt.login(connect, &transport.socket).await?;
+    let login = mqtt.login(connect, &transport.link.peer()).await?;
     let permits = mqtt.admit(transport.framing())?;
     let admission = broker.admit_connection(&login.user.name, &login.vhost).await;
     let admission = admission.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
@@ -169,13 +169,14 @@ fn info(transport: &Transport, connect: &Connect<'_>, login: &Login, keep_alive:
     if !user.is_empty() {
         properties.push("user_property", user);
     }
+    let peer = transport.link.peer();
     ConnectionInfo {
         user: login.user.name.to_string(),
         vhost: login.vhost.to_string(),
         protocol: if transport.framing() == Framing::WebSocket { web } else { web.trim_start_matches("Web ") },
-        peer: transport.socket.peer_addr(),
-        local: transport.socket.local_addr(),
-        tls: transport.socket.tls_info().map(Box::new),
+        peer: peer.address,
+        local: peer.local,
+        tls: peer.tls.map(Box::new),
         client_name: None,
         container_id: None,
         client_properties: properties.to_bytes(),

@@ -1,22 +1,25 @@
 //! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
 
 mod deflate;
+pub mod http2;
+mod http2_stream;
+mod link;
 mod upgrade;
 mod websocket;
 
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
-use tokio::io::AsyncWriteExt;
+use bytes::{BufMut, BytesMut};
 use tokio::time::{Instant, timeout};
 use warren_broker::Traffic;
 use warren_net::Socket;
 use warren_proto::amqp091::Egress;
 use warren_proto::mqtt::Reason;
 
+pub use link::{Link, Peer};
 use websocket::WebSocket;
 
 /// The size of a read grows from the first to the second while reads fill it.
@@ -32,10 +35,11 @@ pub enum Framing {
 }
 
 pub struct Transport {
-    pub socket: Socket,
+    pub link: Link,
     pub input: BytesMut,
     pub output: Egress,
     pub traffic: Arc<Traffic>,
+    /// At first, when the link was opened.
     pub last_read: Instant,
     /// Since when the socket has accepted nothing of the pending output.
     pub stalled_since: Option<Instant>,
@@ -47,14 +51,19 @@ pub struct Transport {
 
 impl Transport {
     pub fn new(socket: Socket) -> Self {
+        let opened_at = socket.opened_at();
+        Transport::over(Link::Socket(socket), opened_at, None)
+    }
+
+    fn over(link: Link, opened_at: Instant, websocket: Option<Box<WebSocket>>) -> Self {
         Transport {
-            last_read: socket.opened_at(),
-            socket,
+            link,
+            last_read: opened_at,
             input: BytesMut::new(),
             output: Egress::new(),
             traffic: Arc::default(),
             stalled_since: None,
-            websocket: None,
+            websocket,
             read_size: MIN_READ,
             muted: false,
         }
@@ -67,8 +76,8 @@ impl Transport {
     /// Waits until a read may make progress. While not `reading`, only the client's hangup does. Cancel safe.
     pub async fn readable(&self, reading: bool) -> io::Result<()> {
         match (reading, self.websocket.as_ref().is_some_and(|websocket| websocket.has_backlog())) {
-            (true, false) => self.socket.readable().await,
-            (false, false) => self.socket.closed().await,
+            (true, false) => self.link.readable().await,
+            (false, false) => self.link.closed().await,
             (true, true) => {
                 tokio::task::yield_now().await;
                 Ok(())
@@ -84,7 +93,7 @@ impl Transport {
             // Compressing a large message in one go would hold up the thread's other connections.
             tokio::task::yield_now().await;
         }
-        self.socket.writable().await
+        self.link.writable().await
     }
 
     fn is_between_fragments(&self) -> bool {
@@ -101,7 +110,7 @@ impl Transport {
         if buffer.capacity() - buffer.len() < self.read_size / 2 {
             buffer.reserve(self.read_size);
         }
-        let len = match self.socket.try_read_buf(&mut buffer.limit(MAX_READ)) {
+        let len = match self.link.try_read_buf(&mut buffer.limit(MAX_READ)) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             result => result?,
@@ -127,8 +136,8 @@ impl Transport {
     pub fn try_write(&mut self) {
         while self.has_output() {
             let written = match &mut self.websocket {
-                Some(websocket) => websocket.write(&mut self.socket, &mut self.output),
-                None => write(&mut self.socket, &mut self.output),
+                Some(websocket) => websocket.write(&mut self.link, &mut self.output),
+                None => self.link.try_write_buf(&mut self.output),
             };
             match written {
                 Ok(len) => self.traffic.wrote(len),
@@ -192,12 +201,10 @@ impl Transport {
                 websocket.close(reason);
             }
             self.flush().await?;
-            self.socket.shutdown().await?;
-            // Closing with unread input would reset the connection, and could destroy that output.
-            tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await
+            self.link.shutdown().await
         };
         if timeout(CLOSE_TIMEOUT, closing).await.is_err() && self.has_output() {
-            self.socket.abort();
+            self.link.abort();
         }
     }
 }
@@ -206,12 +213,4 @@ fn release_if_empty(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         *buffer = BytesMut::new();
     }
-}
-
-fn write(socket: &mut Socket, bytes: &mut impl Buf) -> io::Result<usize> {
-    let mut slices = [IoSlice::new(&[]); 16];
-    let count = bytes.chunks_vectored(&mut slices);
-    let len = socket.try_write_vectored(&slices[..count])?;
-    bytes.advance(len);
-    Ok(len)
 }

@@ -14,7 +14,7 @@ use super::websocket::WebSocket;
 use crate::settings::WebSocketSettings;
 
 /// Bytes of the request at which it is refused. Browsers send cookies.
-const MAX_REQUEST: usize = 32 << 10;
+pub(super) const MAX_REQUEST: usize = 32 << 10;
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
 impl Transport {

@@ -8,10 +8,10 @@ use std::io::{self, Cursor};
 use bytes::{Buf, BufMut, BytesMut};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
-use warren_net::Socket;
 use warren_proto::amqp091::Egress;
 use warren_proto::mqtt::Reason;
 
+use super::Link;
 use super::deflate::{self, Deflate, Inflater};
 
 /// The largest payload of a control frame.
@@ -159,12 +159,12 @@ impl WebSocket {
     }
 
     /// Writes once. All output that waits when a message begins goes into that message.
-    pub fn write(&mut self, socket: &mut Socket, output: &mut Egress) -> io::Result<usize> {
+    pub fn write(&mut self, link: &mut Link, output: &mut Egress) -> io::Result<usize> {
         if self.unwritten == 0 && self.frame.is_empty() {
             self.begin_frame(output)?;
         }
         let buffered = self.frame.len();
-        let len = super::write(socket, &mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
+        let len = link.try_write_buf(&mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
         self.unwritten -= len.saturating_sub(buffered);
         Ok(len)
     }
