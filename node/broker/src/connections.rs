@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -133,6 +133,21 @@ impl Channel {
     }
 }
 
+/// What listings show of an MQTT connection, which has no channel. The frontend keeps the counts current.
+#[derive(Debug)]
+pub struct MqttState {
+    /// The user name in the client's certificate, if certificates may log in.
+    pub ssl_login_name: Option<String>,
+    /// The exchange of its messages.
+    pub exchange: String,
+    /// Unacknowledged deliveries, at most.
+    pub prefetch: u16,
+    /// Publishes that the broker has not acknowledged.
+    pub unconfirmed: AtomicU32,
+    /// Deliveries that the client has not acknowledged.
+    pub unacknowledged: AtomicU32,
+}
+
 /// What keeps a connection's publishes waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hold {
@@ -153,6 +168,8 @@ pub struct Connection {
     pub info: ConnectionInfo,
     /// When it was opened, ms since 1970.
     pub connected_at: u64,
+    /// Set by the MQTT frontend.
+    pub mqtt: OnceLock<Box<MqttState>>,
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     hold: AtomicU8,
     stats: Arc<Stats>,
@@ -270,6 +287,7 @@ impl Connections {
             id,
             info,
             connected_at: now_ms(),
+            mqtt: OnceLock::new(),
             channels: Mutex::default(),
             stats: Arc::clone(&self.stats),
             events: Arc::clone(&self.events),

@@ -55,7 +55,7 @@ pub mod test_service;
 pub use capabilities::Capabilities;
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Limits, NodeConfig};
-pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, Traffic};
+pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, MqttState, Traffic};
 pub use error::BrokerError;
 pub use fault_injection::{Fault, FaultInjection};
 pub use node::Broker;

@@ -62,6 +62,19 @@ pub struct ConnectionInfo {
     pub send_pend: u64,
     /// Milliseconds since the Unix epoch.
     pub connected_at: u64,
+    #[serde(flatten)]
+    pub mqtt: Option<MqttColumns>,
+}
+
+/// What only the node of an MQTT connection knows of it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
+pub struct MqttColumns {
+    pub ssl_login_name: String,
+    pub exchange: String,
+    pub prefetch: u16,
+    pub messages_unconfirmed: u32,
+    pub messages_unacknowledged: u32,
 }
 
 /// A channel of a client connection.
@@ -173,6 +186,13 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
         send_cnt: info.traffic.writes.load(Relaxed),
         send_pend: info.traffic.pending.load(Relaxed),
         connected_at: connection.connected_at,
+        mqtt: connection.mqtt.get().map(|state| MqttColumns {
+            ssl_login_name: state.ssl_login_name.as_deref().unwrap_or("none").to_owned(),
+            exchange: state.exchange.clone(),
+            prefetch: state.prefetch,
+            messages_unconfirmed: state.unconfirmed.load(Relaxed),
+            messages_unacknowledged: state.unacknowledged.load(Relaxed),
+        }),
     }
 }
 

@@ -20,6 +20,8 @@ pub struct MqttConnectionInfo {
     /// Whether it has a will.
     pub will_msg: Value,
     pub user_property: Value,
+    /// Empty: retained messages are in the metadata, and no process owns them.
+    pub retainer_pid: String,
     #[serde(flatten)]
     pub connection: ConnectionInfo,
 }
@@ -34,10 +36,18 @@ pub async fn list(broker: &Broker, protocol: &str, timeout: Duration) -> Listing
         clean_sess: connection.client_properties["clean_start"].clone(),
         will_msg: connection.client_properties["will"].clone(),
         user_property: connection.client_properties["user_property"].clone(),
+        retainer_pid: String::new(),
         connection,
     };
     Listing {
         items: items.into_iter().filter(|connection| connection.protocol.starts_with(protocol)).map(describe).collect(),
         unresponsive,
     }
+}
+
+/// The connections of all other protocols.
+pub async fn list_others(broker: &Broker, timeout: Duration) -> Listing<ConnectionInfo> {
+    let mut listing = connections::list(broker, timeout).await;
+    listing.items.retain(|connection| !connection.protocol.contains("MQTT"));
+    listing
 }

@@ -23,6 +23,8 @@ pub struct Login {
     pub vhost: Arc<str>,
     pub client_id: Arc<str>,
     pub mechanism: &'static str,
+    /// The user that the client's certificate names, even if it logged in as another.
+    pub certificate_name: Option<String>,
 }
 
 pub fn protocol(version: Version) -> Protocol {
@@ -88,6 +90,7 @@ impl Mqtt {
             ..Client::new(peer.address.ip(), peer.loopback)
         };
         let external = certificate.zip(self.settings.certificate_login);
+        let certificate_name = external.and_then(|(certificate, from)| certificate.login_name(from));
         let (mechanism, user) = match (name, connect.password, external, &self.settings.anonymous) {
             (Some(name), Some(password @ [_, ..]), ..) => {
                 ("PLAIN", self.broker.authenticate(name, password, client).await)
@@ -102,7 +105,7 @@ impl Mqtt {
         };
         let user = user.map_err(|error| bad(error.to_string()))?;
         self.broker.check_vhost_access(&user, &vhost).map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
-        Ok(Login { user, vhost, client_id, mechanism })
+        Ok(Login { user, vhost, client_id, mechanism, certificate_name })
     }
 
     /// The virtual host, and the user name without a prefix that chose it.

@@ -234,7 +234,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "versions" => queues::versions(broker, request).await,
 
         // Clients.
-        "list_connections" => listing(management::connections::list(broker, timeout).await, "nodes"),
+        "list_connections" => listing(management::mqtt::list_others(broker, timeout).await, "nodes"),
         "list_channels" => listing(management::connections::channels(broker, timeout).await, "nodes"),
         "list_mqtt_connections" => listing(management::mqtt::list(broker, "MQTT", timeout).await, "nodes"),
         "list_web_mqtt_connections" => listing(management::mqtt::list(broker, "Web MQTT", timeout).await, "nodes"),

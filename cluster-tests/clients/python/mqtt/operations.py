@@ -1,5 +1,6 @@
 """Limits, permissions, slow subscribers and alarms."""
 
+import json
 import select
 
 from mqtt.case import Case, becomes, equal
@@ -17,6 +18,20 @@ def test_connection_limits_count_all_transports(case: Case) -> None:
     equal(case.rows("list_web_mqtt_connections", "client_id"), [{"client_id": "browser"}])
     case.ctl("close_all_connections", "-p", case.vhost, "bye")
     raw.closed(0x98)
+
+
+def test_listings_show_unacknowledged_deliveries_on_any_node(case: Case) -> None:
+    raw = case.raw("listed", ReceiveMaximum=3)
+    raw.subscribe("t")
+    case.paho().publish("t")
+    message = raw.message()
+    row = {"client_id": "listed", "ssl_login_name": "none", "retainer_pid": "", "exchange": "amq.topic", "prefetch": 3,
+           "messages_unconfirmed": 0, "messages_unacknowledged": 1}
+    for node in [0, 1]:
+        assert row in json.loads(case.ctl("list_mqtt_connections", *row, "--formatter", "json", node=node))
+    raw.ack(PUBACK, message.id)
+    becomes(lambda: row | {"messages_unacknowledged": 0} in case.rows("list_mqtt_connections", *row), True)
+    assert "MQTT" not in case.ctl("list_connections", "protocol")
 
 
 def test_a_user_limit_counts_all_nodes(case: Case) -> None:

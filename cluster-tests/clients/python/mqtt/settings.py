@@ -21,6 +21,8 @@ def test_a_certificate_gives_user_vhost_and_client_id(case: Case) -> None:
         client.subscribe("t")
         client.publish("t", bytes(300_000))
         equal(client.get().payload, bytes(300_000))
+        command = "list_web_mqtt_connections" if kind == "web" else "list_mqtt_connections"
+        equal(case.rows(command, "ssl_login_name"), [{"ssl_login_name": "client"}])
         client.close()
     case.paho("second", tls=tls, reason=0x85)
     case.raw(user=None, reason=0x86)
@@ -70,7 +72,7 @@ def test_websockets_are_checked_and_pinged(case: Case) -> None:
 
 
 def test_the_node_limits_count_all_transports(case: Case) -> None:
-    becomes(lambda: case.rows("list_connections", "name"), [])
+    becomes(lambda: case.rows("list_mqtt_connections") + case.rows("list_web_mqtt_connections"), [])
     for reason in [0, 0, 0x97]:
         case.paho(kind="web", reason=reason)
     for reason in [0] * 8 + [0x97]:

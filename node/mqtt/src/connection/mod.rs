@@ -102,6 +102,13 @@ impl Registration {
         Registration { broker, connection, qos2_flows: 0, _permits: permits }
     }
 
+    fn report_unfinished(&self, publishes: usize, deliveries: usize) {
+        if let Some(state) = self.connection.mqtt.get() {
+            state.unconfirmed.store(publishes as u32, Relaxed);
+            state.unacknowledged.store(deliveries as u32, Relaxed);
+        }
+    }
+
     fn report_qos2_flows(&mut self, count: u64) {
         let change = count.wrapping_sub(std::mem::replace(&mut self.qos2_flows, count));
         if change != 0 {

@@ -12,7 +12,7 @@ use warren_broker::metadata::now_ms;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
 use warren_broker::queue_rpc::registry::Sessions;
-use warren_broker::{ConnectionInfo, Publisher, Session};
+use warren_broker::{ConnectionInfo, MqttState, Publisher, Session};
 use warren_proto::amqp091::{FrameSink, ShortStr};
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
@@ -205,6 +205,14 @@ impl Connection {
         }
         let short = |id| connect.properties.number(id).map(|number| number as u16);
         let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
+        let window = short(id::RECEIVE_MAXIMUM).unwrap_or(u16::MAX).min(settings.prefetch);
+        let _ = connection.mqtt.set(Box::new(MqttState {
+            ssl_login_name: login.certificate_name,
+            exchange: settings.exchange.clone(),
+            prefetch: window,
+            unconfirmed: 0.into(),
+            unacknowledged: 0.into(),
+        }));
         Box::new(Connection {
             transport,
             version: connect.version,
@@ -231,7 +239,7 @@ impl Connection {
             last_publish: None,
             acks: Default::default(),
             encoder: Encoder::new(connect.version, max_packet_size(connect), max_aliases),
-            window: short(id::RECEIVE_MAXIMUM).unwrap_or(u16::MAX).min(settings.prefetch),
+            window,
             mailbox: None,
             backlog: VecDeque::new(),
             last_delivery: None,

@@ -170,6 +170,7 @@ impl Connection {
             self.write_acks();
         }
         self.session.flush();
+        self.registration.report_unfinished(self.acks.count(), self.flows.in_flight());
         let throttled = !self.has_room() && !self.transport.is_muted();
         self.transport.try_write();
         Ok(throttled)
