@@ -103,7 +103,13 @@ impl Mqtt {
             }
             _ => return Err(bad("the user name or the password is missing".into())),
         };
-        let user = user.map_err(|error| bad(error.to_string()))?;
+        let anonymous = self.settings.anonymous.as_ref().map(|(name, _)| name.as_str());
+        let claimed = name.or(certificate_name.as_deref()).or(anonymous);
+        // Whatever the password, so that the code does not confirm a guess.
+        let barred =
+            !peer.loopback && self.broker.config().loopback_users.iter().any(|user| Some(user.as_str()) == claimed);
+        let reason = if barred { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };
+        let user = user.map_err(|error| Fault::new(reason, error))?;
         self.broker.check_vhost_access(&user, &vhost).map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
         Ok(Login { user, vhost, client_id, mechanism, certificate_name })
     }
