@@ -16,6 +16,8 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("mqtt.retained_message_store.max_messages|max_size_bytes", mqtt::bound),
     ("mqtt.exchange|disconnect_on_unauthorized|durable_queue_type", mqtt::behaviour),
     ("mqtt.shared_subscriptions|sparkplug|retained_message_store", mqtt::behaviour),
+    ("mqtt.topic_translation", |_, _, v| value::word(v, &[("compat", ())])),
+    ("mqtt.validation", |_, _, v| value::word(v, &[("strict", ())])),
     ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", |d, _, v| {
         set(&mut d.settings.mqtt.frontend.annotate_client_id, value::boolean(v))
     }),
