@@ -68,6 +68,14 @@ impl Session {
         self.reporting.channel = Some((Arc::clone(connection), channel));
     }
 
+    /// Traces deliveries that bypass the session, if the queue's virtual host is traced.
+    pub fn trace_deliveries<'a>(&self, queue: &QueueTarget, containers: impl Iterator<Item = &'a [u8]>) {
+        let metadata = self.broker.metadata();
+        if is_traced(metadata, queue) {
+            containers.for_each(|container| self.reporting.trace_delivery(metadata, queue, container, false));
+        }
+    }
+
     /// Whether one queue has not answered enough publishes.
     pub(crate) fn is_blocked_at(&self, queue: GroupId) -> bool {
         self.clients.get(&queue).is_some_and(|client| client.is_blocked())

@@ -76,6 +76,9 @@ impl Connection {
         while self.has_room()
             && let Some(batch) = self.mailbox.as_ref().and_then(|mailbox| mailbox.messages.pop())
         {
+            if let [Some(queue), _] = &self.queues {
+                self.session.trace_deliveries(queue, batch.iter());
+            }
             for container in batch.iter() {
                 count += u64::from(self.send(Source::Own(SessionQueue::Qos0), container, batch.buffer(), None).is_ok());
             }
