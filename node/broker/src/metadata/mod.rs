@@ -9,6 +9,7 @@ mod pending;
 mod publish;
 mod reads;
 pub(crate) mod visibility;
+mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -33,6 +34,8 @@ pub use machine::MetaMachine;
 use follow::Followed;
 use pending::Pending;
 use visibility::Visibility;
+
+use crate::events::{Attributed, INTERNAL_USER, acting_user};
 
 /// Pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
@@ -104,6 +107,7 @@ struct Shared {
     followed: Followed,
     events: Arc<crate::events::Events>,
     gate: gate::Gate,
+    window: window::Window,
 }
 
 /// A handle to the replicated metadata. Cheap to clone.
@@ -189,6 +193,7 @@ impl Metadata {
                 visibility: OnceLock::new(),
                 followed: Followed::default(),
                 gate: gate::Gate::default(),
+                window: window::Window::default(),
             }),
             next_seq: Arc::new(AtomicU64::new(1)),
             host: Arc::default(),
@@ -305,6 +310,12 @@ impl Metadata {
         if self.fails_fast() {
             return Err(WriteError::NoQuorum);
         }
+        let user = acting_user();
+        let commit = Box::pin(self.clone().commit(write, deadline).by(user.as_deref().unwrap_or(INTERNAL_USER)));
+        self.shared.window.run(deadline, commit).await.unwrap_or(Err(WriteError::Timeout))
+    }
+
+    async fn commit(self, write: Write, deadline: Instant) -> Result<Reply, WriteError> {
         loop {
             match self.request(&write, deadline).await {
                 // The log's time is ahead of what this node knew of it. It knows now, and nothing was done.
