@@ -16,6 +16,7 @@ mod settings;
 mod subscriptions;
 mod sweeper;
 mod transport;
+mod turns;
 
 pub use service::Mqtt;
 pub use settings::{Settings, WebSocketSettings};

@@ -13,6 +13,7 @@ use crate::fault::Fault;
 use crate::retained::Quotas;
 use crate::settings::Settings;
 use crate::transport::{Framing, Transport, http2};
+use crate::turns::Turns;
 use crate::{connection, sweeper};
 
 /// A connection's places within the node's limits.
@@ -23,6 +24,10 @@ pub struct Mqtt {
     pub(crate) broker: Arc<Broker>,
     pub(crate) settings: Settings,
     pub(crate) quotas: Quotas,
+    /// For connections that end.
+    pub(crate) closing: Turns,
+    /// For delayed wills and sessions that expire.
+    pub(crate) expiring: Turns,
     connections: Arc<Semaphore>,
     websockets: Arc<Semaphore>,
 }
@@ -35,7 +40,8 @@ impl Mqtt {
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
-        let mqtt = Arc::new(Mqtt { broker, settings, quotas: Quotas::default(), connections, websockets });
+        let (quotas, closing, expiring) = Default::default();
+        let mqtt = Arc::new(Mqtt { broker, settings, quotas, closing, expiring, connections, websockets });
         tokio::spawn(sweeper::run(Arc::downgrade(&mqtt)));
         mqtt
     }

@@ -49,9 +49,11 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         let is_lost = |node| {
             !broker.metadata().has_node(node) || down.get(&node).is_some_and(|sweeps| *sweeps >= NODE_DOWN_SWEEPS)
         };
+        // Sessions that wait for their turn are not to be handled twice.
         let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
+            (Some(_), _) if mqtt.expiring.is_busy() => false,
             (Some(_), _) => leads && due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64),
-            (None, owner) if owner.node == broker.me() => !broker.sessions().contains(owner),
+            (None, owner) if owner.node == broker.me() => !mqtt.closing.is_busy() && !broker.sessions().contains(owner),
             (None, owner) => leads && is_lost(owner.node),
         };
         let vhosts: Vec<Arc<str>> =
@@ -105,6 +107,7 @@ impl Mqtt {
         let (mqtt, vhost, client_id) = (Arc::clone(self), record.vhost.clone(), record.client_id.clone());
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
+            let _turn = mqtt.expiring.take(&mqtt.broker).await;
             if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id)).await {
                 tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session left to the next sweep");
             }

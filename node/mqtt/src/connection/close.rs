@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use warren_broker::PublishOptions;
 use warren_broker::metadata::now_ms;
+use warren_broker::queue_rpc::client_ids::Claim;
 use warren_metastore::machine::Write;
 use warren_proto::amqp091::FrameSink;
 use warren_proto::mqtt::{Properties, Reason, Version, write};
 
 use super::{Connection, Will, queued};
 use crate::fault::{End, Fault};
+use crate::service::Mqtt;
 use crate::sessions;
 use crate::transport::Transport;
 
@@ -58,7 +61,11 @@ impl Connection {
             stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
             return Ok(());
         }
-        let message = self.mqtt.release_will(&self.caller.vhost, &message).await;
+        let message = {
+            let retained = message.mqtt_attributes().retain;
+            let _turn = if retained { take_turn(&self.mqtt, &mut self.claim).await } else { None };
+            self.mqtt.release_will(&self.caller.vhost, &message).await
+        };
         let route = self.route(&message)?;
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
     }
@@ -66,10 +73,11 @@ impl Connection {
     /// Saves or deletes the session, and only then lets go of the client identifier.
     pub(super) async fn release(mut self: Box<Self>) -> Transport {
         let writes = self.last_writes();
-        let Connection { mqtt, session, transport, record, client_id, claim, registration, .. } = *self;
+        let Connection { mqtt, session, transport, record, client_id, mut claim, registration, .. } = *self;
         let closed = session.close();
         // Sweeps find what a session without a record leaves behind.
         if record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority()) {
+            let _turn = take_turn(&mqtt, &mut claim).await;
             match mqtt.write(writes).await {
                 Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
                 Err(fault) => {
@@ -93,5 +101,16 @@ impl Connection {
         }
         (stored.record.expiry, stored.record.disconnected_ms) = (self.expiry, Some(now_ms()));
         self.save_record().into_iter().chain(sessions::change_expiry(&self.queues, self.expiry)).collect()
+    }
+}
+
+/// A connection whose client is back skips the queue: its will must precede what the new one publishes.
+async fn take_turn<'a>(mqtt: &'a Mqtt, claim: &mut Claim) -> Option<SemaphorePermit<'a>> {
+    if claim.takeover.is_terminated() {
+        return None;
+    }
+    tokio::select! {
+        turn = mqtt.closing.take(&mqtt.broker) => turn,
+        _ = &mut claim.takeover => None,
     }
 }
