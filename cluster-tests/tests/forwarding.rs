@@ -46,6 +46,10 @@ fn await_status(node: &Node, column: &str, expected: &str) {
     wait_for(expected, TIMEOUT, || node.ctl_ok(&["shovel_status", column]).contains(expected).then_some(()));
 }
 
+fn stored_metadata(node: &Node) -> String {
+    node.ctl_ok(&["metadata", "export"])
+}
+
 #[test]
 fn shovels_and_links_forward_messages() {
     suite(&start("home", 3), describe(&start("peer", 1)), "shovels,federation,faults");
@@ -100,9 +104,59 @@ fn stored_shovels_wait_for_the_feature_flag() {
         .unwrap();
     node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
     await_status(node, "termination_reason", "warren_0.2.0");
+    assert!(stored_metadata(node).contains("amqp://"), "release 0.1 can read it");
     node.ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
     await_status(node, "state", "running");
+    assert!(!stored_metadata(node).contains("amqp://"));
     await_status(node, "termination_reason", "invalid definition");
+}
+
+#[test]
+fn uris_are_encrypted_at_rest_and_outlive_the_cluster_secret() {
+    let mut cluster = Setup::new().shovels().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db");
+    cluster.start_all();
+    let (file, node) = (cluster.folder().join("definitions.json"), &mut cluster[0]);
+    let (uri, old_secret) = ("amqp://ada:hunter2@", node.secret().to_owned());
+    node.ctl_ok(&["add_user", "ada", "hunter2"]);
+    node.ctl_ok(&["set_permissions", "ada", ".*", ".*", ".*"]);
+    for (component, value) in [
+        ("shovel", json!({"src-uri": [uri], "src-queue": "a", "dest-uri": uri, "dest-queue": "b"})),
+        ("federation-upstream", json!({"uri": uri})),
+        ("federation-upstream-set", json!([{"upstream": "p", "uri": uri}])),
+    ] {
+        node.ctl_ok(&["set_parameter", component, "p", &value.to_string()]);
+    }
+    node.ctl_ok(&["set_global_parameter", "copy", &json!({"uri": uri}).to_string()]);
+    let export_and_import = |node: &Node| {
+        node.ctl_ok(&["export_definitions", file.to_str().unwrap()]);
+        node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
+        std::fs::read_to_string(&file).unwrap().matches(uri).count()
+    };
+    let restart = |node: &mut Node, variable: &str, value: &str| {
+        assert!(node.stop(Stop::Terminate).success());
+        node.set_variable(variable, value);
+        node.start();
+        node.wait_ready(TIMEOUT);
+    };
+    let on_disk = |node: &Node, text: &str| {
+        Command::new("grep").args(["-rqF", text]).arg(node.data_dir()).status().unwrap().success()
+    };
+    assert_eq!(export_and_import(node), 5);
+    assert!(on_disk(node, "src-queue") && !on_disk(node, "hunter2"));
+
+    restart(node, "WARREN_ERLANG_COOKIE", "another secret");
+    await_status(node, "termination_reason", "WARREN_PREVIOUS_ERLANG_COOKIE");
+    assert_eq!(export_and_import(node), 0);
+
+    restart(node, "WARREN_PREVIOUS_ERLANG_COOKIE", &old_secret);
+    wait_for("the new key", TIMEOUT, || node.log().contains("encrypted stored URIs").then_some(()));
+    node.ctl_ok(&["enable_feature_flag", "khepri_db"]);
+
+    restart(node, "WARREN_PREVIOUS_ERLANG_COOKIE", "");
+    await_status(node, "state", "running");
+    assert_eq!(export_and_import(node), 5);
+    assert!(!on_disk(node, "hunter2"));
 }
 
 #[test]

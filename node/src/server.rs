@@ -509,6 +509,7 @@ impl Server {
             peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
             peer_address: address(node.host(), settings.peer.port),
             secret: Bytes::copy_from_slice(self.secret.as_bytes()),
+            previous_secret: self.configuration.previous_secret.clone().map(Bytes::from),
             peer_tls: settings.tls.peers.clone(),
             peers: peers.collect(),
             discovery: settings.discovery(),

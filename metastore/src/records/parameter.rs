@@ -10,7 +10,7 @@ use super::layout;
 use super::policy::put_in_vhost;
 use super::stored::{self, Invalid, Record, Stored, Unknown};
 use crate::machine::Write;
-use crate::tree::{Comparison, Condition, Guard, Node, Op, Payload, Tree};
+use crate::tree::{Comparison, Condition, Guard, Node, Op, Path, Payload, Tree};
 
 /// A runtime parameter of a vhost. Policies are records of their own.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -87,17 +87,30 @@ impl Parameter {
         put_in_vhost(&self.vhost, layout::parameter(&self.vhost, &self.component, &self.name), self.encode())
     }
 
+    /// Replaces it unless it was written again or removed after `mod_revision`.
+    pub fn replace_unchanged(&self, mod_revision: Reference) -> Write {
+        put_unchanged(layout::parameter(&self.vhost, &self.component, &self.name), self.encode(), mod_revision)
+    }
+
     /// Removes it unless it was written again after `mod_revision`.
     pub fn clear_unchanged(vhost: &str, component: &str, name: &str, mod_revision: Reference) -> Write {
         let path = layout::parameter(vhost, component, name);
-        let unchanged = Guard::Test(path.clone(), Condition::ModRevision(Comparison::Eq, mod_revision));
-        Op::If(unchanged, vec![Op::Delete(path.into())], Vec::new()).into()
+        if_unchanged(path.clone(), mod_revision, Op::Delete(path.into()))
     }
 
     /// Removes it. To remove none is no error.
     pub fn clear(vhost: &str, component: &str, name: &str) -> Write {
         Op::Delete(layout::parameter(vhost, component, name).into()).into()
     }
+}
+
+fn if_unchanged(path: Path, mod_revision: Reference, op: Op) -> Write {
+    Op::If(Guard::Test(path, Condition::ModRevision(Comparison::Eq, mod_revision)), vec![op], Vec::new()).into()
+}
+
+fn put_unchanged(path: Path, payload: Payload, mod_revision: Reference) -> Write {
+    let put = Op::Put { path: path.clone(), condition: Condition::always(), payload: Some(payload), keep_while: None };
+    if_unchanged(path, mod_revision, put)
 }
 
 /// The value of a global parameter: of the cluster rather than of a vhost.
@@ -162,6 +175,11 @@ impl GlobalParameter {
     /// Sets it, whatever was there.
     pub fn set(name: &str, value: Value) -> Write {
         Self::put(name, value, Condition::always())
+    }
+
+    /// Replaces it unless it was written again or removed after `mod_revision`.
+    pub fn replace_unchanged(&self, name: &str, mod_revision: Reference) -> Write {
+        put_unchanged(layout::global_parameter(name), self.encode(), mod_revision)
     }
 
     pub(super) fn put(name: &str, value: Value, condition: Condition) -> Write {

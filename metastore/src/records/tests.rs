@@ -358,7 +358,14 @@ fn global_parameters_have_any_json_value_and_texts_are_stored_as_they_were() {
         let read: Vec<_> = all.iter().map(|(name, stored)| (name.as_str(), &stored.value)).collect();
         assert_eq!(read, [("cluster_name", &json!("c")), ("p", &value)]);
     }
+    let revision = GlobalParameter::get(&log.machine.tree(), "p").unwrap().unwrap().mod_revision;
+    let replace =
+        |value: &str| GlobalParameter { value: json!(value), ..Default::default() }.replace_unchanged("p", revision);
+    done(log.write(&replace("first")));
+    done(log.write(&replace("stale")));
+    assert_eq!(GlobalParameter::get(&log.machine.tree(), "p").unwrap().unwrap().value, json!("first"));
     done(log.write(&GlobalParameter::clear("p")));
+    done(log.write(&replace("removed")));
     assert_eq!(GlobalParameter::get(&log.machine.tree(), "p").unwrap(), None);
 }
 

@@ -51,6 +51,7 @@ pub mod stream;
 mod tasks;
 #[cfg(feature = "test-service")]
 pub mod test_service;
+pub mod uri_cipher;
 
 pub use capabilities::Capabilities;
 pub use config::passwords::{PasswordPolicy, WeakPassword};

@@ -62,6 +62,7 @@ pub struct Broker {
     pub(crate) stores: [Arc<dyn LogStore>; 2],
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) extension: std::sync::OnceLock<std::sync::Weak<dyn crate::extension::Extension>>,
+    pub(crate) uri_cipher: Arc<crate::uri_cipher::UriCipher>,
     pub(crate) started: Instant,
     pub(crate) stranger: User,
     /// Something happened that may let a queue have a member that it lacks.

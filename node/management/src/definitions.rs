@@ -35,9 +35,10 @@ pub struct ImportSummary {
 pub fn export(broker: &Broker, actor: &Actor) -> Result<mpsc::Receiver<Result<String>>> {
     actor.require_administrator()?;
     let view = broker.metadata().projections().load();
+    let cipher = Arc::clone(broker.uri_cipher());
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || {
-        let sent = export::export(&view, |chunk| chunks.blocking_send(Ok(chunk)).is_ok());
+        let sent = export::export(&view, &cipher, |chunk| chunks.blocking_send(Ok(chunk)).is_ok());
         match sent {
             Ok(()) | Err(ExportError::Unwanted) => {}
             Err(error) => drop(chunks.blocking_send(Err(Error::new(Code::Internal, error.to_string())))),

@@ -70,6 +70,7 @@ pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
     }
     for stored in Parameter::list(&broker.metadata().tree(), vhost)? {
         let Parameter { component, name, value, .. } = stored.record;
+        let value = broker.uri_cipher().decrypt(value);
         parameters.push(ParameterInfo { component: component.to_string(), name: name.to_string(), value });
     }
     Ok(parameters)
@@ -79,5 +80,7 @@ pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
 pub fn global_parameters(broker: &Broker) -> Result<Vec<GlobalParameterInfo>> {
     let all = GlobalParameter::list(&broker.metadata().tree())?;
     let visible = all.into_iter().filter(|(name, _)| name != IMPORTED_HASH);
-    Ok(visible.map(|(name, stored)| GlobalParameterInfo { name, value: stored.record.value }).collect())
+    Ok(visible
+        .map(|(name, stored)| GlobalParameterInfo { name, value: broker.uri_cipher().decrypt(stored.record.value) })
+        .collect())
 }

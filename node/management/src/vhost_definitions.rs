@@ -24,13 +24,14 @@ pub async fn export(broker: &Broker, actor: &Actor, vhost: &str) -> Result<Strin
         "metadata": info.metadata,
         "limits": info.limits,
     });
+    let cipher = broker.uri_cipher().clone();
     let build = move || {
         let mut text = String::new();
         let collect = |chunk: String| {
             text.push_str(&chunk);
             true
         };
-        export::export_only(&view, Some(&info.name), collect).map_err(Error::internal)?;
+        export::export_only(&view, &cipher, Some(&info.name), collect).map_err(Error::internal)?;
         move_sections(serde_json::from_str(&text).map_err(Error::internal)?, &mut document, &|object| {
             drop(object.remove("vhost"))
         });

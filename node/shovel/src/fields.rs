@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value};
+use warren_broker::uri_cipher::{UNDECRYPTABLE, is_encrypted};
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, ShortStr};
 
@@ -125,6 +126,9 @@ impl Fields {
 }
 
 fn parse_uri(text: &str) -> Result<Uri, String> {
+    if is_encrypted(text) {
+        return Err(UNDECRYPTABLE.into());
+    }
     let uri = Uri::parse_lazy(text)?;
     // The user would be taken for the host, and the password shown as the port and virtual host.
     if uri.given.address && !uri.given.user && text.contains('@') {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::extension::SHOVEL;
+use warren_broker::uri_cipher::UriCipher;
 use warren_metastore::projections::{Applied, QueueTarget, VhostView, View};
 use warren_metastore::records::{Invalid, Parameter, QueueKind};
 use warren_proto::amqp091::TableRef;
@@ -100,6 +101,8 @@ pub struct Job {
     pub revision: Reference,
     /// The federated queue, whose leader runs the job.
     pub queue: Option<Arc<QueueTarget>>,
+    /// The shovel's parameter is about to be rewritten, which would restart it and its `src-delete-after`.
+    pub awaits_encryption: bool,
 }
 
 impl Job {
@@ -110,22 +113,30 @@ impl Job {
 
 pub type Jobs = HashMap<JobId, Arc<Job>>;
 
-pub fn all(view: &View, settings: &Settings) -> Result<Jobs, Invalid> {
+pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs, Invalid> {
     let fixed = |name: &String| Job {
         key: Key::shovel(Kind::Static, "", name),
         definition: Arc::default(),
         revision: Reference::default(),
         queue: None,
+        awaits_encryption: false,
     };
     let mut jobs: Vec<_> = settings.statics.keys().map(fixed).collect();
     for vhost in view.vhosts() {
-        let parameters = Parameter::list(view.tree(), &vhost.name)?;
-        jobs.extend(parameters.iter().filter(|parameter| *parameter.component == *SHOVEL).map(|parameter| Job {
-            key: Key::shovel(Kind::Dynamic, &vhost.name, &parameter.name),
-            definition: Arc::new(parameter.value.clone()),
-            revision: parameter.mod_revision,
-            queue: None,
-        }));
+        let mut parameters = Parameter::list(view.tree(), &vhost.name)?;
+        for parameter in &mut parameters {
+            let awaits_encryption = cipher.is_outdated(&parameter.value);
+            parameter.record.value = cipher.decrypt(parameter.record.value.take());
+            if *parameter.component == *SHOVEL {
+                jobs.push(Job {
+                    key: Key::shovel(Kind::Dynamic, &vhost.name, &parameter.name),
+                    definition: Arc::new(parameter.value.clone()),
+                    revision: parameter.mod_revision,
+                    queue: None,
+                    awaits_encryption,
+                });
+            }
+        }
         if let (Some(upstreams), Some(objects)) = (Upstreams::new(&parameters), view.vhost(&vhost.name)) {
             add_links(&vhost.name, objects, &upstreams, &mut jobs);
         }
@@ -142,7 +153,13 @@ fn add_links(vhost: &str, objects: &VhostView, upstreams: &Upstreams<'_>, jobs: 
         for (upstream, definition) in &*by_policy.entry(Arc::clone(&policy.name)).or_insert_with(select) {
             let source = definition[kind.name()].as_str().filter(|name| !name.is_empty()).unwrap_or(name).into();
             let key = Key { vhost: vhost.into(), name: name.into(), kind, upstream: (*upstream).into(), source };
-            jobs.push(Job { key, definition: Arc::clone(definition), revision, queue: queue.cloned() });
+            jobs.push(Job {
+                key,
+                definition: Arc::clone(definition),
+                revision,
+                queue: queue.cloned(),
+                awaits_encryption: false,
+            });
         }
     };
     let is_internal = |arguments: &[u8]| TableRef::new(arguments).get(INTERNAL_PURPOSE).is_some();

@@ -103,7 +103,7 @@ impl Service {
         let (revision, jobs) = &mut *self.jobs.lock();
         let view = self.broker.metadata().projections().load();
         if revision.replace(view.applied()) != Some(view.applied()) {
-            match job::all(&view, &self.settings) {
+            match job::all(&view, self.broker.uri_cipher(), &self.settings) {
                 Ok(all) => *jobs = Arc::new(all),
                 Err(error) => tracing::error!(%error, "failed to read shovel and federation parameters"),
             }
@@ -118,6 +118,8 @@ impl Service {
             Some("the feature flag warren_0.2.0 is disabled")
         } else if !self.broker.plugins().is_enabled(plugin) {
             Some("its plugin is disabled")
+        } else if job.awaits_encryption {
+            Some("its URIs are being encrypted")
         } else if job.key.kind.is_shovel() {
             (!self.settings.shovels).then_some("shovel.enabled is false")
         } else {

@@ -66,6 +66,8 @@ pub struct Configuration {
     pub pid_file: Option<PathBuf>,
     /// The cluster's secret, if the environment gives it.
     pub secret: Option<String>,
+    /// The secret that the cluster had before, if the environment gives it.
+    pub previous_secret: Option<String>,
     /// Feature flags that were enabled before their file was lost.
     pub recreate_flags: Option<Vec<String>>,
     /// The files that were read, in order.
@@ -129,6 +131,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
             data_dir,
             pid_file: environment.value("PID_FILE").map(PathBuf::from),
             secret: environment.value("ERLANG_COOKIE"),
+            previous_secret: environment.value("PREVIOUS_ERLANG_COOKIE"),
             recreate_flags: overrides.recreate_flags.clone(),
             files,
             plugin_source,

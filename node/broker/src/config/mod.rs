@@ -79,6 +79,8 @@ pub struct NodeConfig {
     pub peer_address: String,
     /// The cluster's shared secret.
     pub secret: Bytes,
+    /// The one before it, which only decrypts stored URIs.
+    pub previous_secret: Option<Bytes>,
     /// Mutual TLS between nodes.
     pub peer_tls: Option<warren_net::PeerTls>,
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.

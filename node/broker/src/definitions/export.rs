@@ -15,6 +15,7 @@ use warren_metastore::records::{
 use crate::field_json::{clipped, encoded};
 use crate::identity;
 use crate::operations::policy::OPERATOR_POLICY;
+use crate::uri_cipher::UriCipher;
 
 /// Octets of one piece, about.
 const PIECE: usize = 256 << 10;
@@ -146,12 +147,17 @@ pub enum ExportError {
 }
 
 /// Writes the definitions of the cluster, at one point of its history, into `sink`; false ends the export.
-pub fn export(view: &View, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
-    export_only(view, None, sink)
+pub fn export(view: &View, cipher: &UriCipher, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
+    export_only(view, cipher, None, sink)
 }
 
 /// [`export`], leaving out all virtual hosts but `only` if that is given.
-pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
+pub fn export_only(
+    view: &View,
+    cipher: &UriCipher,
+    only: Option<&str>,
+    sink: impl FnMut(String) -> bool,
+) -> Result<(), ExportError> {
     let tree = view.tree();
     let name = Cluster::name(tree)?.unwrap_or_default();
     let explanation = format!("Definitions of cluster '{name}'");
@@ -211,7 +217,7 @@ pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> 
                     vhost,
                     component: &p.component,
                     name: &p.name,
-                    value: &clipped(p.value.clone()),
+                    value: &clipped(cipher.decrypt_for_export(&p.name, p.value.clone())),
                 })?;
             }
         }
@@ -220,9 +226,9 @@ pub fn export_only(view: &View, only: Option<&str>, sink: impl FnMut(String) -> 
     out.list("global_parameters", |out| {
         let all = GlobalParameter::list(tree)?;
         let shown = all.iter().filter(|(name, _)| is_shown(name));
-        shown
-            .into_iter()
-            .try_for_each(|(name, p)| out.item(&GlobalParameterOut { name, value: &clipped(p.value.clone()) }))
+        shown.into_iter().try_for_each(|(name, p)| {
+            out.item(&GlobalParameterOut { name, value: &clipped(cipher.decrypt_for_export(name, p.value.clone())) })
+        })
     })?;
     out.list_in(
         "policies",

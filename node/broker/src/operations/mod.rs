@@ -21,6 +21,7 @@ pub mod reconcile;
 pub mod rules;
 pub mod stream;
 mod stream_history;
+pub(crate) mod uri_encryption;
 pub mod vhost;
 
 use std::sync::Arc;

@@ -54,7 +54,7 @@ impl Broker {
             vhost: vhost.into(),
             component: component.into(),
             name: name.into(),
-            value,
+            value: self.value_to_store(value)?,
             ..Parameter::default()
         };
         self.metadata.write(parameter.set()).await.map_err(|error| SetError::of_write(error, vhost))?;

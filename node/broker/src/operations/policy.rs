@@ -250,7 +250,7 @@ impl Broker {
         if !faults.is_empty() {
             return Err(SetError::Invalid(faults));
         }
-        self.metadata.write(GlobalParameter::set(name, value)).by(actor.name()).await?;
+        self.metadata.write(GlobalParameter::set(name, self.value_to_store(value)?)).by(actor.name()).await?;
         Ok(())
     }
 

@@ -52,6 +52,7 @@ pub(super) fn spawn(
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     tasks.spawn("removed nodes", (weak(), reports.unreachable), |(broker, nodes)| forget::run(broker, nodes));
     broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
+    tasks.spawn("URI encryption", weak(), crate::operations::uri_encryption::run);
     tasks.spawn("statistics", weak(), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("maintenance mode", weak(), maintenance::watch);

@@ -40,6 +40,7 @@ use crate::queue_rpc::router::QueueRouter;
 use crate::random::random_u64;
 use crate::session::registry::{CloseReason, Sessions};
 use crate::tasks::Tasks;
+use crate::uri_cipher::UriCipher;
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -224,6 +225,7 @@ impl Boot {
             may_grow: Arc::default(),
             drained: tokio::sync::Mutex::default(),
             waiting_definitions: parking_lot::Mutex::default(),
+            uri_cipher: Arc::new(UriCipher::new(&config.secret, config.previous_secret.as_deref())),
             extension: std::sync::OnceLock::new(),
             exclusive: parking_lot::Mutex::default(),
             config,

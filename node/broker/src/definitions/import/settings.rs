@@ -81,8 +81,9 @@ impl Run<'_> {
             return Err("its value is not a text".to_owned());
         }
         self.broker.check_global_parameter_size(&of.value)?;
-        let bytes = of.name.len() + of.value.to_string().len();
-        Ok(Some((GlobalParameter::set(&of.name, of.value.clone()), bytes)))
+        let value = self.broker.value_to_store(of.value.clone()).map_err(|error| error.to_string())?;
+        let bytes = of.name.len() + value.to_string().len();
+        Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
 
     pub(super) fn policy(&self, of: &document::Policy) -> Made {
@@ -132,7 +133,7 @@ impl Run<'_> {
 
     pub(super) fn parameter(&self, of: &document::Parameter) -> Made {
         name(&of.name)?;
-        let bytes = of.value.to_string().len() + of.name.len() + of.vhost.len();
+        let bytes = |value: &Value| value.to_string().len() + of.name.len() + of.vhost.len();
         match of.component.as_str() {
             OPERATOR_POLICY => {
                 let mut value = of.value.clone();
@@ -145,14 +146,15 @@ impl Run<'_> {
                 let spec = operator_policy(&of.vhost, &of.name, &value).map_err(|error| lines(&error))?;
                 let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(|error| lines(&error))?;
                 self.broker.check_deprecated_keys(&policy)?;
-                Ok(Some((OperatorPolicy(policy).set(), bytes)))
+                Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
             POLICY => Err("policies have a place of their own in definitions".to_owned()),
             component => {
+                let value = self.broker.uri_cipher.decrypt(of.value.clone());
                 let problems = match component {
                     SHOVEL | UPSTREAM | UPSTREAM_SET => self
                         .broker
-                        .parameter_problems(&Actor::Operator, &of.vhost, component, &of.value)
+                        .parameter_problems(&Actor::Operator, &of.vhost, component, &value)
                         .unwrap_or_default(),
                     "federation" => vec!["the component is obsolete".to_owned()],
                     _ => return Err(format!("component {component} not found")),
@@ -164,10 +166,10 @@ impl Run<'_> {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),
                     name: of.name.as_str().into(),
-                    value: of.value.clone(),
+                    value: self.broker.value_to_store(value).map_err(|error| error.to_string())?,
                     unknown: Unknown::default(),
                 };
-                Ok(Some((parameter.set(), bytes)))
+                Ok(Some((parameter.set(), bytes(&parameter.value))))
             }
         }
     }

@@ -1,0 +1,72 @@
+//! Keeps the URIs in parameters encrypted. That includes global parameters, where a transfer saves upstreams.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde_json::Value;
+use warren_metastore::projections::View;
+use warren_metastore::records::{GlobalParameter, Parameter};
+
+use super::policy::SetError;
+use crate::node::Broker;
+use crate::uri_cipher::{EncryptError, UriCipher};
+
+/// Interval between searches for outdated values, while the metadata changes.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+impl From<EncryptError> for SetError {
+    fn from(error: EncryptError) -> Self {
+        SetError::Invalid(vec![error.to_string()])
+    }
+}
+
+impl Broker {
+    /// Decrypts the values of stored parameters.
+    pub fn uri_cipher(&self) -> &Arc<UriCipher> {
+        &self.uri_cipher
+    }
+
+    /// The form in which a parameter's value is stored: plain while a node of release 0.1 may have to read it.
+    pub(crate) fn value_to_store(&self, value: Value) -> Result<Value, EncryptError> {
+        if self.flags.has_warren_0_2() { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
+    }
+
+    /// Returns the number of outdated parameters. The writes are conditional, so nodes and operators may race.
+    async fn encrypt_outdated(&self, view: &View) -> Result<usize, SetError> {
+        let (cipher, mut writes) = (&self.uri_cipher, Vec::new());
+        for stored in view.vhosts().flat_map(|vhost| Parameter::list(view.tree(), &vhost.name).unwrap_or_default()) {
+            if cipher.is_outdated(&stored.value) {
+                let value = cipher.encrypt(stored.value.clone())?;
+                writes.push(Parameter { value, ..stored.record }.replace_unchanged(stored.mod_revision));
+            }
+        }
+        for (name, stored) in GlobalParameter::list(view.tree()).unwrap_or_default() {
+            if cipher.is_outdated(&stored.value) {
+                let value = cipher.encrypt(stored.value.clone())?;
+                writes.push(GlobalParameter { value, ..stored.record }.replace_unchanged(&name, stored.mod_revision));
+            }
+        }
+        let count = writes.len();
+        for write in writes {
+            self.metadata.write(write).await?;
+        }
+        Ok(count)
+    }
+}
+
+/// Encrypts what was stored before the feature flag was enabled, or under the previous cluster secret.
+pub(crate) async fn run(broker: Weak<Broker>) {
+    let mut searched = None;
+    while let Some(broker) = broker.upgrade() {
+        let view = broker.metadata.projections().load();
+        if searched != Some(view.applied()) && broker.flags.has_warren_0_2() && broker.metadata.has_majority() {
+            match broker.encrypt_outdated(&view).await {
+                Ok(0) => searched = Some(view.applied()),
+                Ok(parameters) => tracing::info!(parameters, "encrypted stored URIs"),
+                Err(error) => tracing::warn!(%error, "failed to encrypt stored URIs"),
+            }
+        }
+        drop((broker, view));
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
