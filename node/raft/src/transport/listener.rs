@@ -432,7 +432,7 @@ impl Inner {
 
     /// Nobody listens at a peer's address.
     pub(super) fn refused(&self, node: NodeId) {
-        let change = self.detector(node).lock().refused();
+        let change = self.detector(node).lock().refused(Instant::now());
         if let Some(change) = change {
             self.changed(node, change);
         }

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer whose control lane broke and did not come back for this long is down: its process died, or the path did.
 const BROKEN_GRACE: Duration = Duration::from_millis(250);
+/// How long a refused dial shows that nobody listens. A peer that is away is dialled at least twice as often.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 /// Share of the remembered largest gap that each regular beat takes away: an old hiccup is forgotten in seconds.
 const GAP_DECAY: f64 = 0.98;
 
@@ -50,6 +52,7 @@ pub(crate) struct Detector {
     /// Control lanes open now, and since when there is none.
     control_lanes: u32,
     broken_at: Option<Instant>,
+    refused_at: Option<Instant>,
 }
 
 impl Detector {
@@ -57,10 +60,17 @@ impl Detector {
         self.up.is_some()
     }
 
+    /// Whether it is down with its port closed, rather than silent.
+    pub(crate) fn has_exited(&self, now: Instant) -> bool {
+        let refused = self.refused_at.is_some_and(|at| now.saturating_duration_since(at) < REFUSAL_LIFETIME);
+        refused && self.control_lanes == 0 && !self.is_up()
+    }
+
     /// The peer opened its control lane to us.
     pub(crate) fn opened(&mut self, life: Life, now: Instant) -> Vec<Change> {
         self.control_lanes += 1;
         self.broken_at = None;
+        self.refused_at = None;
         self.last_heard = Some(now);
         let mut changes = Vec::new();
         match self.up {
@@ -121,7 +131,8 @@ impl Detector {
     }
 
     /// Nobody listens at its address: with its control lane broken as well, its process is gone.
-    pub(crate) fn refused(&mut self) -> Option<Change> {
+    pub(crate) fn refused(&mut self, now: Instant) -> Option<Change> {
+        self.refused_at = Some(now);
         if self.control_lanes > 0 || self.broken_at.is_none() {
             return None;
         }
@@ -183,12 +194,26 @@ mod tests {
     fn a_process_that_is_gone_is_noticed_when_nobody_listens_at_its_address() {
         let t = Instant::now();
         let mut d = Detector::default();
-        assert_eq!(d.refused(), None, "it was never there");
+        assert_eq!(d.refused(t), None, "it was never there");
         d.opened(LIFE, t);
-        assert_eq!(d.refused(), None, "its lane is open: the address is wrong, or old");
+        assert_eq!(d.refused(t), None, "its lane is open: the address is wrong, or old");
         d.broke(t + ms(10));
-        assert_eq!(d.refused(), Some(Change::Down));
-        assert_eq!(d.refused(), None);
+        assert_eq!(d.refused(t), Some(Change::Down));
+        assert_eq!(d.refused(t), None);
+    }
+
+    #[test]
+    fn a_peer_has_exited_only_while_its_port_is_closed() {
+        let t = Instant::now();
+        let mut d = Detector::default();
+        d.opened(LIFE, t);
+        d.broke(t);
+        assert_eq!(d.judge(t + ms(300), Suspicion::default(), Duration::ZERO), Some(Change::Down));
+        assert!(!d.has_exited(t + ms(300)));
+        d.refused(t + ms(300));
+        assert!(d.has_exited(t + ms(400)) && !d.has_exited(t + ms(2000)));
+        d.opened(LIFE, t + ms(400));
+        assert!(!d.has_exited(t + ms(400)));
     }
 
     #[test]

@@ -369,6 +369,12 @@ impl Transport {
         detector.is_some_and(|d| d.lock().is_up())
     }
 
+    /// Whether the peer's connections have closed and its port refuses new ones. A peer that is only silent may still run.
+    pub fn has_exited(&self, node: NodeId) -> bool {
+        let detector = self.inner.detectors.lock().get(&node).cloned();
+        detector.is_some_and(|d| d.lock().has_exited(Instant::now()))
+    }
+
     /// Has all peers know this from now on, also those that come later: it is said with each sign of life, so that no loss of
     /// a message leaves anybody with something else. The bits' meaning is up to the layer above.
     pub fn set_notice(&self, notice: u32) {
