@@ -160,6 +160,20 @@ fn uris_are_encrypted_at_rest_and_outlive_the_cluster_secret() {
 }
 
 #[test]
+fn a_shovel_moves_from_a_silent_node_only_after_its_lease() {
+    let cluster = Setup::new().shovels().start(3);
+    let value = json!({"src-uri": "amqp://", "src-exchange": "amq.fanout", "dest-uri": "amqp://", "dest-exchange": "amq.direct"});
+    cluster[0].ctl_ok(&["set_parameter", "shovel", "s", &value.to_string()]);
+    let runs = |node: &&Node| node.log().contains("forwarding started");
+    let first = wait_for("the shovel", TIMEOUT, || cluster.iter().find(runs));
+    first.suspend();
+    wait_for("its successor", TIMEOUT, || (cluster.iter().filter(runs).count() == 2).then_some(()));
+    first.resume();
+    wait_for("the first copy to stop", TIMEOUT, || first.log().contains("forwarding stopped").then_some(()));
+    assert!(first.log().contains("lease expired"));
+}
+
+#[test]
 fn the_commands_of_the_manual_run() {
     let cluster = Setup::new().shovels().start(1);
     let pages = [include_str!("../../docs/shovels.md"), include_str!("../../docs/federation.md")].concat();

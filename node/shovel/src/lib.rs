@@ -5,6 +5,7 @@
 //! a message at the source once the destination has confirmed it. [`control`] lists and restarts workers across
 //! the cluster.
 
+mod claimant;
 pub mod control;
 mod credentials;
 mod end;
@@ -12,6 +13,7 @@ mod error;
 mod federation;
 mod fields;
 mod job;
+mod lease;
 mod placement;
 mod pump;
 mod rewrite;

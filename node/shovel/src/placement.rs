@@ -1,9 +1,8 @@
 //! Gives each job to one node.
 //!
 //! Nodes keep sending a [`Claim`] to the metadata leader, and run the jobs in its reply for at most a [`LEASE`]. A job
-//! stays where it runs; a free one is placed by rendezvous hashing. Nothing is stored: a new leader learns from the
-//! claims. The jobs of a node that is down are free at once, so one that is only cut off overlaps with its successor
-//! until its lease ends. That can reorder messages but not lose them.
+//! stays where it runs; a free one goes to the node with the fewest. The jobs of a silent node are free once its lease
+//! has ended, and those of one that has exited at once. Nothing is stored: a new leader learns from the claims.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -12,9 +11,27 @@ use serde::{Deserialize, Serialize};
 use warren_proto::ids::NodeId;
 
 use crate::job::{JobId, hash};
+use crate::lease::LEASE;
 
-/// Longer than an election, so that one restarts no worker.
-pub const LEASE: Duration = Duration::from_secs(5);
+/// How long a claim counts. The margin covers clock drift, and the time that a coordinator on the legacy store takes
+/// to notice that it is cut off.
+const TAKEOVER: Duration = LEASE.saturating_add(Duration::from_secs(2));
+
+/// The members of the cluster whose processes may be running.
+pub struct Nodes {
+    pub up: Vec<NodeId>,
+    pub silent: Vec<NodeId>,
+}
+
+impl Nodes {
+    fn iter(&self) -> impl Iterator<Item = &NodeId> {
+        self.up.iter().chain(&self.silent)
+    }
+
+    fn contains(&self, node: NodeId) -> bool {
+        self.iter().any(|member| *member == node)
+    }
+}
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Claim {
@@ -33,34 +50,55 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// The jobs that `node` may run.
-    pub fn grant(&mut self, node: NodeId, mut claim: Claim, up: &[NodeId], now: Instant) -> HashSet<JobId> {
-        self.claims.retain(|node, (at, _)| up.contains(node) && now - *at < LEASE);
-        if !up.contains(&node) {
+    pub fn grant(&mut self, node: NodeId, mut claim: Claim, nodes: &Nodes, now: Instant) -> HashSet<JobId> {
+        // After a break in all claims, its own included, another node may have coordinated.
+        if self.claims.values().all(|(at, _)| now - *at >= LEASE) {
+            *self = Coordinator { since: Some(now), claims: HashMap::new() };
+        }
+        self.claims.retain(|node, (at, _)| nodes.contains(*node) && now - *at < TAKEOVER);
+        if !nodes.contains(node) {
             return HashSet::new();
         }
-        if self.claims.is_empty() {
-            self.since = Some(now);
-        }
         let previous = self.claims.remove(&node).map(|(_, claim)| claim).unwrap_or_default();
-        let knows_holders = self.claims.len() + 1 == up.len() || self.since.is_some_and(|since| now - since >= LEASE);
-        let may_run = |job: &JobId| {
-            let holder =
-                self.claims.iter().filter(|(_, (_, other))| other.holds.contains(job)).map(|(node, _)| *node).min();
-            if claim.holds.contains(job) {
-                return holder.is_none_or(|other| node < other);
-            }
-            // A job that is new to this node may not have reached the others yet.
-            let competes = |other: &NodeId| {
-                !previous.wants.contains(job)
-                    || self.claims.get(other).is_some_and(|(_, claim)| claim.wants.contains(job))
-            };
-            let rank = |node: NodeId| hash(*job, &node.0.to_be_bytes());
-            knows_holders && holder.is_none() && !up.iter().any(|other| rank(*other) > rank(node) && competes(other))
-        };
-        let granted: HashSet<_> = claim.wants.iter().copied().filter(may_run).collect();
+        let keeps = |job: &JobId| self.holder(*job).is_none_or(|other| node < other);
+        let mut granted: HashSet<_> = claim.wants.intersection(&claim.holds).copied().filter(keeps).collect();
+        let all_claimed = nodes.iter().all(|other| *other == node || self.claims.contains_key(other));
+        if all_claimed || self.since.is_some_and(|since| now - since >= TAKEOVER) {
+            granted.extend(self.share(node, &claim, &previous, &nodes.up));
+        }
         claim.holds.extend(&granted);
         self.claims.insert(node, (now, claim));
         granted
+    }
+
+    fn holder(&self, job: JobId) -> Option<NodeId> {
+        self.claims.iter().filter(|(_, (_, claim))| claim.holds.contains(&job)).map(|(node, _)| *node).min()
+    }
+
+    /// Deals out the free jobs, and returns those of `node`. Rendezvous hashing breaks ties.
+    fn share(&self, node: NodeId, claim: &Claim, previous: &Claim, up: &[NodeId]) -> Vec<JobId> {
+        let claim_of =
+            |other: NodeId| if other == node { Some(claim) } else { self.claims.get(&other).map(|(_, claim)| claim) };
+        let mut loads: Vec<_> =
+            up.iter().map(|other| (*other, claim_of(*other).map_or(0, |claim| claim.holds.len()))).collect();
+        let mut free: Vec<_> =
+            claim.wants.difference(&claim.holds).copied().filter(|job| self.holder(*job).is_none()).collect();
+        free.sort_unstable();
+        free.retain(|job| {
+            // A job that is new to this node may not have reached the others yet.
+            let competes = |other: NodeId| {
+                !previous.wants.contains(job) || claim_of(other).is_some_and(|claim| claim.wants.contains(job))
+            };
+            let candidates = loads.iter_mut().filter(|(other, _)| competes(*other));
+            let Some((winner, load)) =
+                candidates.min_by_key(|(other, load)| (*load, hash(*job, &other.0.to_be_bytes())))
+            else {
+                return false;
+            };
+            *load += 1;
+            *winner == node
+        });
+        free
     }
 }
 
@@ -70,31 +108,55 @@ mod tests {
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    /// Three rounds of claims by the first `up` nodes.
-    fn rounds(coordinator: &mut Coordinator, held: &mut [HashSet<JobId>; 3], up: usize) {
-        let now = Instant::now();
-        for at in (0..up).cycle().take(3 * up) {
-            let claim = Claim { wants: (0..90).collect(), holds: held[at].clone() };
-            held[at] = coordinator.grant(NODES[at], claim, &NODES[..up], now);
+    #[derive(Default)]
+    struct Cluster {
+        coordinator: Coordinator,
+        held: [HashSet<JobId>; 3],
+        now: Option<Instant>,
+    }
+
+    impl Cluster {
+        /// The first `up` nodes claim 90 jobs each second for a lease's time. Returns how many each then has.
+        fn run(&mut self, up: usize, silent: usize) -> Vec<usize> {
+            let nodes = Nodes { up: NODES[..up].to_vec(), silent: NODES[up..up + silent].to_vec() };
+            let now = self.now.get_or_insert_with(Instant::now);
+            for _ in 0..=LEASE.as_secs() {
+                *now += Duration::from_secs(1);
+                for (node, held) in nodes.up.iter().zip(&mut self.held) {
+                    let claim = Claim { wants: (0..90).collect(), holds: held.clone() };
+                    *held = self.coordinator.grant(*node, claim, &nodes, *now);
+                }
+            }
+            let mut seen = HashSet::new();
+            assert!(self.held[..up].iter().flatten().all(|job| seen.insert(job)), "no job has two nodes");
+            self.held[..up].iter().map(HashSet::len).collect()
         }
-        let mut all: Vec<_> = held[..up].iter().flatten().copied().collect();
-        all.sort_unstable();
-        assert!(all.into_iter().eq(0..90), "each job has one node");
     }
 
     #[test]
-    fn jobs_spread_and_have_one_node_after_a_partition() {
-        let (mut coordinator, mut held) = Default::default();
-        rounds(&mut coordinator, &mut held, 3);
-        assert!(held.iter().all(|jobs| jobs.len() > 15));
-        rounds(&mut coordinator, &mut held, 2);
-        rounds(&mut coordinator, &mut held, 3);
+    fn jobs_spread_evenly_and_leave_an_exited_node_at_once() {
+        let mut cluster = Cluster::default();
+        assert_eq!(cluster.run(3, 0), [30, 30, 30]);
+        assert_eq!(cluster.run(2, 0), [45, 45]);
+        assert_eq!(cluster.run(3, 0), [45, 45, 0], "a node that only seemed to have exited yields");
+    }
+
+    #[test]
+    fn a_silent_node_keeps_its_jobs_for_its_lease() {
+        for new_coordinator in [false, true] {
+            let mut cluster = Cluster::default();
+            cluster.run(3, 0);
+            if new_coordinator {
+                cluster.coordinator = Coordinator::default();
+            }
+            assert_eq!(cluster.run(2, 1), [30, 30]);
+            assert_eq!(cluster.run(2, 1), [45, 45]);
+        }
     }
 
     #[test]
     fn a_new_coordinator_moves_nothing() {
-        let mut held = [HashSet::new(), HashSet::new(), (0..90).collect()];
-        rounds(&mut Coordinator::default(), &mut held, 3);
-        assert_eq!(held[2].len(), 90);
+        let mut cluster = Cluster { held: [HashSet::new(), HashSet::new(), (0..90).collect()], ..Cluster::default() };
+        assert_eq!(cluster.run(3, 0), [0, 0, 90]);
     }
 }

@@ -37,7 +37,7 @@ pub fn serve(broker: &Broker, request: &Request) -> Result<Value> {
 fn handle(broker: &Broker, call: Call) -> Result<Value> {
     let service = Service::of(broker)?;
     Ok(match call {
-        Call::Claim { node, claim } => json!(service.grant(NodeId::of_name(&node), claim)),
+        Call::Claim { node, claim } => json!(service.claimant.grant(NodeId::of_name(&node), claim)),
         Call::Statuses { from } => json!(service.page(from, PAGE)),
         Call::Restart(job) => json!(service.restart(job)),
     })

@@ -1,9 +1,9 @@
 //! Keeps a node's workers in line with the jobs that are placed on it.
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -14,14 +14,15 @@ use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
 use warren_broker::plugins::Plugin;
 use warren_client::{Tls, Uri};
 use warren_management::{Code, Error};
-use warren_proto::ids::{NodeId, Reference};
+use warren_proto::ids::Reference;
 
 use crate::Settings;
+use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
 use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs};
-use crate::placement::{Claim, Coordinator, LEASE};
-use crate::rpc::{self, Call};
+use crate::lease::Lease;
+use crate::placement::Claim;
 use crate::shovel::Shovel;
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
@@ -32,6 +33,7 @@ const ROUND: Duration = Duration::from_millis(300);
 struct Handle {
     job: Arc<Job>,
     report: Arc<Report>,
+    lease: Option<Arc<Lease>>,
     /// `None` once the worker is stopping.
     stop: Option<oneshot::Sender<Stop>>,
     task: JoinHandle<()>,
@@ -52,7 +54,7 @@ pub struct Service {
     /// The jobs, and the metadata revision that they were derived from.
     jobs: Mutex<(Option<Reference>, Arc<Jobs>)>,
     workers: Mutex<BTreeMap<JobId, Handle>>,
-    coordinator: Mutex<Coordinator>,
+    pub(crate) claimant: Claimant,
     supervisor: Mutex<JoinSet<()>>,
 }
 
@@ -64,7 +66,7 @@ impl Service {
             settings: Arc::new(settings),
             jobs: Mutex::default(),
             workers: Mutex::default(),
-            coordinator: Mutex::default(),
+            claimant: Claimant::new(Arc::clone(broker)),
             supervisor: Mutex::default(),
         });
         broker.set_extension(Arc::<Service>::downgrade(&service));
@@ -84,9 +86,13 @@ impl Service {
         let mut supervisor = std::mem::take(&mut *self.supervisor.lock());
         supervisor.shutdown().await;
         let mut workers = std::mem::take(&mut *self.workers.lock());
+        let leased = workers.values().any(|worker| worker.lease.is_some());
         workers.values_mut().for_each(|worker| worker.stop(Stop::Restart));
         for worker in workers.into_values() {
             let _ = worker.task.await;
+        }
+        if leased {
+            self.claimant.release().await;
         }
     }
 
@@ -127,82 +133,66 @@ impl Service {
         }
     }
 
-    fn coordinating_node(&self) -> Option<NodeId> {
-        let metadata = self.broker.metadata();
-        if metadata.is_legacy() {
-            rpc::running_nodes(&self.broker).into_iter().min()
-        } else {
-            metadata.leader().filter(|_| metadata.has_majority())
-        }
+    fn can_run(&self, job: &Job) -> bool {
+        self.obstacle(job).is_none()
     }
 
-    /// `None` unless this node coordinates.
-    pub(crate) fn grant(&self, node: NodeId, claim: Claim) -> Option<HashSet<JobId>> {
-        let up = rpc::running_nodes(&self.broker);
-        (self.coordinating_node()? == self.broker.me())
-            .then(|| self.coordinator.lock().grant(node, claim, &up, Instant::now()))
-    }
-
-    async fn claim(&self, wants: HashSet<JobId>) -> Option<HashSet<JobId>> {
-        let holds =
-            self.workers.lock().iter().filter(|(_, worker)| worker.job.queue.is_none()).map(|(id, _)| *id).collect();
-        let (claim, coordinator) = (Claim { wants, holds }, self.coordinating_node());
-        if coordinator == Some(self.broker.me()) {
-            return self.grant(self.broker.me(), claim);
-        }
-        *self.coordinator.lock() = Coordinator::default();
-        rpc::call(&self.broker, coordinator?, Call::Claim { node: self.broker.name().into(), claim }).await
+    fn claim(&self) -> Claim {
+        let (jobs, in_service) = (self.jobs(), !self.broker.is_in_maintenance());
+        let wanted = jobs.iter().filter(|(_, job)| in_service && job.queue.is_none() && self.can_run(job));
+        let workers = self.workers.lock();
+        let held = workers.iter().filter(|(_, worker)| worker.lease.as_deref().is_some_and(Lease::is_valid));
+        Claim { wants: wanted.map(|(id, _)| *id).collect(), holds: held.map(|(id, _)| *id).collect() }
     }
 
     async fn supervise(self: Arc<Self>) {
-        let (mut granted, mut renewed) = (HashSet::new(), Instant::now());
+        let mut grant = None;
         loop {
-            let (jobs, asked) = (self.jobs(), Instant::now());
-            let active = !jobs.is_empty() && self.broker.feature_flags().has_warren_0_2();
-            let in_service = active && !self.broker.is_in_maintenance();
-            let able = |job: &Job| in_service && self.obstacle(job).is_none();
-            let wants = jobs.iter().filter(|(_, job)| job.queue.is_none() && able(job)).map(|(id, _)| *id).collect();
-            if active && let Some(reply) = self.claim(wants).await {
-                (granted, renewed) = (reply, asked);
-            } else if renewed.elapsed() > LEASE {
-                granted.clear();
-            }
-            self.reconcile(&jobs, |id, job| match &job.queue {
-                _ if !able(job) => false,
-                Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),
-                None => granted.contains(id),
-            });
+            let active = !self.jobs().is_empty() && self.broker.feature_flags().has_warren_0_2();
+            grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
+            self.reconcile(grant.as_ref().filter(|grant| grant.lease.is_valid()));
             tokio::time::sleep(ROUND).await;
         }
     }
 
-    fn reconcile(&self, jobs: &Jobs, runs_here: impl Fn(&JobId, &Job) -> bool) {
+    fn reconcile(&self, grant: Option<&Grant>) {
+        let jobs = self.jobs();
+        let in_service = !jobs.is_empty() && !self.broker.is_in_maintenance();
+        let runs_here = |id: &JobId, job: &Job| match &job.queue {
+            _ if !in_service || !self.can_run(job) => false,
+            Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),
+            None => grant.is_some_and(|grant| grant.jobs.contains(id)),
+        };
         let mut workers = self.workers.lock();
         workers.retain(|id, worker| {
+            let leased = worker.lease.as_deref().is_none_or(Lease::is_valid);
             match jobs.get(id) {
-                Some(job) if runs_here(id, job) && job.is_same(&worker.job) => worker.job = Arc::clone(job),
+                Some(job) if leased && runs_here(id, job) && job.is_same(&worker.job) => worker.job = Arc::clone(job),
                 Some(_) => worker.stop(Stop::Restart),
                 None => worker.stop(Stop::Removed),
             }
             worker.stop.is_some() || !worker.task.is_finished()
         });
         for (id, job) in jobs.iter().filter(|(id, job)| runs_here(id, job)) {
-            workers.entry(*id).or_insert_with(|| self.spawn(job));
+            workers.entry(*id).or_insert_with(|| self.spawn(job, grant));
         }
     }
 
-    fn spawn(&self, job: &Arc<Job>) -> Handle {
+    fn spawn(&self, job: &Arc<Job>, grant: Option<&Grant>) -> Handle {
+        let lease = grant.filter(|_| job.queue.is_none()).map(|grant| Arc::clone(&grant.lease));
         let report = Arc::new(Report::new(Status::new(job.key.clone(), Some(self.broker.name()), None)));
         let worker = Worker {
             broker: Arc::clone(&self.broker),
             settings: Arc::clone(&self.settings),
             key: job.key.clone(),
             report: Arc::clone(&report),
+            lease: lease.clone(),
         };
         let (stop, stopped) = oneshot::channel();
         Handle {
             job: Arc::clone(job),
             report,
+            lease,
             stop: Some(stop),
             task: tokio::spawn(worker.run(Arc::clone(job), stopped)),
         }

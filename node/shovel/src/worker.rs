@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::federation::{self, Upstream};
 use crate::fields::Parsed;
 use crate::job::{Job, Key, Kind};
+use crate::lease::Lease;
 use crate::pump::Pump;
 use crate::shovel::{self, Shovel};
 use crate::status::{Report, State};
@@ -44,6 +45,8 @@ pub struct Worker {
     pub settings: Arc<Settings>,
     pub key: Key,
     pub report: Arc<Report>,
+    /// A queue link has none: it can confirm messages only where its queue has a majority.
+    pub lease: Option<Arc<Lease>>,
 }
 
 impl Worker {
@@ -100,6 +103,8 @@ impl Worker {
         // Kept outside the future that a stop cancels, so that it can be drained.
         let mut slot = None;
         let stop = tokio::select! {
+            biased;
+            () = self.lease_expired() => Ok(Stop::Restart),
             stop = &mut stop => stop,
             () = self.keep_running(&job, &task, &mut slot) => stop.await,
         };
@@ -114,6 +119,12 @@ impl Worker {
             }
         }
         tracing::info!(worker = %self.key, "forwarding stopped");
+    }
+
+    async fn lease_expired(&self) {
+        let Some(lease) = &self.lease else { return std::future::pending().await };
+        lease.expired().await;
+        tracing::warn!(worker = %self.key, "lease expired: no reply from the metadata leader");
     }
 
     fn parse(&self, job: &Job) -> Parsed<Task> {
