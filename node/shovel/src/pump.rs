@@ -18,7 +18,7 @@ use crate::status::{Flow, Progress};
 const MAX_HELD_BYTES: usize = 32 << 20;
 /// Pause in publishing after a rejection.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long a stopping pump waits for confirms, and then for its ends to close.
+/// How long a stopping pump waits for confirms, and a resuming one for the failed end to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// When a message is acknowledged at the source.
@@ -214,7 +214,7 @@ impl Pump {
             timeout(STOP_TIMEOUT, async { while !self.unconfirmed.is_empty() && self.turn().await.is_ok() {} }).await;
     }
 
-    pub async fn close(self) {
-        let _ = timeout(STOP_TIMEOUT, futures_util::future::join(self.source.close(), self.destination.close())).await;
+    pub async fn close(self, limit: Duration) {
+        let _ = timeout(limit, futures_util::future::join(self.source.close(), self.destination.close())).await;
     }
 }

@@ -20,7 +20,7 @@ use crate::Settings;
 use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
 use crate::federation::{Upstream, check_set};
-use crate::job::{self, Job, JobId, Jobs};
+use crate::job::{self, Job, JobId, Jobs, Kind};
 use crate::lease::Lease;
 use crate::placement::Claim;
 use crate::shovel::Shovel;
@@ -40,6 +40,11 @@ struct Handle {
 }
 
 impl Handle {
+    async fn finish(mut self) {
+        self.stop(Stop::Restart);
+        let _ = self.task.await;
+    }
+
     fn stop(&mut self, why: Stop) {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(why);
@@ -87,10 +92,11 @@ impl Service {
         supervisor.shutdown().await;
         let mut workers = std::mem::take(&mut *self.workers.lock());
         let leased = workers.values().any(|worker| worker.lease.is_some());
-        workers.values_mut().for_each(|worker| worker.stop(Stop::Restart));
-        for worker in workers.into_values() {
-            let _ = worker.task.await;
-        }
+        let kinds = [Kind::Dynamic, Kind::Static, Kind::Exchange, Kind::Queue].map(|kind| {
+            let of_kind = workers.extract_if(.., |_, worker| worker.job.key.kind == kind);
+            self.settings.shutdown(kind).run(of_kind.map(|(_, worker)| worker.finish()).collect())
+        });
+        futures_util::future::join_all(kinds).await;
         if leased {
             self.claimant.release().await;
         }

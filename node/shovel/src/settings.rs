@@ -8,7 +8,9 @@ use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueDeclare};
 
 use crate::end::topology::{bind, durable_queue, short};
 use crate::fields::Parsed;
+use crate::job::Kind;
 use crate::shovel::Shovel;
+use crate::shutdown::Shutdown;
 use crate::tls::TlsDefaults;
 
 /// A node's settings for shovels and federation.
@@ -26,6 +28,10 @@ pub struct Settings {
     pub amqp091_tls: TlsDefaults,
     /// TLS options for AMQP 1.0 connections.
     pub amqp10_tls: TlsDefaults,
+    /// How the links of exchanges stop.
+    pub exchange_shutdown: Shutdown,
+    /// How the links of queues stop.
+    pub queue_shutdown: Shutdown,
     pub(crate) statics: BTreeMap<String, Static>,
 }
 
@@ -38,12 +44,22 @@ impl Default for Settings {
             max_message_size: usize::MAX,
             amqp091_tls: TlsDefaults::default(),
             amqp10_tls: TlsDefaults::default(),
+            exchange_shutdown: Shutdown::default(),
+            queue_shutdown: Shutdown::default(),
             statics: BTreeMap::new(),
         }
     }
 }
 
 impl Settings {
+    pub(crate) fn shutdown(&self, kind: Kind) -> Shutdown {
+        match kind {
+            Kind::Exchange => self.exchange_shutdown,
+            Kind::Queue => self.queue_shutdown,
+            Kind::Dynamic | Kind::Static => Shutdown::default(),
+        }
+    }
+
     /// Sets `shovel.static.NAME.KEY`, given the name and the parts of the key.
     pub fn set_static(&mut self, parts: &[&str], text: &str) -> Result<(), String> {
         let (name, key) = parts.split_first().ok_or("the shovel has no name")?;

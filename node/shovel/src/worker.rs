@@ -110,7 +110,7 @@ impl Worker {
         };
         if let Some(mut pump) = slot {
             pump.drain().await;
-            pump.close().await;
+            pump.close(self.settings.shutdown(self.key.kind).close_timeout).await;
         }
         if let (Ok(Stop::Removed), Task::Exchange(upstream @ Upstream { clean_up: true, .. })) = (stop, &task) {
             let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(self, upstream)).await;
@@ -172,7 +172,7 @@ impl Worker {
                 pump.drain().await;
             }
             self.report.closed(pump.progress());
-            pump.close().await;
+            pump.close(self.settings.shutdown(self.key.kind).close_timeout).await;
         }
         outcome
     }

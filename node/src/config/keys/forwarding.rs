@@ -1,5 +1,9 @@
 //! Keys for shovels and federation.
 
+use std::num::NonZeroUsize;
+
+use warren_shovel::{Settings, Shutdown};
+
 use super::{Apply, set};
 use crate::config::{outgoing_tls, value};
 
@@ -13,4 +17,21 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| d.settings.shovel.set_static(key, v)),
     ("shovel.static.*.source|destination.*", |d, key, v| d.settings.shovel.set_static(key, v)),
     ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| d.settings.shovel.set_static(key, v)),
+    ("federation.exchanges|queues.connection_close_timeout", |d, key, v| {
+        set(&mut shutdown(&mut d.settings.shovel, key).close_timeout, value::milliseconds(v))
+    }),
+    ("federation.exchanges|queues.shutdown.timeout", |d, key, v| {
+        set(&mut shutdown(&mut d.settings.shovel, key).batch_timeout, value::milliseconds(v))
+    }),
+    ("federation.exchanges|queues.shutdown.throttle_delay", |d, key, v| {
+        set(&mut shutdown(&mut d.settings.shovel, key).throttle_delay, value::milliseconds(v))
+    }),
+    ("federation.exchanges|queues.shutdown.link_batch_size", |d, key, v| {
+        let size = v.parse::<NonZeroUsize>().map_err(|_| "expected a positive integer".to_owned());
+        set(&mut shutdown(&mut d.settings.shovel, key).batch_size, size)
+    }),
 ];
+
+fn shutdown<'a>(settings: &'a mut Settings, key: &[&str]) -> &'a mut Shutdown {
+    if key == ["queues"] { &mut settings.queue_shutdown } else { &mut settings.exchange_shutdown }
+}
