@@ -12,6 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str, nodes: usize) -> Cluster {
     let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("event_exchange.vhost = /");
+    let setup = setup.line("shovel.min_delete_after_duration = 15");
     setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000").start(nodes)
 }
 
@@ -52,7 +53,9 @@ fn stored_metadata(node: &Node) -> String {
 
 #[test]
 fn shovels_and_links_forward_messages() {
-    suite(&start("home", 3), describe(&start("peer", 1)), "shovels,federation,faults");
+    let home = start("home", 3);
+    suite(&home, describe(&start("peer", 1)), "shovels,federation,faults");
+    assert!(home.iter().any(|node| node.log().contains("raising src-delete-after-duration")));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueDeclare};
@@ -22,6 +23,8 @@ pub struct Settings {
     pub federation: bool,
     /// The default of `src-predeclared` and `dest-predeclared`.
     pub predeclared: bool,
+    /// The shortest `src-delete-after-duration`.
+    pub min_lifetime: Duration,
     /// The largest body that is published into this cluster, in bytes.
     pub max_message_size: usize,
     /// TLS options for AMQP 0-9-1 connections.
@@ -41,6 +44,7 @@ impl Default for Settings {
             shovels: true,
             federation: true,
             predeclared: false,
+            min_lifetime: Duration::from_secs(60),
             max_message_size: usize::MAX,
             amqp091_tls: TlsDefaults::default(),
             amqp10_tls: TlsDefaults::default(),

@@ -11,6 +11,12 @@ from scenario import HOST
 from .site import Site, alone, refusing_port, until
 
 
+def test_delete_after_a_duration(home: Site, _peer: Site) -> None:
+    """First, so that the other cases run while it waits."""
+    home.shovel(src_queue="a", dest_queue="b", src_delete_after_duration=1)
+    until(lambda: not home.parameters("shovel"))
+
+
 def test_messages_arrive_once_and_in_order(home: Site, peer: Site) -> None:
     home.fill("a", 5000, x_queue_type="quorum")
     home.queue("d", x_queue_type="quorum")
@@ -92,8 +98,6 @@ def test_delete_after_a_count(home: Site, peer: Site) -> None:
             until(lambda: not home.parameters("shovel"))
         home.expect("b", range(5))
         site.expect("a", range(5, 10))
-    home.shovel(src_queue="a", dest_queue="b", src_delete_after_duration=1)
-    until(lambda: not home.parameters("shovel"))
 
 
 def test_a_full_destination_loses_nothing(home: Site, peer: Site) -> None:

@@ -48,7 +48,13 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     report_started(worker, shovel, &from, &to);
     let forward = forward(worker, shovel, &from, pump);
     match shovel.lifetime {
-        Some(lifetime) => timeout(lifetime, forward).await.unwrap_or(Ok(())),
+        Some(lifetime) => {
+            let minimum = worker.settings.min_lifetime;
+            if lifetime < minimum {
+                tracing::warn!(worker = %worker.key, ?minimum, "raising src-delete-after-duration to its minimum");
+            }
+            timeout(lifetime.max(minimum), forward).await.unwrap_or(Ok(()))
+        }
         None => forward.await,
     }
 }

@@ -1,6 +1,7 @@
 //! Keys for shovels and federation.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use warren_shovel::{Settings, Shutdown};
 
@@ -11,6 +12,9 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("shovel.enabled", |d, _, v| set(&mut d.settings.shovel.shovels, value::boolean(v))),
     ("federation.enabled", |d, _, v| set(&mut d.settings.shovel.federation, value::boolean(v))),
     ("shovel.topology.predeclared", |d, _, v| set(&mut d.settings.shovel.predeclared, value::boolean(v))),
+    ("shovel.min_delete_after_duration", |d, _, v| {
+        set(&mut d.settings.shovel.min_lifetime, value::integer(v, 15..=u32::MAX.into()).map(Duration::from_secs))
+    }),
     ("amqp_client|amqp10_client.ssl_options.cacertfile|crlfile|crl_check|depth", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.certfile|keyfile|password", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.versions|ciphers.*", outgoing_tls::option),
