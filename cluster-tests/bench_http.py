@@ -1,4 +1,7 @@
-"""Times listings and scrapes of a running broker with many queues, in a virtual host that it creates and deletes."""
+"""Times listings and scrapes of a running broker with many queues, in a virtual host that it creates and deletes.
+
+Prints one JSON object per measurement.
+"""
 
 import argparse
 import base64
@@ -9,13 +12,15 @@ from urllib.request import Request, urlopen
 
 VHOST = "bench-http"
 ROUNDS = 11
-PATHS = [
-    "queues?page=1&page_size=100",
-    "queues?page=1&page_size=100&sort=messages&sort_reverse=true",
-    f"queues/{VHOST}/q1",
-    "overview",
-    "queues",
-]
+# A slow request is repeated only until it has taken this long in all.
+ROUNDS_MS = 2000
+PATHS = {
+    "page": "queues?page=1&page_size=100",
+    "sorted_page": "queues?page=1&page_size=100&sort=messages&sort_reverse=true",
+    "queue": f"queues/{VHOST}/q1",
+    "overview": "overview",
+    "all": "queues",
+}
 
 
 def call(method: str, url: str, body: object = None) -> bytes:
@@ -25,10 +30,16 @@ def call(method: str, url: str, body: object = None) -> bytes:
         return response.read()
 
 
+def report(name: str, **values: float) -> None:
+    print(json.dumps({name: values}), flush=True)
+
+
 def declare(api: str, count: int, kind: str) -> None:
     arguments = {"x-queue-type": kind, "x-queue-leader-locator": "balanced"}
     queues = [{"name": f"q{n}", "durable": True, "auto_delete": False, "arguments": arguments} for n in range(count)]
+    start = time.perf_counter()
     call("POST", f"{api}/definitions/{VHOST}", {"queues": queues})
+    report("import", seconds=round(time.perf_counter() - start, 2))
     for _ in range(300):
         time.sleep(2)
         if json.loads(call("GET", f"{api}/queues/{VHOST}?columns=messages")) == [{"messages": 0}] * count:
@@ -36,17 +47,17 @@ def declare(api: str, count: int, kind: str) -> None:
     raise TimeoutError("some queues have no leader")
 
 
-def measure(url: str) -> None:
-    times = []
-    for _ in range(ROUNDS):
+def measure(name: str, url: str) -> None:
+    times: list[float] = []
+    while len(times) < ROUNDS and sum(times) < ROUNDS_MS:
         start = time.perf_counter()
         size = len(call("GET", url))
         times.append((time.perf_counter() - start) * 1000)
-    print(f"median {statistics.median(times):8.1f} ms  max {max(times):8.1f} ms  {size:9} bytes  {url}", flush=True)
+    report(name, median_ms=round(statistics.median(times), 2), max_ms=round(max(times), 2), bytes=size)
 
 
-def memory(api: str) -> None:
-    print("MB by node:", [node["mem_used"] // 10**6 for node in json.loads(call("GET", f"{api}/nodes"))])
+def memory(name: str, api: str) -> None:
+    report(name, bytes=max(node["mem_used"] for node in json.loads(call("GET", f"{api}/nodes"))))
 
 
 def main() -> None:
@@ -55,17 +66,21 @@ def main() -> None:
     parser.add_argument("--metrics", help="such as http://127.0.0.1:15692/metrics")
     parser.add_argument("--queues", type=int, default=10_000)
     parser.add_argument("--type", default="quorum")
+    parser.add_argument("--keep", action="store_true", help="does not delete the virtual host")
     options = parser.parse_args()
     api = f"{options.url}/api"
     call("PUT", f"{api}/vhosts/{VHOST}", {})
     try:
         declare(api, options.queues, options.type)
-        memory(api)
-        for url in filter(None, [options.metrics, *(f"{api}/{path}" for path in PATHS)]):
-            measure(url)
-        memory(api)
+        memory("memory_before", api)
+        if options.metrics:
+            measure("scrape", options.metrics)
+        for name, path in PATHS.items():
+            measure(name, f"{api}/{path}")
+        memory("memory_after", api)
     finally:
-        call("DELETE", f"{api}/vhosts/{VHOST}")
+        if not options.keep:
+            call("DELETE", f"{api}/vhosts/{VHOST}")
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh start|url|pids|wipe rabbit1|rabbit3
+# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|start|url|pids|wipe rabbit1|rabbit3
 # BENCH_RABBITMQ names an installation's prefix. Without it, micromamba installs BENCH_RABBITMQ_VERSION from conda-forge.
 set -euo pipefail
 [[ $# = 2 && $2 = rabbit[13] ]] || { sed -n 2,3p "$0" >&2; exit 64; }
@@ -7,7 +7,7 @@ version=${BENCH_RABBITMQ_VERSION:-4.2.5}
 prefix=${BENCH_RABBITMQ:-$HOME/.cache/warren-peers/rabbitmq-$version}
 data=${BENCH_RABBITMQ_DATA:?names the directory for the data}/$2
 count=${2#rabbit}
-# Node 1 takes AMQP on BENCH_RABBITMQ_PORT. BENCH_RABBITMQ_PLUGINS lists management plugins; HTTP is 4 ports above AMQP.
+# Node 1 takes AMQP on BENCH_RABBITMQ_PORT. BENCH_RABBITMQ_PLUGINS lists management plugins; HTTP is 4 ports above AMQP, metrics 40.
 amqp_base=$((${BENCH_RABBITMQ_PORT:-15701} - 1))
 # epmd listens here, and node N on this port plus N.
 erlang_base=$((amqp_base + 10))
@@ -34,6 +34,8 @@ END
   if [ -n "${BENCH_RABBITMQ_PLUGINS:-}" ]; then
     echo "[$BENCH_RABBITMQ_PLUGINS]." >"$home/plugins"
     printf 'management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = %s\n' $((port + 4)) >>"$home/rabbitmq.conf"
+    [[ $BENCH_RABBITMQ_PLUGINS != *prometheus* ]] ||
+      printf 'prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = %s\n' $((port + 40)) >>"$home/rabbitmq.conf"
   else
     echo "stream.listeners.tcp.1 = 127.0.0.1:$((port + 70))" >>"$home/rabbitmq.conf"
   fi
@@ -56,6 +58,9 @@ END
 }
 
 case $1 in
+  version)
+    install_rabbitmq
+    find "$prefix/lib/rabbitmq/" -name 'rabbit-[0-9]*' -printf '%f\n' -quit | cut -d- -f2 ;;
   start)
     install_rabbitmq
     mkdir -p "$data"

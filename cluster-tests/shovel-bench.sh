@@ -7,7 +7,7 @@ warren=$1 amqp=$2 http=$3 messages=${4:-500000} size=${5:-100}
 vhost=shovel-bench-$$
 user=${amqp#*//}
 
-api() { curl --silent --fail --output /dev/null --header content-type:application/json --request "$1" "$http/api/$2" ${3:+--data "$3"}; }
+api() { curl --silent --show-error --fail --output /dev/null --header content-type:application/json --request "$1" "$http/api/$2" ${3:+--data "$3"}; }
 
 # measure PROTOCOL URI
 measure() {
@@ -19,9 +19,9 @@ measure() {
   began=$EPOCHREALTIME
   api PUT "parameters/shovel/$vhost/s" "{\"value\": {$ends, \"src-delete-after\": $messages,
     \"src-protocol\": \"$1\", \"src-uri\": \"$2\", \"dest-protocol\": \"$1\", \"dest-uri\": \"$2\"}}"
-  while api GET "parameters/shovel/$vhost/s"; do
+  while api GET "parameters/shovel/$vhost/s" 2>/dev/null; do
     ((SECONDS < deadline)) || { echo "the $1 shovel did not finish" >&2; exit 1; }
-    sleep 0.1
+    sleep 0.05
   done
   awk "BEGIN { printf \"%-8s %8.0f msg/s\\n\", \"$1\", $messages / ($EPOCHREALTIME - $began) }"
   api DELETE "queues/$vhost/b"

@@ -1,0 +1,121 @@
+#!/bin/bash
+# One run of one case of bench.sh against a running broker. Prints JSON objects, one per line.
+#   bench-case.sh PATH/TO/warren CASE ADDRESSES PIDS
+# ADDRESSES are URIs in the case's protocol, or HOST:PORT for MQTT. Both lists have commas; PIDS may be empty.
+set -euo pipefail
+(($# == 4)) || { sed -n 2,4p "$0" >&2; exit 64; }
+warren=$1 case=$2 addresses=$3 pids=$4
+here=$(cd "$(dirname "$0")" && pwd)
+seconds=${BENCH_SECONDS:-10}
+first=${addresses%%,*}
+
+scaled() { echo $((($1 * ${BENCH_SCALE:-100} + 99) / 100)); }
+
+# port OFFSET: bench.sh and rabbitmq.sh put a node's listeners at the same distances from its AMQP port
+port() {
+  local rest=${first##*:}
+  echo $((${rest%%/*} + $1))
+}
+
+options_of() {
+  case $1 in
+    small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
+    large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
+    classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
+    stream-small | stream-large | native-small | native-large) echo "$(options_of "${1#*-}") --queue-type stream --no-consume" ;;
+    native-replay) echo "--no-publish --keep --messages 1000000000" ;;
+    # As small, with ten priorities in turn.
+    priorities) echo "--size 12 --producers 1 --consumers 1 --queues 1 --priorities 10" ;;
+    # What is written per byte published: 20 and 30 MB/s, with and without a consumer that keeps up.
+    drained) echo "--size 1024 --producers 1 --consumers 1 --queues 1 --rate 20000" ;;
+    backlog) echo "--size 1024 --producers 1 --queues 1 --no-consume --rate 30000" ;;
+    # The same load spread over more and more groups.
+    spread1) echo "--size 100 --producers 1 --consumers 1 --queues 1 --rate 5000" ;;
+    spread10) echo "--size 100 --producers 1 --consumers 1 --queues 10 --rate 5000" ;;
+    spread1000) echo "--size 100 --producers 1 --consumers 1 --queues 1000 --rate 5000 --warmup 10" ;;
+    confirm) echo "--size 1024 --window 1" ;;
+    confirm-8k) echo "--size 8192 --window 1" ;;
+    workers) echo "--size 1024 --window 1 --prefetch 1 --producers 10 --consumers 10" ;;
+    huge) echo "--size 102400 --window 100 --prefetch 100" ;;
+    paced) echo "--size 1024 --rate 2000" ;;
+    get) echo "--size 1024 --window 2 --get --ack-every 1" ;;
+    many) echo "--size 12 --producers 4 --consumers 4 --queues 10" ;;
+    *) echo "bench: unknown case $1" >&2; exit 64 ;;
+  esac
+}
+
+# counting_syncs COMMAND...: also prints the broker's syncs, where Linux's perf may trace system calls
+counting_syncs() {
+  if [ -z "$pids" ] || ! perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1; then
+    "$@"
+    return
+  fi
+  local began=$EPOCHREALTIME
+  counts=$(mktemp)
+  trap 'rm -f "$counts"' EXIT
+  perf stat -x, -o "$counts" -e syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync -p "$pids" -- "$@"
+  awk -F, -v now="$EPOCHREALTIME" -v began="$began" \
+    '{ syncs += $1 } END { printf "{\"syncs_per_second\": %.0f}\n", syncs / (now - began) }' "$counts"
+}
+
+# load PROTOCOL CASE
+load() {
+  local options
+  options=$(options_of "$2")
+  [[ $options = *--warmup* || $options = *--messages* ]] || options+=" --warmup ${BENCH_WARMUP:-2}"
+  # shellcheck disable=SC2086 # options are words
+  counting_syncs "$warren" perf "$1" --json --quiet --duration "$seconds" --uri "$addresses" ${pids:+--pids "$pids"} $options
+}
+
+mqtt() { "$warren" perf "$@" --json --address "$addresses" ${pids:+--pids "$pids"}; }
+
+# memory: the first node's resident bytes, now and at their peak
+memory() {
+  awk '/^VmHWM/ { peak = $2 } /^VmRSS/ { printf "{\"resident_bytes\": %.0f, \"peak_bytes\": %.0f}\n", $2 * 1024, peak * 1024 }' \
+    "/proc/${pids%%,*}/status"
+}
+
+# fill TYPE BYTES
+fill() {
+  "$warren" perf amqp091 --json --quiet --uri "$first" --no-consume --queue-type "$1" --size "$2" --messages "$(scaled 1000000)"
+  memory
+}
+
+# The node that declares a queue leads it. The clients use the other nodes.
+failover() {
+  local perf=("$warren" perf amqp091 --json --quiet --queue failover --keep --size 100)
+  "${perf[@]}" --uri "$first" --messages 100 >/dev/null
+  "${perf[@]}" --uri "${addresses#*,}" --rate 1000 --warmup 1 --duration 5 &
+  sleep 3
+  kill -KILL "${pids%%,*}"
+  wait $!
+}
+
+case $case in
+  idle) memory ;;
+  amqp091-idle)
+    "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B "$here/clients/python/idle_connections.py" \
+      --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;
+  amqp10-idle)
+    "$warren" perf amqp10-idle --uri "$first" --pids "$pids" --connections "$(scaled 5000)" |
+      awk '{ printf "{\"connections\": %d, \"bytes_each\": %.0f}\n", $1, $(NF - 2) * 1000 }' ;;
+  mqtt-idle) mqtt mqtt-connections --connections "$(scaled 5000)" ;;
+  mqtt-connect) mqtt mqtt-connections --connections "$(scaled 10000)" --subscribe 0 ;;
+  mqtt-qos[012]) mqtt mqtt --duration "$seconds" --qos "${case#mqtt-qos}" ;;
+  mqtt-pairs) mqtt mqtt --duration "$seconds" --qos 1 --publishers 20 ;;
+  mqtt-fanout) mqtt mqtt --duration "$seconds" --subscribers 100 ;;
+  fill-quorum) fill quorum 100 ;;
+  fill-classic) fill classic 1024 ;;
+  declare-classic) "$warren" perf declarations --json --uri "$first" --queue-type classic --queues "$(scaled 500)" ;;
+  declare-quorum) "$warren" perf declarations --json --uri "$first" --queue-type quorum --queues "$(scaled 100)" ;;
+  failover) failover ;;
+  shovel)
+    "$here/shovel-bench.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
+      awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;
+  http-classic | http-quorum)
+    python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
+      --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
+  amqp10-*) load amqp10 "${case#amqp10-}" ;;
+  native-*) load stream "$case" ;;
+  *) load amqp091 "$case" ;;
+esac
