@@ -15,7 +15,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench jepsen jepsen-full jepsen-upgrade
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -96,6 +96,9 @@ fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren
+
+figures: release ## measure beside RabbitMQ for up to 12 minutes, and rewrite docs/performance.md (raw results in bench-results/)
+	@cluster-tests/figures.sh $(CARGO_TARGET_DIR)/release/warren
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen
 JEPSEN_RUN = $(JEPSEN) test-all --bin $(CARGO_TARGET_DIR)/debug/warren-tested --store $(or $(JEPSEN_STORE),store)

@@ -5,6 +5,7 @@
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh dist      dpkg-dev, on systems that have dpkg
+#   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
 #   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 set -euo pipefail
@@ -71,6 +72,9 @@ missing_for() {
       pkg-config --exists openssl 2>/dev/null || echo libssl-dev
       python3 -c 'import sysconfig; open(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null || echo python3-dev
       have npm || echo npm ;;
+    figures)
+      missing_for venv
+      have curl || echo curl ;;
     lint | linters)
       missing_for clients
       have shellcheck || echo shellcheck ;;
@@ -146,12 +150,13 @@ lint() {
   CARGO_TARGET_DIR=$scratch cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,9p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,10p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
     build | clients | lint | linters) "$part" ;;
+    figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac

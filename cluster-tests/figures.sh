@@ -1,0 +1,46 @@
+#!/bin/bash
+# Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
+#   figures.sh PATH/TO/warren [RESULTS]
+# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (700) bounds the measuring.
+# Exits with status 1 if a figure is missing; the others are written all the same.
+set -euo pipefail
+[[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
+warren=$(realpath "$1")
+here=$(cd "$(dirname "$0")" && pwd)
+export BENCH_RESULTS=${2:-$(dirname "$here")/bench-results/$(date +%Y%m%d-%H%M%S)}
+[ ! -e "$BENCH_RESULTS" ] || { echo "figures.sh: $BENCH_RESULTS exists; results of two runs must not mix" >&2; exit 64; }
+unset BENCH_URL BENCH_STREAM_URL BENCH_MQTT
+trap 'exit 130' INT TERM
+
+"$here/setup.sh" clients figures
+rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
+export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-1} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
+export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-700}))
+
+mkdir -p "$BENCH_RESULTS"
+cat >"$BENCH_RESULTS/run.txt" <<END
+warren=$("$warren" --version | awk '{ print $2 }')
+rabbitmq=$rabbitmq
+cores=$(nproc)
+cpu=$(LC_ALL=C lscpu | sed -n 's/^Model name: *//p' | head -n 1)
+gib=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
+system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
+seconds=$BENCH_SECONDS
+scale=$BENCH_SCALE
+END
+
+# bench WARREN_NODES RABBITMQ CASE...: the last step reports the failures
+bench() {
+  BENCH_NODES=$1 BENCH_PEERS=$2 BENCH_CASES=${*:3} "$here/bench.sh" "$warren" || true
+  echo "figures.sh: $SECONDS s so far"
+}
+
+# The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
+bench 3 rabbit3 confirm confirm-8k get workers paced declare-classic declare-quorum small amqp10-small large tls many huge stream-large failover
+bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large small large native-small native-replay native-large
+# RabbitMQ needs minutes to declare that many quorum queues.
+bench 3 "" http-quorum
+bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic
+
+echo "figures.sh: raw results are in $BENCH_RESULTS"
+"${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$here/figures/render.py" "$BENCH_RESULTS"

@@ -1,0 +1,109 @@
+"""The published figures. figures.sh must run the cases that they name."""
+
+from dataclasses import dataclass
+
+from results import Run
+
+
+@dataclass(frozen=True)
+class Figure:
+    label: str
+    nodes: int
+    case: str
+    key: str = "throughput"
+    unit: str = ""
+    # Converts the result to the unit.
+    factor: float = 1
+    compared: bool = True
+
+    def values(self, run: Run) -> list[float | None]:
+        """Warren's, then RabbitMQ's if it is compared."""
+        return [None if value is None else value * self.factor for value in self.read(run, self.key)]
+
+    def read(self, run: Run, key: str) -> list[float | None]:
+        brokers = ["warren", "rabbit"] if self.compared else ["warren"]
+        return [run.get(broker, self.nodes, self.case, key, required=key == self.key) for broker in brokers]
+
+
+def rounded(value: float) -> str:
+    """Three significant digits, without an exponent."""
+    return f"{float(f'{value:.3g}'):,.10g}"
+
+
+def many_queues(nodes: int, kind: str, *, compared: bool) -> list[Figure]:
+    rows = [
+        ("importing them", "import.seconds", " s", 1),
+        ("memory of a node", "memory_before.bytes", " MB", 1e-6),
+        ("listing a page of 100", "page.median_ms", " ms", 1),
+        ("the same, sorted by depth", "sorted_page.median_ms", " ms", 1),
+        ("a Prometheus scrape", "scrape.median_ms", " ms", 1),
+    ]
+    return [Figure(f"{kind}: {label}", nodes, f"http-{kind}", key, unit, factor, compared) for label, key, unit, factor in rows]
+
+
+THROUGHPUT = {
+    "Three nodes, many messages in flight": [
+        Figure("quorum queue, 12 B", 3, "small"),
+        Figure("quorum queue, 12 B, AMQP 1.0", 3, "amqp10-small"),
+        Figure("ten quorum queues, 12 B", 3, "many"),
+        Figure("quorum queue, 1 KiB", 3, "large"),
+        Figure("quorum queue, 1 KiB, TLS", 3, "tls", compared=False),
+        Figure("stream, 1 KiB", 3, "stream-large"),
+    ],
+    "Three nodes, quorum queue, single or large messages": [
+        Figure("waiting for each confirm, 1 KiB", 3, "confirm"),
+        Figure("waiting for each confirm, 8 KiB", 3, "confirm-8k"),
+        Figure("ten such publishers, prefetch 1", 3, "workers"),
+        Figure("basic.get", 3, "get"),
+        Figure("100 KiB", 3, "huge"),
+    ],
+    "One node": [
+        Figure("quorum queue, 12 B", 1, "small"),
+        Figure("quorum queue, 1 KiB", 1, "large"),
+        Figure("classic queue, 12 B", 1, "classic-small"),
+        Figure("classic queue, 1 KiB", 1, "classic-large"),
+        Figure("stream protocol, 12 B", 1, "native-small"),
+        Figure("stream protocol, 1 KiB", 1, "native-large"),
+        Figure("MQTT, QoS 0", 1, "mqtt-qos0"),
+        Figure("MQTT, QoS 1", 1, "mqtt-qos1"),
+    ],
+}
+
+IDLE = Figure("memory of an idle node", 1, "idle", "resident_bytes", " MB", 1e-6)
+
+OTHER = {
+    "Memory and CPU": [
+        IDLE,
+        Figure("idle AMQP 0-9-1 connection with two channels", 1, "amqp091-idle", "bytes_each", " kB", 1e-3),
+        Figure("idle AMQP 1.0 connection with two sessions", 1, "amqp10-idle", "bytes_each", " kB", 1e-3),
+        Figure("idle MQTT connection", 1, "mqtt-idle", "bytes_each", " kB", 1e-3),
+        Figure("peak with a million messages of 100 B in a quorum queue", 1, "fill-quorum", "peak_bytes", " MB", 1e-6),
+        Figure("peak with a million messages of 1 KiB in a classic queue", 1, "fill-classic", "peak_bytes", " MB", 1e-6),
+        Figure("CPU of all nodes at 2,000 messages/s", 3, "paced", "cores", " cores"),
+    ],
+    "Failover and declarations": [
+        Figure("slowest confirm when the leader's node is killed", 3, "failover", "max_ms", " ms"),
+        *(
+            Figure(f"{kind} queues {phase}", 3, f"declare-{kind}", f"{phase}.per_second", "/s")
+            for kind in ("classic", "quorum")
+            for phase in ("declared", "bound", "deleted")
+        ),
+    ],
+    "Moving a backlog": [
+        Figure("shovel, AMQP 0-9-1", 1, "shovel", "amqp091", "/s"),
+        Figure("shovel, AMQP 1.0", 1, "shovel", "amqp10", "/s"),
+        Figure("shovel, local", 1, "shovel", "local", "/s"),
+        Figure("replay over the stream protocol, 12 B", 1, "native-replay", unit="/s"),
+    ],
+    "HTTP API with 10,000 queues": many_queues(1, "classic", compared=True) + many_queues(3, "quorum", compared=False),
+}
+
+HEADLINES = [
+    Figure("quorum queue, 3 nodes, 12 B", 3, "small"),
+    Figure("quorum queue, 3 nodes, 1 KiB", 3, "large"),
+    Figure("the same, waiting for each confirm", 3, "confirm"),
+    Figure("classic queue, 1 KiB", 1, "classic-large"),
+    Figure("MQTT, QoS 1", 1, "mqtt-qos1"),
+    IDLE,
+    Figure("memory under the 1 KiB quorum load", 3, "large", "resident_mb", " MB"),
+]
