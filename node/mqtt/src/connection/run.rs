@@ -46,13 +46,13 @@ impl Connection {
                 timer.as_mut().reset(due);
             }
             // Socket readiness does not yield to other tasks by itself.
-            tokio::task::consume_budget().await;
+            self.transport.cooperate().await;
             let (writing, stalled) =
                 (throttled || self.transport.has_output(), !self.has_room() || self.replay.is_some());
             let (transport, mailbox) = (&self.transport, &self.mailbox);
             let wake = tokio::select! {
                 ready = transport.readable(reading) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
-                ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
+                ready = transport.link.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?

@@ -70,7 +70,6 @@ pub fn compress(plain: &[u8], is_final: bool) -> io::Result<Vec<u8>> {
     let mut out = Vec::with_capacity(plain.len() + plain.len() / 4 + 512);
     COMPRESSOR.with_borrow_mut(|compressor| {
         compressor.reset();
-        // A call may return early, after a block.
         loop {
             let rest = &plain[compressor.total_in() as usize..];
             compressor.compress_vec(rest, &mut out, FlushCompress::Sync)?;

@@ -64,7 +64,7 @@ impl Link {
         }
     }
 
-    pub(super) async fn writable(&self) -> io::Result<()> {
+    pub async fn writable(&self) -> io::Result<()> {
         match self {
             Link::Socket(socket) => socket.writable().await,
             Link::Http2(stream) => poll_fn(|cx| stream.poll_capacity(cx, 1).map(|_| Ok(()))).await,

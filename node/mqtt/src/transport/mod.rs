@@ -75,25 +75,26 @@ impl Transport {
 
     /// Waits until a read may make progress. While not `reading`, only the client's hangup does. Cancel safe.
     pub async fn readable(&self, reading: bool) -> io::Result<()> {
-        match (reading, self.websocket.as_ref().is_some_and(|websocket| websocket.has_backlog())) {
+        match (reading, self.has_backlog()) {
             (true, false) => self.link.readable().await,
             (false, false) => self.link.closed().await,
-            (true, true) => {
-                tokio::task::yield_now().await;
-                Ok(())
-            }
+            (true, true) => Ok(()),
             // What a client has left in the socket may inflate a thousandfold, so it has to wait.
             (false, true) => std::future::pending().await,
         }
     }
 
-    /// Waits until a write may make progress. Cancel safe.
-    pub async fn writable(&self) -> io::Result<()> {
-        if self.is_between_fragments() {
-            // Compressing a large message in one go would hold up the thread's other connections.
+    /// Lets the thread's other tasks run: now and then, and after each step of a large compressed message.
+    pub async fn cooperate(&self) {
+        if self.has_backlog() || self.is_between_fragments() {
             tokio::task::yield_now().await;
+        } else {
+            tokio::task::consume_budget().await;
         }
-        self.link.writable().await
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.websocket.as_ref().is_some_and(|websocket| websocket.has_backlog())
     }
 
     fn is_between_fragments(&self) -> bool {
@@ -122,7 +123,7 @@ impl Transport {
     }
 
     pub async fn read(&mut self) -> io::Result<()> {
-        tokio::task::consume_budget().await;
+        self.cooperate().await;
         self.readable(true).await?;
         self.try_read()
     }
@@ -187,7 +188,8 @@ impl Transport {
 
     async fn flush(&mut self) -> io::Result<()> {
         while self.has_output() {
-            self.writable().await?;
+            self.cooperate().await;
+            self.link.writable().await?;
             self.try_write();
         }
         Ok(())
