@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use warren_broker::access::{Permission, Revoked};
+use warren_broker::events::Attributed;
 use warren_broker::intake::LARGE;
 use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{CloseReason, Hold, Output, SessionEvent};
@@ -96,9 +97,13 @@ impl Connection {
                 Packet::Publish(publish) => self.publish(&publish, &frame.body)?,
                 Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
                 Packet::Subscribe { packet_id, subscription_id, filters } => {
-                    Box::pin(self.subscribe(packet_id, subscription_id, filters)).await?
+                    let user = self.caller.user.clone();
+                    Box::pin(self.subscribe(packet_id, subscription_id, filters).by(&user.name)).await?
                 }
-                Packet::Unsubscribe { packet_id, filters } => Box::pin(self.unsubscribe(packet_id, filters)).await?,
+                Packet::Unsubscribe { packet_id, filters } => {
+                    let user = self.caller.user.clone();
+                    Box::pin(self.unsubscribe(packet_id, filters).by(&user.name)).await?
+                }
                 Packet::Pingreq => write::frame(self.transport.output.buffer(), kind::PINGRESP, &[]),
                 Packet::Disconnect { reason, session_expiry } => return Err(self.disconnect(reason, session_expiry)),
             }
