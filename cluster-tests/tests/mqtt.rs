@@ -89,3 +89,19 @@ fn settings_take_effect() {
     ];
     Nodes::start(1, &lines.concat()).pass("settings", &json!({"pki": pki.path(""), "mqtt": tcp, "web": web}));
 }
+
+#[test]
+fn websockets_work_compressed_and_over_http2() {
+    let (pki, secure) = (Pki::new(), Claim::new());
+    let lines: [&str; _] = [
+        &pki.options("web_mqtt.ssl", "server"),
+        &format!("web_mqtt.ssl.listener = 127.0.0.1:{}", secure.peer(0)),
+        "web_mqtt.allow_origins.1 = https://app.example",
+        "web_mqtt.ws_opts.max_frame_size = 3000000",
+        "mqtt.login_timeout = 4s",
+        "mqtt.proxy_protocol = true",
+    ];
+    let nodes = Nodes::start(1, &lines.join("\n"));
+    Program::node("web_mqtt.js").arg("--ports", secure.peer(0)).arg("--ca", pki.path("ca.pem")).pass();
+    nodes.pass("transports", &Value::Null);
+}

@@ -82,3 +82,14 @@ def test_the_load_generator_works(case: Case) -> None:
     report = perf("mqtt --qos 2 --duration 2 --warmup 0 --window 20")
     assert report["received_per_second"] > 0 and report["dropped"] == 0, report
     equal(perf("mqtt-connections --connections 20 --subscribe 0")["connections"], 20)
+
+
+def test_qos_0_deliveries_are_traced(case: Case) -> None:
+    case.queue()
+    case.channel.queue_bind("q", "amq.rabbitmq.trace", "#")
+    case.ctl("trace_on", "-p", case.vhost)
+    client = case.paho("c")
+    client.subscribe("t", 0)
+    client.publish("t")
+    traces = case.channel.consume("q", inactivity_timeout=TIMEOUT)
+    equal({next(traces)[0].routing_key for _ in range(2)}, {"publish.amq.topic", "deliver.mqtt-subscription-cqos0"})

@@ -63,6 +63,17 @@ def test_idle_subscribers_are_small_and_counted(case: Case) -> None:
     becomes(case.queues, {})
 
 
+def test_a_mass_disconnect_publishes_every_retained_will(case: Case) -> None:
+    names, watcher = {f"device{number}" for number in range(300)}, case.paho()
+    clients = [case.raw(name, version=4, will={}) for name in names]
+    watcher.subscribe("will/+")
+    for raw in clients:
+        raw.close()
+    equal(set(watcher.payloads(len(names))), names)
+    watcher.subscribe("will/+")
+    equal(set(watcher.payloads(len(names))), names)
+
+
 def test_a_large_packet_in_small_writes_costs_linear_time_and_memory(case: Case) -> None:
     raw, size = case.raw(version=4), (16 << 20) - 16
     data, step = packet(0x32, text("t") + b"\0\1" + bytes(size)), 64 if FULL_SIZE else 1024

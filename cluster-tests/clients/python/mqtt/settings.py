@@ -6,6 +6,7 @@ import ssl
 from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBREC, packet, text
 from mqtt.retained import retained
+from mqtt.transports import OFFER, closes, deflate, frame
 
 
 def test_a_certificate_gives_user_vhost_and_client_id(case: Case) -> None:
@@ -69,6 +70,11 @@ def test_websockets_are_checked_and_pinged(case: Case) -> None:
     equal(idle.input.read(6), b"\x82\4\x20\2\0\0")
     equal(idle.input.read(2), b"\x89\0")
     silent.closed()
+
+
+def test_compression_can_be_turned_off(case: Case) -> None:
+    _, raw = case.upgrade(headers=OFFER)
+    closes(raw, frame(0xC2, deflate(raw.connect_packet("", "guest"))), 1002)
 
 
 def test_the_node_limits_count_all_transports(case: Case) -> None:
