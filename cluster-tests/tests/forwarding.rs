@@ -93,6 +93,15 @@ fn a_static_shovel_verifies_its_tls_peer() {
     assert!(node.refused_start(TIMEOUT).1.contains("qeueu"));
 }
 
+fn federate_from_a_broker_without_federation(upstream: &Node) {
+    let cluster = Setup::new().shovels().start(1);
+    let value = json!({"uri": format!("amqp://guest:guest@127.0.0.1:{}", upstream.amqp_port())});
+    cluster[0].ctl_ok(&["set_parameter", "federation-upstream", "up", &value.to_string()]);
+    cluster[0].ctl_ok(&["set_policy", "p", "^amq.topic$", r#"{"federation-upstream":"up"}"#]);
+    wait_for("the link", TIMEOUT, || cluster[0].ctl_ok(&["federation_status"]).contains("running").then_some(()));
+    assert!(upstream.ctl_ok(&["list_exchanges", "name", "type"]).contains(" A\tfanout"));
+}
+
 #[test]
 fn stored_shovels_wait_for_the_feature_flag() {
     let mut cluster = Setup::new().shovels().lay_out(1);
@@ -107,6 +116,7 @@ fn stored_shovels_wait_for_the_feature_flag() {
         .unwrap();
     node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
     await_status(node, "termination_reason", "warren_0.2.0");
+    federate_from_a_broker_without_federation(node);
     assert!(stored_metadata(node).contains("amqp://"), "release 0.1 can read it");
     node.ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
     await_status(node, "state", "running");

@@ -10,6 +10,7 @@ use super::destinations::{Destination, Destinations};
 use super::direct::Direct;
 use super::fanout::Fanout;
 use super::headers::{HeaderLookup, Headers};
+use super::hop_limit;
 use super::policies::Policies;
 use super::topic::Topic;
 use crate::records::{BindingNode, Exchange, ExchangeKind, Stored};
@@ -125,6 +126,9 @@ impl ExchangeView {
             Table::Direct(direct) => {
                 keys.iter().filter_map(|key| direct.get(key)).for_each(|there| there.for_each(found));
             }
+            Table::Fanout(_)
+                if self.record.kind.is_federation_upstream()
+                    && !hop_limit::admits(TableRef::new(&self.record.arguments), headers) => {}
             Table::Fanout(fanout) => fanout.iter().for_each(found),
             Table::Topic(topic) => keys.iter().for_each(|key| topic.for_each_match(key, found)),
             Table::Headers(bindings) => bindings.for_each_match(headers, found),

@@ -13,6 +13,7 @@ mod exchange;
 mod fanout;
 mod hashing;
 mod headers;
+mod hop_limit;
 mod load;
 mod permission;
 mod policies;

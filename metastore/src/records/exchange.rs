@@ -40,7 +40,7 @@ pub enum Balancing {
 }
 
 impl ExchangeKind {
-    /// Whether it is the type that RabbitMQ's federation links declare at their upstream. It routes as a fanout.
+    /// Whether it is the type that federation links declare at their upstream: a fanout with a hop limit.
     pub fn is_federation_upstream(&self) -> bool {
         self.name() == "x-federation-upstream"
     }

@@ -47,7 +47,9 @@ def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
         [link] = home.links(1, "error")
         assert link["id"] in home.ctl("federation_status", "--only-down") and "hunter2" not in str(link)
         assert len(home.api("GET", f"federation-links/{home.v}/state/down")) == 1
+        peer.publish("e", exchange="x", headers={"x-received-from": [{}]})
         peer.publish("e", range(20), "x")
+        assert until(lambda: peer.depth(queue["name"]), lambda depth: depth >= 20) == 20
         home.channel.queue_bind("q", "x", "f")
         home.upstream(peer.address)
         home.expect("q", range(20))
@@ -57,6 +59,17 @@ def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
     home.api("DELETE", f"policies/{home.v}/p")
     until(lambda: not peer.api("GET", f"queues/{peer.v}"))
     await_mirrored(peer)
+
+
+def test_the_upstream_exchange_checks_hops(home: Site, _peer: Site) -> None:
+    arguments = {"x-max-hops": 2, "x-downstream-name": "c", "x-downstream-vhost": "v"}
+    home.channel.exchange_declare("x", "x-federation-upstream", durable=True, arguments=arguments)
+    home.queue("q")
+    home.channel.queue_bind("q", "x")
+    downstream, other = ({"cluster-name": "c", "vhost": vhost} for vhost in "vw")
+    for number, path in enumerate([[downstream], [other, other], [other], [], "malformed"]):
+        home.publish("k", range(number, number + 1), "x", headers={"x-received-from": path})
+    home.expect("q", range(2, 5))
 
 
 def test_the_peer_federates_an_exchange(home: Site, peer: Site) -> None:

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
 use warren_broker::error::no_exchange;
 use warren_client::Uri;
 use warren_metastore::projections::ExchangeView;
@@ -45,7 +46,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     }
     let transform = transform(worker, upstream, &uri, hop.clone());
     let (view, bindings) = read_bindings(worker)?;
-    let mut mirror = Mirror { worker, hop, queue: queue_name(worker, &uri), view, bindings };
+    let mut mirror = Mirror { worker, uri: &uri, hop, queue: queue_name(worker, &uri), view, bindings };
     mirror.declare(&mut *source, upstream).await?;
     let internal = mirror.rebuild(&mut *source).await?;
     let pump = slot.insert(Pump::new(source, end::downstream(worker)?, upstream.ack_mode, transform));
@@ -120,6 +121,7 @@ fn read_bindings(worker: &Worker) -> Result<(Arc<ExchangeView>, Bindings)> {
 /// The link's topology at the upstream.
 struct Mirror<'a> {
     worker: &'a Worker,
+    uri: &'a Uri,
     hop: Hop,
     queue: String,
     /// The downstream exchange when `bindings` were read. A change to them replaces it.
@@ -166,23 +168,37 @@ impl Mirror<'_> {
     }
 
     async fn switch(&self, end: &mut dyn End, old: &str, new: &str) -> Result {
-        // A fanout exists at any upstream, with or without a federation plugin. The link checks the hops itself.
-        let declare = ExchangeDeclare {
-            exchange: short(new),
-            kind: short(ExchangeKind::Fanout.name()),
-            durable: true,
-            auto_delete: true,
-            internal: true,
-            arguments: FieldTable::new().with(INTERNAL_PURPOSE, "federation"),
-            ..Default::default()
-        };
-        let mut methods = if exists(end, check_exchange(new)).await? { Vec::new() } else { vec![declare.into()] };
-        methods.push(bind(new, "", &self.queue));
+        if !exists(end, check_exchange(new)).await? {
+            self.declare_internal(end, new).await?;
+        }
+        let mut methods = vec![bind(new, "", &self.queue)];
         methods.extend(
             self.bindings.iter().filter_map(|(key, arguments)| self.copy(new, key, arguments)).map(Method::from),
         );
         methods.push(ExchangeDelete { exchange: short(old), ..Default::default() }.into());
         end.apply(methods).await.map(drop)
+    }
+
+    /// An upstream without federation gets a fanout. The link checks the hops too, so that only costs traffic.
+    async fn declare_internal(&self, end: &mut dyn End, name: &str) -> Result {
+        let declare = |kind: &str| ExchangeDeclare {
+            exchange: short(name),
+            kind: short(kind),
+            durable: true,
+            auto_delete: true,
+            internal: true,
+            arguments: self.hop.exchange_arguments().with(INTERNAL_PURPOSE, "federation"),
+            ..Default::default()
+        };
+        // On a connection of its own, which RabbitMQ 3 closes if it does not know the type.
+        if let Ok((mut probe, _)) = end::connect(self.worker, Protocol::Amqp091, std::slice::from_ref(self.uri)).await {
+            let declared = probe.apply(vec![declare("x-federation-upstream").into()]).await.is_ok();
+            let _ = timeout(self.worker.settings.exchange_shutdown.close_timeout, probe.close()).await;
+            if declared {
+                return Ok(());
+            }
+        }
+        end.apply(vec![declare(ExchangeKind::Fanout.name()).into()]).await.map(drop)
     }
 
     fn copy(&self, internal: &str, key: &[u8], arguments: &[u8]) -> Option<ExchangeBind> {

@@ -42,6 +42,14 @@ impl Hop {
         (path.len() as i64) < self.max_hops && !self.downstream.is_in(path)
     }
 
+    /// The arguments with which an `x-federation-upstream` exchange makes the same check.
+    pub fn exchange_arguments(&self) -> FieldTable {
+        FieldTable::new()
+            .with("x-max-hops", self.max_hops)
+            .with("x-downstream-name", &*self.downstream.cluster)
+            .with("x-downstream-vhost", &*self.downstream.vhost)
+    }
+
     /// The arguments of a binding of `exchange` at the upstream; `None` if it goes no further.
     pub fn propagate(&self, exchange: &str, mut arguments: FieldTable) -> Option<FieldTable> {
         let path = entries(&arguments, BOUND_FROM);
