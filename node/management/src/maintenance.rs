@@ -37,17 +37,23 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     let mut drained = broker.drained().lock().await;
     broker.begin_maintenance().await?;
     tracing::info!(%actor, "entering maintenance mode");
+    // Shovels and links stop by themselves. Those that are connected to this node still need their confirms.
+    await_closed(|| broker.extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
-    let deadline = Instant::now() + CLOSE_TIMEOUT;
-    while broker.sessions().connection_count() > staying && Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    await_closed(|| broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections })
+}
+
+async fn await_closed(is_closed: impl Fn() -> bool) {
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
+    while !is_closed() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Ends maintenance mode.
