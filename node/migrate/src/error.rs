@@ -88,6 +88,8 @@ pub enum Error {
     FederatesExchanges(Name),
     #[error("the target is the source cluster, so messages would loop; name a --target-queue")]
     SameCluster,
+    #[error("a target queue differs from its source: {0}; to use it anyway, pass --allow-different-queues")]
+    DifferentQueue(String),
     #[error("gave up with {0} messages left")]
     GaveUp(u64),
     #[error("/api/{0} still lists what was deleted")]
@@ -113,6 +115,7 @@ impl Error {
             | Error::Plan { .. }
             | Error::UpstreamConflict { .. }
             | Error::FederatesExchanges(_)
+            | Error::DifferentQueue(_)
             | Error::SameCluster => Status::Refused,
             Error::Request { .. } | Error::Amqp { .. } | Error::GaveUp(_) | Error::StillRunning(_) => Status::Failed,
             Error::Read { .. }

@@ -119,9 +119,13 @@ def test_a_failing_target_can_be_abandoned(home: Site, peer: Site) -> None:
 def test_what_would_loop_or_lose_is_refused(home: Site, peer: Site) -> None:
     upstreams = orphan(peer, home, "f")
     assert "--target-queue" in home.warren(*command(home, peer, target=peer.address), status=65)
+    home.channel.queue_delete("f")
+    home.queue("f", x_max_length=1)
+    assert "x-max-length" in home.warren(*command(home, peer), status=65)
+    assert_restored(peer, upstreams)
     peer.channel.exchange_declare("fx", durable=True)
     peer.links(2)
-    assert "--interrupt-exchanges" in home.warren(*command(home, peer), status=65)
+    assert "--interrupt-exchanges" in home.warren(*command(home, peer, "--allow-different-queues"), status=65)
     peer.channel.queue_declare("mine", exclusive=True)
     peer.queue("log", x_queue_type="stream")
     more = ["--interrupt-exchanges", "--all-queues", "--target-queue", "sink"]

@@ -277,6 +277,8 @@ impl Cutover<'_, '_> {
             vhost: vhosts.keys().cloned().collect(),
             target_vhost_map: vhosts.into_iter().collect(),
             all_queues: true,
+            // The transformations may have changed them.
+            allow_different_queues: true,
             pace: self.options.pace.clone(),
             ..Default::default()
         }

@@ -129,9 +129,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
     fn round(&mut self, snapshot: &Snapshot, target: &mut Amqp) -> Result<()> {
         let (api, options) = (self.api, self.options);
-        for (name, queue) in snapshot.orphaned() {
-            self.prepare(name, queue, target)?;
-        }
+        self.prepare(snapshot, target)?;
         if snapshot.remaining() > 0 {
             self.disable(snapshot)?;
         }

@@ -91,6 +91,9 @@ pub struct Options {
     /// Also disables upstreams of federated exchanges, which miss messages meanwhile
     #[arg(long)]
     pub interrupt_exchanges: bool,
+    /// Uses target queues although their type or arguments differ
+    #[arg(long)]
+    pub allow_different_queues: bool,
     /// Changes nothing, and shows the first round
     #[arg(long)]
     pub dry_run: bool,

@@ -1,5 +1,6 @@
 //! Checks of the target, made before a queue gets its shovel.
 
+use warren_client::amqp091::Error::ChannelClosed;
 use warren_proto::amqp091::QueueDeclare;
 
 use super::Transfer;
@@ -41,30 +42,42 @@ impl Transfer<'_, '_> {
         Ok(self.api.find(&path(&["queues", vhost, &probe.queue]))?.is_some())
     }
 
-    /// Creates the queue's counterpart if it is missing, and notes its depth.
-    pub(super) fn prepare(&mut self, name: &Name, queue: &Queue, target: &mut Amqp) -> Result<()> {
-        let counterpart = self.options.target_of(name);
-        if self.target_depths.contains_key(&counterpart) {
-            return Ok(());
-        }
-        let depth = target.depth(&counterpart)?;
-        if depth.is_none() {
-            self.change(format!("create target queue {}", show(&counterpart)), || {
-                target.create(&counterpart, &queue.arguments)
-            })?;
-        } else if !self.options.dry_run {
-            match target.create(&counterpart, &queue.arguments) {
-                Err(error) if error.status() == Status::Refused => {
-                    self.console.note(&format!("Warning: the target queue is used as it is: {error}"))
-                }
-                other => other?,
+    /// Checks the counterparts of the queues with messages and notes their depths, then creates the missing ones.
+    pub(super) fn prepare(&mut self, snapshot: &Snapshot, target: &mut Amqp) -> Result<()> {
+        let mut missing = Vec::new();
+        for (name, queue) in snapshot.orphaned() {
+            let counterpart = self.options.target_of(name);
+            if self.target_depths.contains_key(&counterpart) {
+                continue;
             }
+            let depth = target.depth(&counterpart)?;
+            match depth {
+                Some(_) => self.compare(&counterpart, queue, target)?,
+                None => missing.push((counterpart.clone(), &queue.arguments)),
+            }
+            for limit in LIMITS.iter().filter(|limit| queue.arguments.get(limit).is_some()) {
+                self.console.note(&format!("Warning: {limit} of queue {} may drop messages at the target", show(name)));
+            }
+            self.target_depths.insert(counterpart, depth.unwrap_or(0));
         }
-        for limit in LIMITS.iter().filter(|limit| queue.arguments.get(limit).is_some()) {
-            self.console.note(&format!("Warning: {limit} of queue {} may drop messages at the target", show(name)));
+        missing.iter().try_for_each(|(name, arguments)| {
+            self.change(format!("create target queue {}", show(name)), || target.create(name, arguments))
+        })
+    }
+
+    /// Compares by declaring. A queue that differs may have limits that drop the backlog.
+    fn compare(&mut self, counterpart: &Name, queue: &Queue, target: &mut Amqp) -> Result<()> {
+        let may_differ = self.options.allow_different_queues || self.options.target_queue.is_some();
+        match target.create(counterpart, &queue.arguments) {
+            Err(Error::Amqp { source: ChannelClosed(406, text), .. }) if !may_differ => {
+                Err(Error::DifferentQueue(text.to_string()))
+            }
+            Err(error) if error.status() == Status::Refused => {
+                self.console.note(&format!("Warning: the target queue is used as it is: {error}"));
+                Ok(())
+            }
+            other => other,
         }
-        self.target_depths.insert(counterpart, depth.unwrap_or(0));
-        Ok(())
     }
 
     /// By how many messages the target's queues have grown, if it can be reached.
