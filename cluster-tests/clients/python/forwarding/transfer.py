@@ -53,7 +53,8 @@ def test_federated_queues_are_drained(home: Site, peer: Site) -> None:
         assert_restored(peer, upstreams)
         assert not home.api("GET", f"queues/{home.v}")
         *rounds, summary = home.warren(*words, "--progress", "json").splitlines()
-        assert max(json.loads(line)["active"] for line in rounds) == 2 and "grew by 400" in summary
+        assert max(json.loads(line)["active"] for line in rounds) == 2 and "grew by 400, of which 0 " in summary
+        assert "forwarded 400" in summary or "warren" not in peer.node, summary
         for name in names:
             home.expect(name, range(100))
         assert (renamed.depth("f"), up.depth("f 1"), peer.depth("plain")) == (100, 7, 3)

@@ -14,6 +14,9 @@ pub struct Trend {
     pub initial: Option<u64>,
     /// Messages per second by which the queue shrank in the last round.
     pub rate: f64,
+    /// Messages per second that its shovel forwarded. RabbitMQ 3 does not count them.
+    pub forward_rate: Option<f64>,
+    forwarded: u64,
     messages: Option<u64>,
     empty_since: Option<Instant>,
     problem: Option<String>,
@@ -35,6 +38,8 @@ impl Trend {
 pub struct History {
     pub rounds: u32,
     pub queues: BTreeMap<Name, Trend>,
+    /// Messages that shovels forwarded since the first round, if the source counts them.
+    pub forwarded: Option<u64>,
     read_at: Option<Instant>,
 }
 
@@ -49,6 +54,18 @@ impl History {
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
             (trend.messages, trend.initial) = (queue.messages, trend.initial.max(queue.messages));
+            trend.forward_rate = None;
+            match shovel.map(|shovel| shovel.status["forwarded"].as_u64()) {
+                Some(Some(count)) if self.rounds == 1 => trend.forwarded = count,
+                Some(Some(count)) => {
+                    // A restart resets the count.
+                    let more = count.checked_sub(trend.forwarded).unwrap_or(count);
+                    *self.forwarded.get_or_insert(0) += more;
+                    (trend.forwarded, trend.forward_rate) = (count, Some(more as f64 / seconds));
+                }
+                Some(None) => {}
+                None => trend.forwarded = 0,
+            }
             trend.empty_since = (queue.messages == Some(0)).then(|| trend.empty_since.unwrap_or(now));
             trend.problem = match queue.messages {
                 None => Some("the source reports no message count".to_owned()),

@@ -255,10 +255,13 @@ impl<'a, 'c> Transfer<'a, 'c> {
     }
 
     fn summarise(&mut self, target: &mut Amqp) {
-        let growth = self.growth(target).map_or("an unknown number".to_owned(), |count| count.to_string());
+        let (total, growth) = (self.history.total(), self.growth(target));
+        let forwarded = self.history.forwarded.map_or(String::new(), |count| format!("; shovels forwarded {count}"));
+        let growth = growth.map_or("an unknown number".to_owned(), |count| {
+            format!("{count}, of which {} may be duplicates", (count - total as i64).max(0))
+        });
         self.console.note(&format!(
-            "Drained {} messages in this run; the target's queues grew by {growth}",
-            self.history.total()
+            "Drained {total} messages in this run, none left{forwarded}; the target's queues grew by {growth}"
         ));
     }
 

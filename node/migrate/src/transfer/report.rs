@@ -40,7 +40,10 @@ impl Round<'_> {
             let state = match (trend.failure(), self.snapshot.shovels.get(name)) {
                 (Some(failure), _) => format!("failing: {failure}"),
                 _ if trend.is_stalled() => {
-                    "not shrinking: the target is blocked, or clients still publish or hold messages".into()
+                    let rates =
+                        trend.forward_rate.map(|out| format!(" ({:.0} msg/s in, {out:.0} out)", out - trend.rate));
+                    let rates = rates.unwrap_or_default();
+                    format!("not shrinking{rates}: the target is blocked, or clients still publish or hold messages")
                 }
                 (_, Some(shovel)) => shovel.problem().unwrap_or_else(|| format!("draining at {:.0} msg/s", trend.rate)),
                 (_, None) => "waiting".into(),
@@ -56,8 +59,12 @@ impl Round<'_> {
         let percent = (100 * (total - left)).checked_div(total).unwrap_or(100);
         let eta = if rate > 0.0 { format!(", ETA {:.0} s", left as f64 / rate) } else { String::new() };
         let (round, moved, active) = (self.history.rounds, total - left, self.active());
+        let has_shovel = |name: &Name| self.snapshot.shovels.contains_key(name) || self.created.contains(name);
+        let waiting = self.snapshot.orphaned().filter(|(name, _)| !has_shovel(name)).count();
+        let time = jiff::Timestamp::now();
         lines.push(format!(
-            "Round {round}: moved {moved} of {total} ({percent}%), {active} shovels, {rate:.0} msg/s{eta}"
+            "Round {round} at {time:.0}: moved {moved} of {total} ({percent}%), {active} shovels, \
+             {waiting} queues waiting, {rate:.0} msg/s{eta}"
         ));
         lines
     }
