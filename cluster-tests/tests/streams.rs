@@ -114,9 +114,18 @@ fn replicas_end_identical_after_crashes_corruption_and_replacement() {
     waiting.pass();
     await_identical(&cluster);
 
-    cluster[0].ctl_ok(&["delete_member", "log", cluster[2].name()]);
-    wait_for("the replica's files to go", LIMIT, || files(&cluster[2]).is_empty().then_some(()));
-    cluster[0].ctl_ok(&["add_member", "log", cluster[2].name()]);
+    // Concurrent removals take turns, and the replica that stays has the whole history.
+    let removals = [1, 2].map(|index| cluster[index].start_ctl(&["delete_member", "log", cluster[index].name()]));
+    for removal in removals {
+        let output = removal.wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    for index in [1, 2] {
+        wait_for("the replica's files to go", LIMIT, || files(&cluster[index]).is_empty().then_some(()));
+    }
+    for index in [1, 2] {
+        cluster[0].ctl_ok(&["add_member", "log", cluster[index].name()]);
+    }
     await_identical(&cluster);
 
     cluster.kill_all();

@@ -20,16 +20,21 @@ impl Broker {
     /// Waits until a majority of the other replicas have all that the leaving one has. If it does not reply, one is enough.
     pub(crate) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
         let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
-        let others: Vec<NodeId> =
-            target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect();
-        if target.kind != QueueKind::Stream || others.is_empty() {
+        // Read anew for each check: a replica that is removed meanwhile would never catch up.
+        let others = || -> Vec<NodeId> {
+            let current = self.metadata.queue_of_group(target.group);
+            let members = current.as_deref().unwrap_or(target).members();
+            members.iter().map(|member| member.node).filter(|node| *node != leaving).collect()
+        };
+        if target.kind != QueueKind::Stream || others().is_empty() {
             return Ok(());
         }
-        let (own, needed) = match streams.status(leaving, target.group).await.and_then(|status| status.extent) {
-            Some(own) => (own, others.len() / 2 + 1),
-            None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, 1),
+        let (own, replied) = match streams.status(leaving, target.group).await.and_then(|status| status.extent) {
+            Some(own) => (own, true),
+            None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, false),
         };
-        while self.complete_replicas(target.group, &others, own.next_offset).await < needed {
+        let needed = || if replied { others().len() / 2 + 1 } else { 1 };
+        while self.complete_replicas(target.group, &others(), own.next_offset).await < needed() {
             if Instant::now() >= deadline {
                 return Err(MemberError::HistoryIncomplete);
             }
