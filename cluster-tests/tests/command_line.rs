@@ -194,6 +194,7 @@ fn checks_and_facts_of_a_node_are_told() {
     for part in ["status of node", "cluster_status of node", "list_users", "list_queues of vhost /"] {
         assert!(report.contains(part), "{part}");
     }
+    assert!(node.ctl_ok(&["cluster_status"]).contains(concat!("w1@localhost: ", env!("CARGO_PKG_VERSION"), "\n")));
     assert!(!report.contains("secret-of") && !report.contains("guest\tguest"));
 }
 

@@ -38,6 +38,8 @@ pub struct Versions {
     pub rabbitmq_name: &'static str,
     pub rabbitmq_version: String,
     pub erlang_version: &'static str,
+    /// Warren's own version.
+    pub product_version: String,
 }
 
 /// A memory or disk alarm.
@@ -57,6 +59,8 @@ pub struct NodeFacts {
     cpu_cores: usize,
     listeners: Vec<ListenerInfo>,
     rabbitmq_version: String,
+    /// Warren 0.1 sends none.
+    product_version: Option<String>,
     ready: bool,
     partitions: Vec<String>,
 }
@@ -67,6 +71,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
         cpu_cores: std::thread::available_parallelism().map_or(1, usize::from),
         listeners: node::listeners(process),
         rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
+        product_version: Some(identity::VERSION.to_owned()),
         ready: process.is_ready(),
         partitions: process.broker().map(|broker| broker.partitions()).unwrap_or_default(),
     }
@@ -90,12 +95,18 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
     };
     for node in &nodes {
         let name = node.name.to_string();
-        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, ready, partitions }) = facts.remove(&node.id)
+        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, product_version, ready, partitions }) =
+            facts.remove(&node.id)
         else {
             status.maintenance_status.insert(name, "unknown");
             continue;
         };
-        let versions = Versions { rabbitmq_name: identity::PRODUCT, rabbitmq_version, erlang_version: NOT_APPLICABLE };
+        let versions = Versions {
+            rabbitmq_name: identity::PRODUCT,
+            rabbitmq_version,
+            erlang_version: NOT_APPLICABLE,
+            product_version: product_version.unwrap_or_else(|| "0.1".to_owned()),
+        };
         let maintenance = if drained.contains(&node.id) { "marked for maintenance" } else { "not under maintenance" };
         status.cpu_cores += cpu_cores;
         status.versions.insert(name.clone(), versions);

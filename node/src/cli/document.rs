@@ -178,6 +178,10 @@ fn cluster_status(value: &Value) -> String {
         let _ =
             writeln!(out, "{node}: {} {}", cell("", &version["rabbitmq_name"]), cell("", &version["rabbitmq_version"]));
     }
+    heading(&mut out, "Product Versions");
+    for (node, version) in value["versions"].as_object().into_iter().flatten() {
+        let _ = writeln!(out, "{node}: {}", version["product_version"].as_str().unwrap_or("unknown"));
+    }
     heading(&mut out, "Maintenance status");
     for (node, status) in value["maintenance_status"].as_object().into_iter().flatten() {
         let _ = writeln!(out, "Node: {node}, status: {}", cell("", status));
