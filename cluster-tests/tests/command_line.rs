@@ -190,6 +190,9 @@ fn checks_and_facts_of_a_node_are_told() {
     assert_eq!(Some(parts), memory["total"]["rss"].as_u64(), "{memory}");
     assert_eq!(memory["mnesia"], 0);
     assert!(node.ctl_ok(&["memory_breakdown", "--unit", "mb"]).contains("other_proc: "));
+    let check = "check_for_quorum_queues_without_an_elected_leader";
+    assert!(node.ctl_ok(&[check]).contains("in vhost / ..."));
+    assert!(node.ctl_ok(&[check, "--across-all-vhosts"]).contains("in all vhosts ..."));
     let report = node.ctl_ok(&["report"]);
     for part in ["status of node", "cluster_status of node", "list_users", "list_queues of vhost /"] {
         assert!(report.contains(part), "{part}");

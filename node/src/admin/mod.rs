@@ -59,7 +59,7 @@ impl Admin {
         let own = self.0.configuration.node.as_str();
         if !request.node.is_empty() && request.node != own {
             return Err(unavailable(format!(
-                "node name mismatch: expected '{}', but '{own}' listens at that address",
+                "node name mismatch: expected '{}', but '{own}' listens at that address; choose a node with -n",
                 request.node
             )));
         }

@@ -469,6 +469,8 @@ impl Call {
             match name {
                 "node" => out.push_str(self.target.node.as_str()),
                 "vhost" => out.push_str(&self.globals.vhost),
+                "vhost_scope" if self.flag("across-all-vhosts") => out.push_str("all vhosts"),
+                "vhost_scope" => out.extend(["vhost ", self.globals.vhost.as_str()]),
                 "timeout" => out.push_str(&self.timeout.as_secs().to_string()),
                 "timeout_ms" => out.push_str(&self.timeout.as_millis().to_string()),
                 _ => match (self.args.get(name), answer.get(name)) {

@@ -160,7 +160,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "check_for_quorum_queues_without_an_elected_leader",
         &["pattern?"],
-        "Checking leader health of quorum queues matching '{pattern}' in vhost {vhost} ...",
+        "Checking leader health of quorum queues matching '{pattern}' in {vhost_scope} ...",
         Kind::Result("{text}"),
     )
     .of(DIAGNOSTICS)
