@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use crate::metadata::Observer;
 use crate::node::Broker;
 use crate::queue::protocol::QueueStats;
-use crate::stats::{INTERVAL_S, Metric, Stats, Subject};
+use crate::stats::{Metric, Stats, Subject};
 
 /// A connection gets a meter once it has moved this many bytes, so that idle ones cost nothing.
 const METERED_BYTES: u64 = 4096;
@@ -28,9 +28,10 @@ impl Observer for QueueChurn {
 }
 
 pub(crate) async fn run(broker: Weak<Broker>) {
+    let Some(interval_s) = broker.upgrade().map(|broker| broker.config().statistics.interval_s) else { return };
     loop {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let next_s = (now.as_secs() / INTERVAL_S + 1) * INTERVAL_S;
+        let next_s = (now.as_secs() / interval_s + 1) * interval_s;
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
         let Some(broker) = broker.upgrade().filter(|broker| broker.stats().is_enabled()) else { return };
         let queues = broker.local_queue_stats(None).await;

@@ -79,6 +79,11 @@ impl Rates {
     }
 }
 
+/// Whether the request or the configuration asks for lists without statistics.
+pub fn are_disabled(call: &Call) -> Result<bool> {
+    Ok(call.flag("disable_stats")? || call.api.settings.disable_stats)
+}
+
 /// Adds `idle_since` if there has been traffic, but none for a whole interval.
 pub fn add_idle_since(view: &mut Value, row: &Row) {
     let changes =

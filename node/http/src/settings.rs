@@ -32,6 +32,10 @@ pub struct Settings {
     pub restrict_operator_policies: bool,
     /// Refuse changes to the members of quorum queues.
     pub restrict_replica_operations: bool,
+    /// List objects without their statistics.
+    pub disable_stats: bool,
+    /// Queues have their depths even then.
+    pub enable_queue_totals: bool,
 }
 
 impl Default for Settings {
@@ -57,6 +61,8 @@ impl Default for Settings {
             require_json_extension: false,
             restrict_operator_policies: false,
             restrict_replica_operations: false,
+            disable_stats: false,
+            enable_queue_totals: false,
         }
     }
 }

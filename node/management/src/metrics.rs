@@ -120,6 +120,8 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
         "Traced messages that missed a bound queue for lack of room.",
         one(traces),
     );
+    let refused = broker.stats().flows().refused();
+    page.family("warren_stats_flows_refused_total", "Times that a pair of objects got no counters.", one(refused));
     alarms(&mut page, broker);
     shovels(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use warren_broker::stats::Subject;
 use warren_broker::{Broker, ChannelFigures, Connection};
 use warren_management::Pid;
 
 use crate::page::{Column, Page};
 use crate::selection::Selection;
-use crate::traffic::{self, CONFIRMS, DELIVERIES, PUBLISHES};
 
 const BYTES: &[Column<Arc<Connection>>] = &[
     ("connection_incoming_bytes_total", "Bytes read by open connections.", |c| c.info.traffic.received.load(Relaxed)),
@@ -30,9 +28,13 @@ const CHANNELS: &[Column<ChannelFigures>] = &[
     ("consumer_prefetch", "Prefetch limit of new consumers.", |c| c.prefetch.into()),
 ];
 
+/// The label of a connection or channel of this node.
+pub fn pid(broker: &Broker, id: u64) -> String {
+    Pid::new(broker.name(), broker.sessions().incarnation(), id).to_string()
+}
+
 pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
-    let pid = |id| Pid::new(broker.name(), broker.sessions().incarnation(), id).to_string();
-    let label = |name, id| selection.labels(&[(name, &pid(id))]);
+    let label = |name, id| selection.labels(&[(name, &pid(broker, id))]);
     let open = broker.connections().list().into_iter().filter(|c| selection.has_vhost(&c.info.vhost));
     let connections: Vec<_> = open.map(|connection| (label("connection", connection.id), connection)).collect();
     selection.write(page, "connection_coarse_metrics", BYTES, &connections);
@@ -42,12 +44,4 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
     let rows: Vec<_> =
         channels.iter().map(|channel| (label("channel", channel.session.id), channel.figures())).collect();
     selection.write(page, "channel_metrics", CHANNELS, &rows);
-    let meter = |id| Some((label("channel", id), broker.stats().find(&Subject::Session(id))?));
-    let meters = traffic::meters(selection, broker.stats(), channels.iter().filter_map(|c| meter(c.session.id)));
-    if selection.has_family("channel_exchange_metrics") {
-        page.meters("channel_", &[PUBLISHES, CONFIRMS].concat(), &meters);
-    }
-    if selection.has_family("channel_queue_metrics") {
-        page.meters("channel_", DELIVERIES, &meters);
-    }
 }

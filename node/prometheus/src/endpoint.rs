@@ -15,7 +15,7 @@ use warren_management::{Code, Error, Process, Result, metrics};
 
 use crate::page::Page;
 use crate::selection::{Registry, Selection};
-use crate::{clients, node, queues, raft, streams, topology, traffic};
+use crate::{clients, flows, node, queues, raft, streams, topology, traffic};
 
 /// Pages that are built at a time. One with every object can have tens of megabytes.
 static SCRAPES: Semaphore = Semaphore::const_new(2);
@@ -123,6 +123,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         node::write(&mut page, &selection, &*process, &broker);
         clients::write(&mut page, &selection, &broker);
         queues::write(&mut page, &selection, &broker, led);
+        flows::write(&mut page, &selection, &broker);
         topology::write_traffic(&mut page, &selection, &broker);
         streams::write_lag(&mut page, &selection, &broker);
         raft::write(&mut page, &selection, &broker, &databases);

@@ -5,6 +5,7 @@
 
 mod clients;
 mod endpoint;
+mod flows;
 mod node;
 mod page;
 mod queues;

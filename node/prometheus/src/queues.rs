@@ -3,7 +3,7 @@
 use warren_broker::Broker;
 use warren_broker::identity::queue_type;
 use warren_broker::queue::protocol::QueueStats;
-use warren_broker::stats::{Metric, Subject};
+use warren_broker::stats::Subject;
 use warren_management::stats::consumer_capacity;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
@@ -72,13 +72,6 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
     let meters = traffic::meters(selection, broker.stats(), meters);
     if selection.has_family("queue_delivery_metrics") {
         page.meters("queue_", DELIVERIES, &meters);
-    }
-    let routed = if selection.is_aggregated() { Metric::Routed } else { Metric::Publish };
-    for (family, stem) in [("queue_exchange_metrics", "queue_exchange_"), ("channel_queue_exchange_metrics", "queue_")]
-    {
-        if selection.has_family(family) {
-            page.meters(stem, &[("messages_published_total", "Messages routed to the queue.", routed)], &meters);
-        }
     }
 }
 

@@ -10,11 +10,17 @@ use crate::page::{Page, labels};
 use crate::selection::Selection;
 use crate::traffic::{self, PUBLISHES};
 
+/// A client that published to a deleted exchange may still hold its meter.
+pub fn has_exchange(broker: &Broker, vhost: &str, name: &str) -> bool {
+    name.is_empty() || broker.metadata().exchange(vhost, name).is_some()
+}
+
 /// What this node's clients published to each exchange.
 pub fn write_traffic(page: &mut Page, selection: &Selection, broker: &Broker) {
     let row = |(subject, meter): (Subject, Arc<Meter>)| {
         let Subject::Exchange(vhost, name) = subject else { return None };
-        selection.has_vhost(&vhost).then(|| (labels(&[("vhost", &vhost), ("exchange", &name)]), meter))
+        (selection.has_vhost(&vhost) && has_exchange(broker, &vhost, &name))
+            .then(|| (labels(&[("vhost", &vhost), ("exchange", &name)]), meter))
     };
     if selection.has_family("exchange_metrics") {
         let exchanges = broker.stats().meters().into_iter().filter_map(row);

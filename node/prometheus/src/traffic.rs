@@ -17,8 +17,8 @@ pub const PUBLISHES: &[Counter] = &[
     ("messages_published_total", "Messages published.", Metric::Publish),
     ("messages_unroutable_returned_total", "Unroutable messages returned.", Metric::ReturnUnroutable),
     ("messages_unroutable_dropped_total", "Unroutable messages dropped.", Metric::DropUnroutable),
+    ("messages_confirmed_total", "Publishes confirmed.", Metric::Confirm),
 ];
-pub const CONFIRMS: &[Counter] = &[("messages_confirmed_total", "Publishes confirmed.", Metric::Confirm)];
 /// Of a channel or a queue.
 pub const DELIVERIES: &[Counter] = &[
     ("messages_delivered_ack_total", "Deliveries that need an acknowledgement.", Metric::Deliver),

@@ -165,7 +165,9 @@ fn limits(settings: &Settings) -> Row {
         ("server_properties", json!(properties)),
         ("cluster_formation.dns.hostname", json!(settings.cluster.dns)),
         ("cluster_tags", json!(settings.cluster.tags)),
-        ("statistics.enabled", json!(settings.statistics)),
+        ("statistics.enabled", json!(settings.statistics.enabled)),
+        ("collect_statistics_interval", json!(settings.statistics.interval_s * 1000)),
+        ("management.rates_mode", json!(settings.statistics.rates_mode.name())),
         ("track_auth_attempt_source", json!(settings.auth.track_sources)),
         ("node_tags", json!(settings.cluster.node_tags)),
         (

@@ -28,8 +28,8 @@ pub struct Settings {
     pub prometheus: super::prometheus::Prometheus,
     /// `event_exchange.vhost`.
     pub event_vhost: Option<String>,
-    /// `statistics.enabled`.
-    pub statistics: bool,
+    /// What is counted and sampled.
+    pub statistics: warren_broker::stats::StatsSettings,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
     /// What only AMQP 1.0 has.
@@ -467,7 +467,7 @@ impl Default for Settings {
             management: Management::default(),
             prometheus: Default::default(),
             event_vhost: None,
-            statistics: true,
+            statistics: Default::default(),
             listeners: Listeners {
                 tcp: None,
                 ssl: Vec::new(),

@@ -97,10 +97,10 @@ fn every_problem_is_listed_with_its_line() {
 
 #[test]
 fn known_keys_without_effect_warn_once_and_are_still_checked() {
-    let text = "collect_statistics_interval = 5000\ncollect_statistics_interval = 6000\nnet_ticktime = 60\n";
+    let text = "collect_statistics = coarse\ncollect_statistics = fine\nnet_ticktime = 60\n";
     let warnings = load_text(text, &[]).unwrap().warnings;
     assert_eq!(warnings.len(), 2, "{warnings:?}");
-    assert!(warnings[0].text.contains("collect_statistics_interval"));
+    assert!(warnings[0].text.contains("collect_statistics"));
     assert!(load_text("management.tcp.port = x\n", &[]).is_err());
     assert_eq!(load_text("quorum_queue.commands_soft_limit = 8\n", &[]).unwrap().warnings.len(), 1);
     assert_eq!(load_text("queue_leader_locator = balanced\n", &[]).unwrap().warnings.len(), 0);

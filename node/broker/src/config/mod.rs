@@ -159,8 +159,8 @@ pub struct NodeConfig {
     pub vhost_defaults: VhostDefaults,
     /// The virtual host of the event exchange.
     pub event_vhost: String,
-    /// Whether messages are counted and history is kept.
-    pub statistics: bool,
+    /// What is counted and sampled.
+    pub statistics: crate::stats::StatsSettings,
     /// Who authenticates and authorises clients.
     pub auth_backends: warren_auth::Chain,
     /// Replaces `auth_backends` for the HTTP API and metrics.

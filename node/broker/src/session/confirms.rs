@@ -6,6 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
 use super::outstanding::Outstanding;
+use crate::stats::ExchangeSlot;
 
 /// The caller's name for a publish, such as a confirm sequence number. It comes back with the outcome.
 pub type Token = u64;
@@ -65,6 +66,15 @@ struct Waiting {
     stored: bool,
     /// Some queue has rejected it.
     rejected: bool,
+    exchange: Option<ExchangeSlot>,
+}
+
+/// The publishes to one exchange.
+#[derive(Debug, Clone, Default)]
+struct Tally {
+    waiting: u32,
+    /// Confirmed, and not in the statistics yet.
+    acks: u32,
 }
 
 /// Tracks publishes until all their queues have replied.
@@ -72,6 +82,7 @@ struct Waiting {
 pub struct Confirms {
     waiting: Outstanding<Waiting>,
     resolved: Resolved,
+    by_exchange: Vec<Tally>,
     /// A rejected publish waits for its other queues, so that it has a [`Failure`] for each queue without it.
     pub(super) all_failures: bool,
 }
@@ -79,12 +90,19 @@ pub struct Confirms {
 impl Confirms {
     /// Tracks a publish to so many queues and returns the number that [`resolve`](Self::resolve) takes. Without
     /// queues it is confirmed at once.
-    pub fn track(&mut self, token: Token, queues: u32) -> Option<u64> {
+    pub fn track(&mut self, token: Token, queues: u32, exchange: Option<ExchangeSlot>) -> Option<u64> {
+        if let Some(index) = exchange.map(ExchangeSlot::index) {
+            if self.by_exchange.len() <= index {
+                self.by_exchange.resize(index + 1, Tally::default());
+            }
+            self.by_exchange[index].waiting += u32::from(queues > 0);
+            self.by_exchange[index].acks += u32::from(queues == 0);
+        }
         let Some(queues) = NonZeroU32::new(queues) else {
             self.resolved.acks.push(token);
             return None;
         };
-        Some(self.waiting.push(Waiting { token, queues, stored: false, rejected: false }))
+        Some(self.waiting.push(Waiting { token, queues, stored: false, rejected: false, exchange }))
     }
 
     /// Records one queue's reply. The first rejection decides, whatever the other queues say.
@@ -99,6 +117,11 @@ impl Confirms {
         }
         let outcomes = if waiting.rejected { &mut self.resolved.nacks } else { &mut self.resolved.acks };
         outcomes.push(waiting.token);
+        if let Some(exchange) = waiting.exchange {
+            let tally = &mut self.by_exchange[exchange.index()];
+            tally.waiting -= 1;
+            tally.acks += u32::from(!waiting.rejected);
+        }
         self.waiting.take(number);
     }
 
@@ -122,9 +145,21 @@ impl Confirms {
     /// Drops the tokens of all outcomes so far, keeping returned messages. Returns whether any was a rejection.
     pub fn discard_tokens(&mut self) -> bool {
         self.resolved.acks = Vec::new();
+        self.by_exchange.iter_mut().for_each(|tally| tally.acks = 0);
         self.resolved.failures = Vec::new();
         self.resolved.unroutable.iter_mut().for_each(|message| message.token = None);
         !std::mem::take(&mut self.resolved.nacks).is_empty()
+    }
+
+    /// The number of confirms since the last call, by exchange.
+    pub(super) fn take_acks_by_exchange(&mut self) -> impl Iterator<Item = (ExchangeSlot, u32)> {
+        let confirmed = self.by_exchange.iter_mut().enumerate().filter(|(_, tally)| tally.acks > 0);
+        confirmed.filter_map(|(index, tally)| Some((ExchangeSlot::new(index)?, std::mem::take(&mut tally.acks))))
+    }
+
+    /// Whether confirms may still be reported for this slot.
+    pub(super) fn refers_to(&self, exchange: ExchangeSlot) -> bool {
+        self.by_exchange.get(exchange.index()).is_some_and(|tally| tally.waiting > 0 || tally.acks > 0)
     }
 
     /// The number of publishes without an outcome.
@@ -150,9 +185,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn acks_count_for_their_exchange_in_any_order_and_nacks_do_not() {
+        let (mut c, [a, b]) = (Confirms::default(), [0, 3].map(|index| ExchangeSlot::new(index).unwrap()));
+        let numbers = [(1, a), (2, b), (3, b)].map(|(token, exchange)| c.track(token, 1, Some(exchange)).unwrap());
+        c.track(4, 0, Some(b));
+        c.resolve(numbers[2], true);
+        c.resolve(numbers[1], false);
+        assert!(c.refers_to(b));
+        assert_eq!(Vec::from_iter(c.take_acks_by_exchange()), [(b, 2)]);
+        assert!(c.refers_to(a) && !c.refers_to(b));
+        c.resolve(numbers[0], true);
+        assert_eq!(Vec::from_iter(c.take_acks_by_exchange()), [(a, 1)]);
+    }
+
+    #[test]
     fn a_publish_is_confirmed_by_its_token_when_every_queue_has_accepted_it() {
         let mut c = Confirms::default();
-        let (first, second) = (c.track(70, 2).unwrap(), c.track(30, 1).unwrap());
+        let (first, second) = (c.track(70, 2, None).unwrap(), c.track(30, 1, None).unwrap());
         c.resolve(first, true);
         c.resolve(second, true);
         assert_eq!(c.take(), Some(Resolved { acks: vec![30], oldest_unresolved: Some(70), ..Resolved::default() }));
@@ -163,7 +212,7 @@ mod tests {
     #[test]
     fn one_rejection_makes_one_nack_and_no_ack_follows() {
         let mut c = Confirms::default();
-        let number = c.track(1, 3).unwrap();
+        let number = c.track(1, 3, None).unwrap();
         for accepted in [false, true, true] {
             c.resolve(number, accepted);
         }
@@ -174,7 +223,7 @@ mod tests {
     #[test]
     fn a_nack_can_wait_for_all_failures() {
         let mut c = Confirms { all_failures: true, ..Confirms::default() };
-        let number = c.track(1, 3).unwrap();
+        let number = c.track(1, 3, None).unwrap();
         for (group, accepted) in [(7, false), (8, false), (9, true)] {
             assert_eq!(c.take(), None);
             c.resolver(GroupId(group), Cause::Full)(number, accepted);
@@ -186,7 +235,7 @@ mod tests {
     #[test]
     fn a_publish_without_queues_is_confirmed_at_once() {
         let mut c = Confirms::default();
-        assert_eq!(c.track(1, 0), None);
+        assert_eq!(c.track(1, 0, None), None);
         assert_eq!(c.take().unwrap().acks, [1]);
         assert_eq!(c.unresolved(), 0);
     }

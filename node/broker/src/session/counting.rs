@@ -6,7 +6,7 @@ use warren_metastore::projections::QueueTarget;
 
 use super::{PublishOptions, Session};
 use crate::route::Route;
-use crate::stats::{Metric, Protocol, Recorder};
+use crate::stats::{ExchangeSlot, Metric, Protocol, Recorder};
 
 impl Session {
     /// Counts the session's traffic from now on. The broker's own sessions are not counted.
@@ -26,25 +26,34 @@ impl Session {
         }
     }
 
+    /// Returns the exchange that the message's confirm counts for.
     #[inline]
-    pub(super) fn count_publish(&mut self, route: &Route, size: usize, options: PublishOptions) {
-        let Some(recorder) = &mut self.recorder else { return };
+    pub(super) fn count_publish(
+        &mut self,
+        route: &Route,
+        size: usize,
+        options: PublishOptions,
+    ) -> Option<ExchangeSlot> {
+        let recorder = self.recorder.as_mut()?;
+        let exchange = route.exchange.as_ref().and_then(|name| recorder.exchange(name));
         let (outcome, count) = match route.queues.len() + route.replies.len() {
             0 if options.mandatory => (Metric::ReturnUnroutable, 1),
             0 => (Metric::DropUnroutable, 1),
             copies => (Metric::Routed, copies as u32),
         };
-        recorder.published(route.exchange.as_ref(), size as u64, outcome, count);
+        recorder.published(exchange, size as u64, outcome, count);
         recorder.add(Metric::PublishWithConfirm, options.token.is_some().into());
         for queue in route.queues.iter() {
-            recorder.add_at(queue, Metric::Publish, 1);
+            recorder.routed(exchange, queue);
         }
+        exchange
     }
 
     pub(super) fn flush_counts(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             recorder.set_consumers(self.by_tag.len());
             recorder.flush();
+            recorder.trim(|exchange| self.confirms.refers_to(exchange));
         }
     }
 }

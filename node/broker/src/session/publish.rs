@@ -13,6 +13,7 @@ use super::queue_client::QueueClient;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
 use crate::route::Route;
+use crate::stats::{ExchangeSlot, Metric};
 
 /// What a publisher wants to hear about a message.
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +66,7 @@ impl Session {
     }
 
     pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
-        self.count_publish(route, message.body.len(), options);
+        let exchange = self.count_publish(route, message.body.len(), options);
         if let Some(traced) = &route.traced {
             self.trace_publish(traced, route, &message);
         }
@@ -77,19 +78,25 @@ impl Session {
         for address in &route.replies {
             address.send(&message, &self.broker);
         }
-        self.enqueue(&route.queues, message, options.token);
+        self.enqueue(&route.queues, message, options.token, exchange);
     }
 
     /// Publishes a message that the broker routed itself. Returns its token in confirm mode.
     pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
         let token = self.next_token();
-        self.enqueue(targets, message, token);
+        self.enqueue(targets, message, token, None);
         token
     }
 
-    fn enqueue(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage, token: Option<Token>) {
+    fn enqueue(
+        &mut self,
+        targets: &[Arc<QueueTarget>],
+        message: QueuedMessage,
+        token: Option<Token>,
+        exchange: Option<ExchangeSlot>,
+    ) {
         let queues = targets.len() - self.mail.add(targets, &message);
-        let confirm = token.and_then(|token| self.confirms.track(token, queues as u32));
+        let confirm = token.and_then(|token| self.confirms.track(token, queues as u32, exchange));
         let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
         let charge = self.broker.sessions().budget().intake.charge(message.len());
@@ -135,7 +142,8 @@ impl Session {
         }
         let resolved = self.confirms.take()?;
         if let Some(recorder) = &mut self.recorder {
-            recorder.add(crate::stats::Metric::Confirm, resolved.acks.len() as u64);
+            self.confirms.take_acks_by_exchange().for_each(|(exchange, acks)| recorder.confirmed_at(exchange, acks));
+            recorder.add(Metric::Confirm, resolved.acks.len() as u64);
             recorder.flush();
         }
         Some(resolved)

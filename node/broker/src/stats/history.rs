@@ -1,6 +1,6 @@
 //! The bounded history of one value.
 
-/// Seconds between samples. They are taken at multiples of it, so that those of different nodes add up.
+/// Default seconds between samples, and the finest resolution of history. They are taken at multiples of it, so that those of different nodes add up.
 pub const INTERVAL_S: u64 = 5;
 
 /// Pairs of (age, resolution) in seconds, youngest first. Older samples are dropped.
@@ -14,6 +14,8 @@ impl Retention {
     pub const HOUR: Retention = Retention(&[(65, 5), (605, 30), (3660, 300)]);
     /// For connections and channels.
     pub const TEN_MINUTES: Retention = Retention(&[(65, 5), (605, 120)]);
+    /// For flows, which have only a rate.
+    pub const RATE: Retention = Retention(&[(5, 5)]);
 
     fn resolution(self, age: u64) -> Option<u64> {
         self.0.iter().find(|(limit, _)| age <= *limit).map(|(_, resolution)| *resolution)

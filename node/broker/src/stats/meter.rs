@@ -105,16 +105,35 @@ impl Metric {
 pub(super) type Counts = [u32; Metric::Ack as usize + 1];
 
 /// The current values of an object's metrics, and the history of those that were ever above zero.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Meter {
-    values: [AtomicU64; Metric::DiskFree as usize + 1],
+    values: Box<[AtomicU64]>,
     history: Mutex<Vec<(usize, Series)>>,
 }
 
+impl Default for Meter {
+    /// A meter with all metrics but those of a node.
+    fn default() -> Self {
+        Meter::up_to(Metric::SentBytes)
+    }
+}
+
 impl Meter {
+    pub(super) fn of_messages() -> Self {
+        Meter::up_to(Metric::Ack)
+    }
+
+    pub(super) fn of_node() -> Self {
+        Meter::up_to(Metric::DiskFree)
+    }
+
+    fn up_to(last: Metric) -> Self {
+        Meter { values: (0..=last as usize).map(|_| AtomicU64::new(0)).collect(), history: Mutex::default() }
+    }
+
     /// The current value.
     pub fn get(&self, metric: Metric) -> u64 {
-        self.values[metric as usize].load(Relaxed)
+        self.values.get(metric as usize).map_or(0, |value| value.load(Relaxed))
     }
 
     /// The sampled value at a time in seconds since the Unix epoch.

@@ -4,12 +4,15 @@
 //! are sampled on the leader's node. So every cluster-wide figure is the sum of the nodes' figures. An object without
 //! traffic has no meter.
 
+mod flows;
 mod history;
 mod login_sources;
 mod meter;
 mod mqtt;
+mod pending;
 mod protocol;
 mod recorder;
+mod settings;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,13 +23,16 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 
+pub use flows::{Flow, Flows};
 pub use history::{INTERVAL_S, Retention};
 use login_sources::LoginSources;
 pub use login_sources::{LoginCounts, LoginSource};
 pub use meter::{Meter, Metric};
 pub use mqtt::MqttStats;
+pub(crate) use pending::ExchangeSlot;
 pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
+pub use settings::{RatesMode, StatsSettings};
 
 /// What a meter measures.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -58,7 +64,8 @@ impl Subject {
 /// All meters of a node.
 #[derive(Debug)]
 pub struct Stats {
-    enabled: bool,
+    settings: StatsSettings,
+    flows: Flows,
     node: Arc<Meter>,
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
@@ -70,16 +77,17 @@ pub struct Stats {
 
 impl Default for Stats {
     fn default() -> Self {
-        Stats::new(true)
+        Stats::new(StatsSettings::default())
     }
 }
 
 impl Stats {
-    pub(crate) fn new(enabled: bool) -> Self {
-        let node = Arc::<Meter>::default();
+    pub(crate) fn new(settings: StatsSettings) -> Self {
+        let node = Arc::new(Meter::of_node());
         let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
         Stats {
-            enabled,
+            settings,
+            flows: Flows::default(),
             node,
             meters,
             protocols: Default::default(),
@@ -96,7 +104,22 @@ impl Stats {
 
     /// Whether messages are counted and history is kept.
     pub fn is_enabled(&self) -> bool {
-        self.enabled
+        self.settings.enabled
+    }
+
+    /// Which message statistics the API shows.
+    pub fn rates_mode(&self) -> RatesMode {
+        if self.is_enabled() { self.settings.rates_mode } else { RatesMode::None }
+    }
+
+    /// The seconds that a rate covers.
+    pub fn rate_window_s(&self) -> u64 {
+        self.settings.interval_s.max(INTERVAL_S)
+    }
+
+    /// The traffic between objects.
+    pub fn flows(&self) -> &Flows {
+        &self.flows
     }
 
     /// The meter of [`Subject::Node`].
@@ -173,7 +196,7 @@ impl Stats {
     /// Records every meter's values, and drops the meters that no recorder holds and whose object is gone.
     pub(crate) fn sample(&self, now_s: u64, exists: impl Fn(&Subject) -> bool) {
         let previous = Some(self.sampled_at()).filter(|at| (1..now_s).contains(at));
-        let previous = previous.unwrap_or(now_s.saturating_sub(INTERVAL_S));
+        let previous = previous.unwrap_or(now_s.saturating_sub(self.settings.interval_s));
         for (subject, meter) in self.meters() {
             meter.sample(previous, now_s, subject.retention());
             let is_unused = || Arc::strong_count(&meter) == 2;
@@ -182,6 +205,16 @@ impl Stats {
                 if is_unused() {
                     meters.remove(&subject);
                 }
+            }
+        }
+        for (flow, meter) in self.flows.list() {
+            if self.settings.rates_mode == RatesMode::Detailed {
+                meter.sample(previous, now_s, Retention::RATE);
+            }
+            drop(meter);
+            let exchange = flow.exchange.clone().map(|name| Subject::Exchange(Arc::clone(&flow.vhost), name));
+            if !exchange.iter().chain(&flow.queue.map(Subject::Queue)).all(&exists) {
+                self.flows.remove(&flow);
             }
         }
         self.sampled_at.store(now_s, Relaxed);
@@ -194,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_meter_goes_once_its_object_is_gone_and_nobody_holds_it() {
-        let (stats, queue) = (Stats::new(true), Subject::Queue(GroupId(7)));
+        let (stats, queue) = (Stats::default(), Subject::Queue(GroupId(7)));
         let held = stats.meter(queue.clone());
         stats.sample(5, |_| false);
         drop(held);

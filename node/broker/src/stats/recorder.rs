@@ -10,29 +10,16 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
 use super::meter::Counts;
-use super::{Meter, Metric, Protocol, SIZE_BUCKETS, Stats, Subject};
+use super::pending::{ExchangeSlot, Exchanges, Pending};
+use super::{Flow, Meter, Metric, Protocol, SIZE_BUCKETS, Stats, Subject};
 
 /// Queue meters that a recorder keeps between batches.
 const CACHED_QUEUES: usize = 1024;
-/// Exchange meters that it keeps. They are searched linearly.
-const CACHED_EXCHANGES: usize = 12;
+/// Exchanges that it keeps, beside those with unconfirmed publishes.
+const CACHED_EXCHANGES: usize = 64;
 
-#[derive(Debug)]
-struct Pending {
-    meter: Arc<Meter>,
-    counts: Counts,
-}
-
-impl Pending {
-    fn new(stats: &Stats, subject: Subject) -> Self {
-        Pending { meter: stats.meter(subject), counts: Counts::default() }
-    }
-
-    fn flush(&mut self) -> Counts {
-        self.meter.add_all(&self.counts);
-        take(&mut self.counts)
-    }
-}
+/// A queue, and the exchange that routed to it.
+type QueueKey = (GroupId, Option<ExchangeSlot>);
 
 /// The counts of one session or client since the last [`flush`](Self::flush). Dropping it flushes.
 #[derive(Debug)]
@@ -46,9 +33,10 @@ pub struct Recorder {
     counts: Counts,
     sizes: [u32; SIZE_BUCKETS.len() + 1],
     size_sum: u64,
-    queues: FxHashMap<GroupId, Pending>,
-    dirty: Vec<(GroupId, QueueKind)>,
-    exchanges: Vec<(Arc<str>, Pending)>,
+    queues: FxHashMap<QueueKey, Pending>,
+    dirty: Vec<(QueueKey, QueueKind)>,
+    exchanges: Exchanges,
+    trim_above: usize,
     /// `None` until the client publishes or reports a number.
     publishers: Option<u64>,
     consumers: u64,
@@ -68,7 +56,8 @@ impl Recorder {
             size_sum: 0,
             queues: FxHashMap::default(),
             dirty: Vec::new(),
-            exchanges: Vec::new(),
+            exchanges: Exchanges::default(),
+            trim_above: CACHED_EXCHANGES,
             publishers: None,
             consumers: 0,
         }
@@ -83,17 +72,39 @@ impl Recorder {
     /// Counts traffic of a queue. [`Metric::Publish`] counts for the queue alone, since one publish may reach many.
     #[inline]
     pub fn add_at(&mut self, queue: &QueueTarget, metric: Metric, count: u64) {
-        let pending =
-            self.queues.entry(queue.group).or_insert_with(|| Pending::new(&self.stats, Subject::Queue(queue.group)));
+        self.add_from(None, queue, metric, count as u32);
+    }
+
+    /// Counts the copy of a published message that one queue got.
+    #[inline]
+    pub(crate) fn routed(&mut self, exchange: Option<ExchangeSlot>, queue: &QueueTarget) {
+        self.add_from(exchange, queue, Metric::Publish, 1);
+    }
+
+    #[inline]
+    fn add_from(&mut self, slot: Option<ExchangeSlot>, queue: &QueueTarget, metric: Metric, count: u32) {
+        let pending = self.queues.entry((queue.group, slot)).or_insert_with(|| {
+            // A message may reach a million QoS 0 subscribers, too many to count by exchange.
+            let exchange = slot.filter(|_| queue.kind != QueueKind::MqttQos0).map(|slot| self.exchanges.name(slot));
+            let flow = |session| Flow {
+                vhost: Arc::clone(&self.vhost),
+                session,
+                exchange: exchange.cloned(),
+                queue: Some(queue.group),
+            };
+            let session = self.session.filter(|_| queue.kind != QueueKind::MqttQos0);
+            let flows = [exchange.map(|_| flow(None)), session.map(|id| flow(Some(id)))];
+            Pending::new(&self.stats, Subject::Queue(queue.group), flows)
+        });
         if pending.counts[metric as usize] == 0 {
-            self.dirty.push((queue.group, queue.kind));
+            self.dirty.push(((queue.group, slot), queue.kind));
         }
-        pending.counts[metric as usize] += count as u32;
+        pending.counts[metric as usize] += count;
     }
 
     /// Counts a message of `size` body bytes, and `count` times its `outcome`: routed, returned or dropped.
     #[inline]
-    pub(crate) fn published(&mut self, exchange: Option<&Arc<str>>, size: u64, outcome: Metric, count: u32) {
+    pub(crate) fn published(&mut self, exchange: Option<ExchangeSlot>, size: u64, outcome: Metric, count: u32) {
         self.sizes[SIZE_BUCKETS.iter().take_while(|bound| size > **bound).count()] += 1;
         self.size_sum += size;
         let add = |counts: &mut Counts| {
@@ -101,22 +112,39 @@ impl Recorder {
             counts[outcome as usize] += count;
         };
         add(&mut self.counts);
-        if let Some(name) = exchange {
-            add(self.exchange(name));
+        if let Some(slot) = exchange {
+            add(self.exchanges.counts(slot));
         }
     }
 
-    fn exchange(&mut self, name: &Arc<str>) -> &mut Counts {
-        let cached = self.exchanges.iter().position(|(known, _)| Arc::ptr_eq(known, name) || known == name);
-        let at = cached.unwrap_or_else(|| {
-            if self.exchanges.len() == CACHED_EXCHANGES {
-                self.exchanges.remove(0).1.flush();
-            }
-            let subject = Subject::Exchange(Arc::clone(&self.vhost), Arc::clone(name));
-            self.exchanges.push((Arc::clone(name), Pending::new(&self.stats, subject)));
-            self.exchanges.len() - 1
-        });
-        &mut self.exchanges[at].1.counts
+    /// Attributes confirms to their exchange. They are [added](Self::add) to the client's total separately.
+    pub(crate) fn confirmed_at(&mut self, exchange: ExchangeSlot, count: u32) {
+        self.exchanges.counts(exchange)[Metric::Confirm as usize] += count;
+    }
+
+    /// The slot of an exchange, valid until [`trim`](Self::trim) frees it.
+    #[inline]
+    pub(crate) fn exchange(&mut self, name: &Arc<str>) -> Option<ExchangeSlot> {
+        self.exchanges.slot(name, || {
+            let (vhost, session) = (&self.vhost, self.session);
+            let flow = session.map(|_| Flow {
+                vhost: Arc::clone(vhost),
+                session,
+                exchange: Some(Arc::clone(name)),
+                queue: None,
+            });
+            Pending::new(&self.stats, Subject::Exchange(Arc::clone(vhost), Arc::clone(name)), [flow, None])
+        })
+    }
+
+    /// Frees the slots that are not `in_use`, if there are many.
+    pub(crate) fn trim(&mut self, in_use: impl Fn(ExchangeSlot) -> bool) {
+        if self.exchanges.len() > self.trim_above {
+            self.flush();
+            self.queues.retain(|(_, slot), _| slot.is_none_or(&in_use));
+            self.exchanges.retain(in_use);
+            self.trim_above = CACHED_EXCHANGES + self.exchanges.len();
+        }
     }
 
     /// Reports the client's current number of consumers.
@@ -150,10 +178,11 @@ impl Recorder {
         if self.counts[Metric::Publish as usize] > 0 {
             self.flush_publishes();
         }
+        self.exchanges.flush();
         let (protocol, mut total) = (self.stats.protocol(self.protocol), take(&mut self.counts));
         protocol.publishes.add_all(&total);
-        for (group, kind) in self.dirty.drain(..) {
-            let Some(mut counts) = self.queues.get_mut(&group).map(Pending::flush) else { continue };
+        for (key, kind) in self.dirty.drain(..) {
+            let Some(mut counts) = self.queues.get_mut(&key).map(Pending::flush) else { continue };
             counts[Metric::Publish as usize] = 0;
             protocol.deliveries(kind).add_all(&counts);
             total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
@@ -177,15 +206,12 @@ impl Recorder {
             bucket.fetch_add(count.into(), Relaxed);
         }
         protocol.size_sum.fetch_add(take(&mut self.size_sum), Relaxed);
-        for (_, exchange) in &mut self.exchanges {
-            exchange.flush();
-        }
     }
 
     /// Lets go of a deleted queue's meter.
     pub(crate) fn forget(&mut self, queue: GroupId) {
         self.flush();
-        self.queues.remove(&queue);
+        self.queues.retain(|(group, _), _| *group != queue);
     }
 }
 
@@ -194,5 +220,8 @@ impl Drop for Recorder {
         self.flush();
         self.set_consumers(0);
         self.set_publishers(0);
+        if let Some(session) = self.session {
+            self.stats.flows().end_session(session);
+        }
     }
 }

@@ -6,7 +6,7 @@ use warren_management::Actor;
 use warren_management::connections::{self, Filter};
 use warren_management::stats::{Kind, Query, Row, TRAFFIC};
 
-use super::consumers;
+use super::{consumers, flows};
 use crate::Role::{Administrator, Management};
 use crate::listing::Listing;
 use crate::rates::{self, Rates};
@@ -90,6 +90,7 @@ async fn get(call: Call, kind: Kind) -> Result {
         let mut consumers = consumers::gather(&call, Query::all(Kind::Consumers)).await?;
         consumers.retain(|consumer| consumer["channel_pid"] == key);
         view["consumer_details"] = consumers::with_channels(&call, consumers).await?.into();
+        flows::add(&call, &mut view, key, flows::OF_CHANNEL).await?;
     }
     call.item(view)
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use warren_management::stats::{Kind, Query, Row};
 
 use crate::Role::Management;
-use crate::{Call, Result, Route};
+use crate::{ApiError, Call, Result, Route, rates};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -14,6 +14,9 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn list(call: Call) -> Result {
+    if rates::are_disabled(&call)? {
+        return Err(ApiError::bad_request("consumers are not listed while statistics are disabled"));
+    }
     let consumers = gather(&call, Query::all(Kind::Consumers)).await?;
     call.list(with_channels(&call, consumers).await?)
 }

@@ -6,6 +6,7 @@ use warren_broker::stats::Metric;
 use warren_management::stats::{Kind, exchange_key};
 use warren_management::topology;
 
+use super::flows;
 use crate::Role::Management;
 use crate::rates::{self, Rates};
 use crate::reply::stored;
@@ -50,7 +51,7 @@ fn declared(call: &Call, vhost: &str) -> Result<Vec<Value>> {
 async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
     let mut views = call.in_vhosts(&|vhost| declared(call, vhost))?;
-    if call.flag("disable_stats")? {
+    if rates::are_disabled(call)? {
         return Ok(views);
     }
     let key = |view: &Value| {
@@ -59,9 +60,10 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
     let query = rates.query(Kind::Exchanges, views.iter().map(key).collect())?;
     let rows = call.gather(query).await?;
     for view in &mut views {
-        let Some(row) = rows.get(&key(view)) else { continue };
+        let Some(row) = rows.get(&key(view)).filter(|row| !row.readings.is_empty()) else { continue };
         rates.add_sum(&mut view["message_stats"], row, "publish_in", &[Metric::Publish]);
-        rates.add(&mut view["message_stats"], row, &[Metric::Routed, Metric::ReturnUnroutable, Metric::DropUnroutable]);
+        let outcomes = [Metric::Routed, Metric::Confirm, Metric::ReturnUnroutable, Metric::DropUnroutable];
+        rates.add(&mut view["message_stats"], row, &outcomes);
     }
     Ok(views)
 }
@@ -73,9 +75,7 @@ async fn list(call: Call) -> Result {
 async fn get(call: Call) -> Result {
     require(&call, call.param("exchange")).await?;
     let mut view = views(&call).await?.pop().ok_or_else(ApiError::not_found)?;
-    // RabbitMQ fills these only in its detailed rates mode.
-    view["incoming"] = json!([]);
-    view["outgoing"] = json!([]);
+    flows::add(&call, &mut view, exchange_key(call.param("vhost"), call.param("exchange")), flows::OF_EXCHANGE).await?;
     call.item(view)
 }
 

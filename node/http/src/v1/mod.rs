@@ -7,6 +7,7 @@ mod consumers;
 mod definitions;
 mod exchanges;
 mod feature_flags;
+mod flows;
 mod health;
 mod limits;
 mod login;

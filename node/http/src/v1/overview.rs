@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use warren_broker::identity;
 use warren_management::node::NOT_APPLICABLE;
-use warren_management::stats::{self, CHURN, DEPTHS, Kind, Query, Row};
+use warren_management::stats::{CHURN, DEPTHS, Kind, Query, Row};
 use warren_metastore::records::Cluster;
 
 use crate::Role::{Anyone, Management, Monitoring};
@@ -108,11 +108,11 @@ fn facts(call: &Call) -> Result<Value> {
         "erlang_version": NOT_APPLICABLE,
         "erlang_full_version": NOT_APPLICABLE,
         "crypto_lib_version": "rustls",
-        "rates_mode": stats::rates_mode(&call.broker),
+        "rates_mode": call.broker.stats().rates_mode().name(),
         "sample_retention_policies": {"global": [600, 3600, 28_800, 86_400], "basic": [600, 3600], "detailed": [600]},
         "statistics_db_event_queue": 0,
-        "disable_stats": false,
-        "enable_queue_totals": false,
+        "disable_stats": call.api.settings.disable_stats,
+        "enable_queue_totals": call.api.settings.enable_queue_totals,
         "exchange_types": exchange_types,
         "default_queue_type": call.broker.config().default_queue_type.name(),
         "is_op_policy_updating_enabled": !call.api.settings.restrict_operator_policies,

@@ -12,7 +12,7 @@ use warren_management::queues;
 use warren_management::stats::{DEPTHS, Kind, Query, Row};
 use warren_metastore::projections::QueueTarget;
 
-use super::consumers;
+use super::{consumers, flows};
 use crate::Role::{Administrator, Management};
 use crate::listing::Listing;
 use crate::rates::{self, Rates};
@@ -98,7 +98,8 @@ fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>) -> Va
 
 async fn list(call: Call) -> Result {
     let (mut listing, rates, queues) = (Listing::parse(&call)?, Rates::parse(&call)?, visible(&call));
-    let with_stats = !call.flag("disable_stats")? || call.flag("enable_queue_totals")?;
+    let with_stats =
+        !rates::are_disabled(&call)? || call.flag("enable_queue_totals")? || call.api.settings.enable_queue_totals;
     let field = listing.sort_field();
     let outlines = match field {
         Some(field) if with_stats => call.gather(Query::all(Kind::Queues).fields(&[field, "node"])).await?,
@@ -121,9 +122,7 @@ async fn get(call: Call) -> Result {
         tokio::try_join!(call.gather(query(Kind::QueueDetails)), consumers::gather(&call, query(Kind::Consumers)))?;
     let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)));
     view["consumer_details"] = consumers::with_channels(&call, consumers).await?.into();
-    // RabbitMQ fills these only in its detailed rates mode.
-    view["incoming"] = json!([]);
-    view["deliveries"] = json!([]);
+    flows::add(&call, &mut view, key(&queue), flows::OF_QUEUE).await?;
     if let Some(owner) = view["owner_pid"].as_str().map(str::to_owned) {
         let query = Query::all(Kind::Connections).only([owner]).fields(&["name", "peer_host", "peer_port"]);
         view["owner_pid_details"] = call.gather(query).await?.pop_first().map(|(_, row)| row.fields).into();

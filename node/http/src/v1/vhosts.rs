@@ -34,7 +34,7 @@ pub fn routes() -> Vec<Route> {
 async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
     let mut views = call.in_vhosts(&|name| Ok(vec![json!(vhosts::get(&call.broker, name)?)]))?;
-    if call.flag("disable_stats")? || call.query("columns") == Some("name") && call.query("sort").is_none() {
+    if rates::are_disabled(call)? || call.query("columns") == Some("name") && call.query("sort").is_none() {
         return Ok(views);
     }
     let name = |view: &Value| view["name"].as_str().unwrap_or_default().to_owned();

@@ -4,6 +4,7 @@
 //! come from the one node that owns the object, and readings add up.
 
 mod clients;
+mod flows;
 mod node;
 mod queues;
 mod reading;
@@ -14,12 +15,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use warren_broker::Broker;
-use warren_broker::stats::{Meter, Metric, Subject};
+use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 
 use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, peers};
 
-pub use node::{client_sockets, rates_mode, reset_logins};
+pub use node::client_sockets;
 pub use queues::consumer_capacity;
 pub use reading::{CHURN, DEPTHS, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 
@@ -45,6 +46,8 @@ pub enum Kind {
     Channels,
     /// By the connection's key, with one field: `sessions`.
     Sessions,
+    /// Pairs among `channel_pid`, `exchange` and `queue`, selected by the key of either.
+    Flows,
 }
 
 /// What to gather.
@@ -89,8 +92,9 @@ impl Query {
     }
 
     fn read(&self, broker: &Broker, meter: &Meter, metrics: &[Metric], row: &mut Row) {
-        for &metric in metrics {
-            let reading = Reading::of(meter, metric, broker.stats().sampled_at(), self.ranges.of(metric));
+        let with_messages = broker.stats().rates_mode() != RatesMode::None;
+        for &metric in metrics.iter().filter(|metric| with_messages || !MESSAGES.contains(metric)) {
+            let reading = Reading::of(meter, metric, broker.stats(), self.ranges.of(metric));
             if !reading.is_zero() {
                 row.readings.insert(metric.name().to_owned(), reading);
             }
@@ -169,7 +173,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
         Kind::Queues | Kind::QueueDetails | Kind::Consumers => {
             broker.local_queue_stats(queues::groups(&query).as_deref()).await
         }
-        Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions => Vec::new(),
+        Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions | Kind::Flows => Vec::new(),
     };
     let heads = if query.kind == Kind::QueueDetails { queues::heads(&broker, &query, &led).await } else { Vec::new() };
     let rows = move || {
@@ -180,6 +184,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             Kind::Connections => clients::connections(&broker, &query),
             Kind::Channels => clients::channels(&broker, &query),
             Kind::Sessions => clients::sessions(&broker, &query),
+            Kind::Flows => flows::rows(&broker, &query),
             Kind::Nodes | Kind::Exchanges => Vec::new(),
         };
         rows.extend(heads);

@@ -1,11 +1,7 @@
 //! The row of this node.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
-
 use serde_json::{Value, json};
 use warren_broker::alarms::Resource;
-use warren_broker::stats::Protocol;
 use warren_broker::{Broker, identity};
 use warren_net::{ConnectionLimit, reserved_descriptors};
 
@@ -41,19 +37,14 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "log_files": info.log_files,
         "mem_calculation_strategy": info.vm_memory_calculation_strategy,
         "disk_free": info.disk_free.unwrap_or_default(),
-        "rates_mode": rates_mode(broker),
+        "rates_mode": broker.stats().rates_mode().name(),
         "partitions": broker.partitions(),
-        "auth_attempts": logins(broker),
+        "auth_attempts": crate::logins::by_protocol(broker),
     });
     let mut row = query.row(broker.name().to_owned(), identity);
     row.merge(query.row(String::new(), usage(process, broker)));
     query.read(broker, broker.stats().node(), &[CHURN, RESOURCES].concat(), &mut row);
     row
-}
-
-/// RabbitMQ's word for how much this node counts.
-pub fn rates_mode(broker: &Broker) -> &'static str {
-    if broker.stats().is_enabled() { "basic" } else { "none" }
 }
 
 /// The sockets that clients use, and their limit.
@@ -83,30 +74,4 @@ fn usage(process: &dyn Process, broker: &Broker) -> Value {
         "connections": broker.connections().len(),
         "channels": broker.connections().channel_count(),
     })
-}
-
-fn logins(broker: &Broker) -> Value {
-    let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for protocol in Protocol::ALL {
-        let stats = broker.stats().protocol(protocol);
-        let total =
-            totals.entry(if protocol.name().starts_with("mqtt") { "mqtt" } else { protocol.name() }).or_default();
-        total.0 += stats.logins_succeeded.load(Relaxed);
-        total.1 += stats.logins_failed.load(Relaxed);
-    }
-    let view = |(protocol, (succeeded, failed)): (&str, (u64, u64))| {
-        json!({
-            "protocol": protocol, "auth_attempts": succeeded + failed,
-            "auth_attempts_succeeded": succeeded, "auth_attempts_failed": failed,
-        })
-    };
-    totals.into_iter().map(view).collect()
-}
-
-/// Sets this node's counts of authentication attempts to zero.
-pub fn reset_logins(broker: &Broker) {
-    for stats in Protocol::ALL.map(|protocol| broker.stats().protocol(protocol)) {
-        stats.logins_succeeded.store(0, Relaxed);
-        stats.logins_failed.store(0, Relaxed);
-    }
 }

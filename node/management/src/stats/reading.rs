@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use warren_broker::stats::Metric::*;
-use warren_broker::stats::{INTERVAL_S, Meter, Metric};
+use warren_broker::stats::{Meter, Metric, Stats};
 
 /// Message counters.
 pub const MESSAGES: &[Metric] = &[
@@ -85,10 +85,10 @@ pub struct Reading {
 }
 
 impl Reading {
-    pub(super) fn of(meter: &Meter, metric: Metric, sampled_at: u64, range: Option<Range>) -> Self {
-        let value = meter.get(metric);
+    pub(super) fn of(meter: &Meter, metric: Metric, stats: &Stats, range: Option<Range>) -> Self {
+        let (value, sampled_at, window) = (meter.get(metric), stats.sampled_at(), stats.rate_window_s());
         let at = |time| if time > sampled_at { value } else { meter.at(metric, time) };
-        let rate = (at(sampled_at) as f64 - at(sampled_at.saturating_sub(INTERVAL_S)) as f64) / INTERVAL_S as f64;
+        let rate = (at(sampled_at) as f64 - at(sampled_at.saturating_sub(window)) as f64) / window as f64;
         let changed_at = meter.steady_since(metric).unwrap_or(u64::MAX);
         Reading { value, rate, changed_at, samples: range.into_iter().flat_map(Range::times).map(at).collect() }
     }

@@ -1,4 +1,6 @@
-//! Keys for logs and events.
+//! Keys for logs, events and statistics.
+
+use warren_broker::stats::RatesMode;
 
 use super::{Apply, name, set};
 use crate::config::settings::{LogFormat, LogLevel, LogOutput};
@@ -6,7 +8,18 @@ use crate::config::value;
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("event_exchange.vhost", |d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v)),
-    ("statistics.enabled", |d, _, v| set(&mut d.settings.statistics, value::boolean(v))),
+    ("statistics.enabled", |d, _, v| set(&mut d.settings.statistics.enabled, value::boolean(v))),
+    ("collect_statistics_interval", |d, _, v| {
+        set(&mut d.settings.statistics.interval_s, value::milliseconds(v).map(|time| time.as_secs().clamp(1, 3600)))
+    }),
+    ("management.rates_mode", |d, _, v| {
+        let modes = [RatesMode::None, RatesMode::Basic, RatesMode::Detailed].map(|mode| (mode.name(), mode));
+        set(&mut d.settings.statistics.rates_mode, value::word(v, &modes))
+    }),
+    ("management.disable_stats", |d, _, v| set(&mut d.settings.management.api.disable_stats, value::boolean(v))),
+    ("management.enable_queue_totals", |d, _, v| {
+        set(&mut d.settings.management.api.enable_queue_totals, value::boolean(v))
+    }),
     ("log.console", |d, _, v| set(&mut d.settings.log.console.enabled, value::boolean(v))),
     ("log.console.level", |d, _, v| level(&mut d.settings.log.console, v)),
     ("log.console.formatter", |d, _, v| formatter(&mut d.settings.log.console, v)),
