@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use rustc_hash::FxHashMap;
+use warren_disk_stats::{Operations, READS, REOPENS, SEEKS, SYNCS, WRITES};
 use warren_metastore::records::{Delta, Queue};
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -42,12 +43,11 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
     set_depths(broker, queues);
     add_traffic(broker);
-    let (stats, resources) = (broker.stats(), broker.alarms().figures());
-    stats.node().set(Metric::MemoryUsed, (broker.config().alarms.memory_used)().unwrap_or_default());
-    stats.node().set(Metric::DiskFree, resources.disk_free.unwrap_or_default());
+    broker.measure_node();
     let view = broker.metadata().projections().load();
-    stats.sample(now_s, |subject| match subject {
+    broker.stats().sample(now_s, |subject| match subject {
         Subject::Node => true,
+        Subject::Peer(node) => broker.metadata().has_node(*node),
         Subject::Vhost(name) => view.vhost(name).is_some(),
         Subject::Queue(group) => view.queue_of_group(*group).is_some(),
         Subject::Exchange(vhost, name) => {
@@ -57,6 +57,49 @@ fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
         Subject::Session(_) => false,
         Subject::Connection(id) => broker.connections().contains(*id),
     });
+}
+
+impl Broker {
+    /// Brings the meters of the node and its peer links up to date.
+    pub fn measure_node(&self) {
+        let runtime = tokio::runtime::Handle::current().metrics();
+        let parks: u64 = (0..runtime.num_workers()).map(|worker| runtime.worker_park_count(worker)).sum();
+        let micros = |operations: &Operations| operations.elapsed().as_micros() as u64;
+        for (metric, value) in [
+            (Metric::MemoryUsed, (self.config().alarms.memory_used)().unwrap_or_default()),
+            (Metric::DiskFree, self.alarms().figures().disk_free.unwrap_or_default()),
+            (Metric::Descriptors, open_descriptors()),
+            (Metric::Tasks, runtime.num_alive_tasks() as u64),
+            (Metric::ContextSwitches, parks),
+            (Metric::IoReads, READS.count()),
+            (Metric::IoReadBytes, READS.bytes()),
+            (Metric::IoReadTime, micros(&READS)),
+            (Metric::IoWrites, WRITES.count()),
+            (Metric::IoWriteBytes, WRITES.bytes()),
+            (Metric::IoWriteTime, micros(&WRITES)),
+            (Metric::IoSyncs, SYNCS.count()),
+            (Metric::IoSyncTime, micros(&SYNCS)),
+            (Metric::IoSeeks, SEEKS.count()),
+            (Metric::IoSeekTime, micros(&SEEKS)),
+            (Metric::IoReopens, REOPENS.count()),
+        ] {
+            self.stats().node().set(metric, value);
+        }
+        for peer in self.transport().traffic() {
+            let meter = self.stats().meter(Subject::Peer(peer.node));
+            meter.set(Metric::SentBytes, peer.sent);
+            meter.set(Metric::ReceivedBytes, peer.received);
+        }
+    }
+}
+
+/// Since Linux 6.2 the directory's size is the count, which saves listing every socket.
+fn open_descriptors() -> u64 {
+    const DIRECTORY: &str = "/proc/self/fd";
+    match std::fs::metadata(DIRECTORY).map(|directory| directory.len()) {
+        Ok(count @ 1..) => count,
+        _ => std::fs::read_dir(DIRECTORY).map_or(0, |entries| entries.count() as u64),
+    }
 }
 
 /// Queues that are empty, or that another node leads now, go to zero.

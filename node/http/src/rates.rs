@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_broker::stats::{INTERVAL_S, Metric};
-use warren_management::stats::{Kind, MESSAGES, Query, Range, Ranges, Reading, Row};
+use warren_management::stats::{Kind, MESSAGES, Query, Range, Ranges, Reading, Row, link_key};
 
 use crate::auth::now_s;
 use crate::{ApiError, Call, Result};
@@ -61,6 +61,43 @@ impl Rates {
             view[name] = sum.value.into();
         }
         view[format!("{name}_details")] = details(sum, metrics.first().and_then(|metric| self.0.of(*metric)));
+    }
+
+    /// Adds the mean milliseconds of an operation since the node started. The details have those of each interval.
+    pub fn add_mean_time(&self, view: &mut Value, row: &Row, name: &str, micros: Metric, count: Metric) {
+        let range = self.0.of(count);
+        let [micros, count] =
+            [micros, count].map(|metric| row.readings.get(metric.name()).cloned().unwrap_or_default());
+        let mean = |micros: f64, count: f64| if count > 0.0 { micros / count / 1000.0 } else { 0.0 };
+        let between = |newer: usize, older: usize| {
+            let [micros, count] = [&micros, &count].map(|reading| {
+                reading
+                    .samples
+                    .get(newer)
+                    .zip(reading.samples.get(older))
+                    .map_or(0, |(new, old)| new.saturating_sub(*old))
+            });
+            mean(micros as f64, count as f64)
+        };
+        let mut details = json!({"rate": mean(micros.rate, count.rate)});
+        if let Some(range) = range {
+            let point = |(at, time): (usize, u64)| json!({"timestamp": time * 1000, "sample": between(at, at + 1)});
+            details["samples"] = range.times().enumerate().take(range.steps.into()).map(point).collect();
+            details["avg"] = between(0, range.steps.into()).into();
+            details["avg_rate"] = details["avg"].clone();
+        }
+        view[name] = mean(micros.value as f64, count.value as f64).into();
+        view[format!("{name}_details")] = details;
+    }
+
+    /// Adds `stats` to one of a node's `cluster_links`.
+    pub fn add_link_stats(&self, link: &mut Value, node: &Row) {
+        for (name, metric) in [("send_bytes", Metric::SentBytes), ("recv_bytes", Metric::ReceivedBytes)] {
+            let key = link_key(link["name"].as_str().unwrap_or_default(), metric);
+            let reading = node.readings.get(&key).cloned().unwrap_or_default();
+            link["stats"][name] = reading.value.into();
+            link["stats"][format!("{name}_details")] = details(reading, self.0.node_stats);
+        }
     }
 
     /// Adds `message_stats` if there has been any traffic.

@@ -4,6 +4,7 @@
 //! the sum over its nodes. A scrape asks no other node and wakes no hibernating queue.
 
 mod clients;
+mod disk;
 mod endpoint;
 mod flows;
 mod node;

@@ -7,6 +7,7 @@ use warren_broker::stats::{LoginCounts, Metric, ProtocolStats};
 use warren_broker::{Broker, identity};
 use warren_management::Process;
 use warren_management::node::{MemoryBreakdown, NOT_APPLICABLE};
+use warren_management::stats::{PROCESS_LIMIT, client_sockets, silence_limit_s};
 use warren_metastore::records::Cluster;
 
 use crate::page::{Column, Counter, Page, labels};
@@ -21,6 +22,11 @@ const CHURN: &[Counter] = &[
     ("queues_declared_total", "Queue declarations.", Metric::QueueDeclared),
     ("queues_created_total", "Queues created.", Metric::QueueCreated),
     ("queues_deleted_total", "Queues deleted.", Metric::QueueDeleted),
+];
+const RUNTIME: &[Counter] = &[
+    ("process_open_fds", "Open file descriptors.", Metric::Descriptors),
+    ("erlang_processes_used", "Asynchronous tasks.", Metric::Tasks),
+    ("erlang_scheduler_context_switches_total", "Times that a worker thread went to sleep.", Metric::ContextSwitches),
 ];
 
 /// The categories of memory whose metric has another name.
@@ -61,7 +67,7 @@ pub fn write_identity(page: &mut Page, broker: &Broker, registry: Registry) {
         ("product_name", identity::PRODUCT),
         ("product_version", identity::VERSION),
     ]);
-    page.metric("build_info", "Product and versions.", [(build, 1)]);
+    page.info("build_info", "Product and versions.", &build);
     let tree = broker.metadata().tree();
     let [name, id] =
         [Cluster::name(&tree), Cluster::internal_id(&tree)].map(|text| text.ok().flatten().unwrap_or_default());
@@ -71,22 +77,24 @@ pub fn write_identity(page: &mut Page, broker: &Broker, registry: Registry) {
         ("rabbitmq_cluster_permanent_id", &id),
         ("rabbitmq_endpoint", registry.name()),
     ]);
-    page.metric("identity_info", "Node and cluster.", [(node, 1)]);
+    page.info("identity_info", "Node and cluster.", &node);
 }
 
 pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, broker: &Broker) {
     let (limits, runtime) = (broker.alarms().figures(), tokio::runtime::Handle::current().metrics());
-    let (sockets_used, sockets_max) = warren_management::stats::client_sockets();
+    let (sockets_used, sockets_max) = client_sockets();
     if selection.has_family("connection_churn_metrics") {
         page.meters("", CHURN, &[(String::new(), broker.stats().node())]);
     }
     if selection.has_family("node_coarse_metrics") {
-        let open = std::fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64);
-        page.single("process_open_fds", "Open file descriptors.", open);
+        broker.measure_node();
+        page.meters("", RUNTIME, &[(String::new(), broker.stats().node())]);
+        for name in ["erlang_gc_runs_total", "erlang_gc_reclaimed_bytes_total"] {
+            page.single(name, "Always 0: there is no garbage collector.", 0);
+        }
         page.single("process_open_tcp_sockets", "Sockets of clients.", sockets_used as u64);
         page.single("process_resident_memory_bytes", "Memory of the process.", process.resident_memory());
         page.single("disk_space_available_bytes", "Free disk space.", limits.disk_free);
-        page.single("erlang_processes_used", "Asynchronous tasks.", runtime.num_alive_tasks() as u64);
     }
     if selection.has_family("node_metrics") {
         page.single("process_max_fds", "Limit of file descriptors.", getrlimit(Resource::Nofile).current);
@@ -94,16 +102,12 @@ pub fn write(page: &mut Page, selection: &Selection, process: &dyn Process, brok
         page.single("resident_memory_limit_bytes", "Memory above which the alarm is set.", limits.memory_limit);
         page.single("disk_space_available_limit_bytes", "Free space below which the alarm is set.", limits.disk_limit);
         page.single("erlang_scheduler_run_queue", "Tasks that wait for a thread.", runtime.global_queue_depth() as u64);
+        page.single("erlang_processes_limit", "Erlang's highest limit; tasks have none.", u64::from(PROCESS_LIMIT));
+        page.single("erlang_net_ticktime_seconds", "Silence after which a peer is down.", silence_limit_s());
         page.single("erlang_uptime_seconds", "Time since the node started.", broker.started().elapsed().as_secs());
     }
     if selection.has_family("node_persister_metrics") {
-        let logs = [Some(broker.queues().stats()), broker.metadata().host().map(|host| host.stats())];
-        let (syncs, bytes) =
-            logs.iter().flatten().fold((0, 0), |(syncs, bytes), log| (syncs + log.syncs, bytes + log.bytes));
-        page.single("io_read_bytes_total", "Bytes that the process read from disks.", disk_read_bytes());
-        page.single("io_write_ops_total", "Writes to the Raft logs; each is synced.", Some(syncs));
-        page.single("io_sync_ops_total", "Syncs of the Raft logs.", Some(syncs));
-        page.single("io_write_bytes_total", "Bytes written to the Raft logs.", Some(bytes));
+        crate::disk::write(page, broker);
     }
     if selection.has_family("auth_attempt_metrics") {
         let logins: &[Column<&ProtocolStats>] = &[
@@ -129,11 +133,6 @@ fn write_login_sources(page: &mut Page, broker: &Broker) {
         (labels(&[("remote_address", &address), ("username", &source.user), ("protocol", source.protocol)]), counts)
     });
     page.table(columns, &rows.collect::<Vec<_>>());
-}
-
-fn disk_read_bytes() -> Option<u64> {
-    let counters = std::fs::read_to_string("/proc/self/io").ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
 }
 
 pub fn write_totals(page: &mut Page, broker: &Broker, queues_led: usize) {

@@ -50,6 +50,13 @@ impl Page {
         }
     }
 
+    /// A series that only carries labels.
+    pub fn info(&mut self, name: &str, help: &str, labels: &str) {
+        if self.header(name, "untyped", help) {
+            self.sample(name, labels, 1);
+        }
+    }
+
     /// A gauge with fractions.
     pub fn gauge<L: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (L, f64)>) {
         if self.header(name, "gauge", help) {

@@ -60,6 +60,34 @@ pub enum Metric {
     QueueCreated,
     /// Deletions of those queues.
     QueueDeleted,
+    /// Reads by the stores.
+    IoReads,
+    /// Their bytes.
+    IoReadBytes,
+    /// Their microseconds.
+    IoReadTime,
+    /// Writes by the stores.
+    IoWrites,
+    /// Their bytes.
+    IoWriteBytes,
+    /// Their microseconds.
+    IoWriteTime,
+    /// Syncs by the stores.
+    IoSyncs,
+    /// Their microseconds.
+    IoSyncTime,
+    /// Seeks by the stores.
+    IoSeeks,
+    /// Their microseconds.
+    IoSeekTime,
+    /// Segment files opened again.
+    IoReopens,
+    /// Times that a thread of the async runtime went to sleep.
+    ContextSwitches,
+    /// Asynchronous tasks.
+    Tasks,
+    /// Open file descriptors.
+    Descriptors,
     /// Bytes of memory at the last sample.
     MemoryUsed,
     /// Bytes of free disk space at the last sample.
@@ -95,6 +123,20 @@ impl Metric {
             Metric::QueueDeclared => "queue_declared",
             Metric::QueueCreated => "queue_created",
             Metric::QueueDeleted => "queue_deleted",
+            Metric::IoReads => "io_read_count",
+            Metric::IoReadBytes => "io_read_bytes",
+            Metric::IoReadTime => "io_read_time",
+            Metric::IoWrites => "io_write_count",
+            Metric::IoWriteBytes => "io_write_bytes",
+            Metric::IoWriteTime => "io_write_time",
+            Metric::IoSyncs => "io_sync_count",
+            Metric::IoSyncTime => "io_sync_time",
+            Metric::IoSeeks => "io_seek_count",
+            Metric::IoSeekTime => "io_seek_time",
+            Metric::IoReopens => "io_reopen_count",
+            Metric::ContextSwitches => "context_switches",
+            Metric::Tasks => "proc_used",
+            Metric::Descriptors => "fd_used",
             Metric::MemoryUsed => "mem_used",
             Metric::DiskFree => "disk_free",
         }

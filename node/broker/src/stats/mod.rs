@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, NodeId};
 
 pub use flows::{Flow, Flows};
 pub use history::{INTERVAL_S, Retention};
@@ -39,6 +39,8 @@ pub use settings::{RatesMode, StatsSettings};
 pub enum Subject {
     /// Churn and resources of this node.
     Node,
+    /// The link to another node.
+    Peer(NodeId),
     /// A virtual host.
     Vhost(Arc<str>),
     /// A queue.
@@ -54,7 +56,7 @@ pub enum Subject {
 impl Subject {
     fn retention(&self) -> Retention {
         match self {
-            Subject::Node | Subject::Vhost(_) => Retention::DAY,
+            Subject::Node | Subject::Peer(_) | Subject::Vhost(_) => Retention::DAY,
             Subject::Queue(_) | Subject::Exchange(..) => Retention::HOUR,
             Subject::Session(_) | Subject::Connection(_) => Retention::TEN_MINUTES,
         }

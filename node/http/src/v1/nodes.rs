@@ -3,8 +3,9 @@
 use axum::http::Method;
 use serde_json::{Value, json};
 use warren_management::any_node::{self, Operation};
-use warren_management::stats::{CHURN, Kind, RESOURCES};
+use warren_management::stats::{CHURN, IO_TIMES, Kind, RESOURCES, Row};
 
+use super::overview;
 use crate::Role::{Administrator, Monitoring};
 use crate::rates::{self, Rates};
 use crate::{ApiError, Call, Result, Route, no_content, ok};
@@ -34,11 +35,7 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
     let (mut rows, drained) = (call.gather(rates.all(Kind::Nodes)).await?, call.broker.nodes_in_maintenance());
     let mut views = Vec::new();
     for node in call.broker.metadata().nodes().iter().filter(|node| call.selects("node", &node.name)) {
-        let mut view = json!({});
-        if let Some(row) = rows.remove(&*node.name) {
-            view = row.fields.clone().into();
-            rates.add(&mut view, &row, &[CHURN, RESOURCES].concat());
-        }
+        let mut view = rows.remove(&*node.name).map_or_else(|| json!({}), |row| running(call, &rates, &row));
         view["name"] = (*node.name).into();
         view["type"] = "disc".into();
         view["running"] = (node.id == call.broker.me() || call.broker.links().is_up(node.id)).into();
@@ -46,6 +43,25 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
         views.push(view);
     }
     Ok(views)
+}
+
+fn running(call: &Call, rates: &Rates, row: &Row) -> Value {
+    let mut view: Value = row.fields.clone().into();
+    rates.add(&mut view, row, &[CHURN, RESOURCES].concat());
+    for (name, time, count) in IO_TIMES {
+        rates.add_mean_time(&mut view, row, name, time, count);
+    }
+    // Tools expect these, and there is no garbage collector.
+    for name in ["gc_num", "gc_bytes_reclaimed"] {
+        rates.add_sum(&mut view, row, name, &[]);
+    }
+    for link in view.get_mut("cluster_links").and_then(Value::as_array_mut).into_iter().flatten() {
+        rates.add_link_stats(link, row);
+    }
+    let listeners = row.fields.get("listeners").and_then(Value::as_array).into_iter().flatten();
+    view["contexts"] = listeners.filter_map(|listener| overview::context(call, listener)).collect();
+    view["exchange_types"] = overview::exchange_types();
+    view
 }
 
 async fn list(call: Call) -> Result {

@@ -82,7 +82,7 @@ fn object_totals(call: &Call, vhosts: &[Arc<str>], traffic: &Row, clients: &BTre
     })
 }
 
-fn context(call: &Call, listener: &Value) -> Option<Value> {
+pub fn context(call: &Call, listener: &Value) -> Option<Value> {
     matches!(listener["protocol"].as_str()?, "http" | "https").then(|| {
         json!({
             "description": "HTTP API and web UI", "path": format!("{}/", call.api.settings.path_prefix),
@@ -92,10 +92,13 @@ fn context(call: &Call, listener: &Value) -> Option<Value> {
     })
 }
 
+pub fn exchange_types() -> Value {
+    let view = |(name, description): (&str, &str)| json!({"name": name, "description": description, "enabled": true});
+    EXCHANGE_TYPES.into_iter().map(view).collect()
+}
+
 fn facts(call: &Call) -> Result<Value> {
     let tree = call.broker.metadata().tree();
-    let exchange_types =
-        EXCHANGE_TYPES.map(|(name, description)| json!({"name": name, "description": description, "enabled": true}));
     Ok(json!({
         "cluster_name": Cluster::name(&tree)?.unwrap_or_default(),
         "cluster_tags": Cluster::tags(&tree).unwrap_or_default(),
@@ -107,13 +110,14 @@ fn facts(call: &Call) -> Result<Value> {
         "management_version": identity::CLIENT_VERSION,
         "erlang_version": NOT_APPLICABLE,
         "erlang_full_version": NOT_APPLICABLE,
+        "release_series_support_status": "supported",
         "crypto_lib_version": "rustls",
         "rates_mode": call.broker.stats().rates_mode().name(),
         "sample_retention_policies": {"global": [600, 3600, 28_800, 86_400], "basic": [600, 3600], "detailed": [600]},
         "statistics_db_event_queue": 0,
         "disable_stats": call.api.settings.disable_stats,
         "enable_queue_totals": call.api.settings.enable_queue_totals,
-        "exchange_types": exchange_types,
+        "exchange_types": exchange_types(),
         "default_queue_type": call.broker.config().default_queue_type.name(),
         "is_op_policy_updating_enabled": !call.api.settings.restrict_operator_policies,
         "require_definition_json_extension": call.api.settings.require_json_extension,

@@ -20,9 +20,9 @@ use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, peers};
 
-pub use node::client_sockets;
+pub use node::{PROCESS_LIMIT, client_sockets, link_key, silence_limit_s};
 pub use queues::consumer_capacity;
-pub use reading::{CHURN, DEPTHS, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
+pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

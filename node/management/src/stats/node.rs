@@ -2,17 +2,20 @@
 
 use serde_json::{Value, json};
 use warren_broker::alarms::Resource;
+use warren_broker::stats::{Metric, Subject};
 use warren_broker::{Broker, identity};
 use warren_net::{ConnectionLimit, reserved_descriptors};
+use warren_raft::transport::Suspicion;
 
-use super::{CHURN, Query, RESOURCES, Row};
+use super::{CHURN, IO_TIMES, Query, RESOURCES, Reading, Row, TRAFFIC};
 use crate::node::NOT_APPLICABLE;
 use crate::{Listening, Process};
 
 /// Tools divide by the limit of Erlang processes. Tasks have no limit, so this is Erlang's highest.
-const PROCESS_LIMIT: u32 = (1 << 27) - 1;
+pub const PROCESS_LIMIT: u32 = (1 << 27) - 1;
 
 pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
+    broker.measure_node();
     let info = process.info();
     let listener = |open: &Listening| {
         json!({
@@ -38,13 +41,52 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "mem_calculation_strategy": info.vm_memory_calculation_strategy,
         "disk_free": info.disk_free.unwrap_or_default(),
         "rates_mode": broker.stats().rates_mode().name(),
+        "auth_mechanisms": mechanisms(process),
+        "net_ticktime": silence_limit_s(),
         "partitions": broker.partitions(),
         "auth_attempts": crate::logins::by_protocol(broker),
     });
     let mut row = query.row(broker.name().to_owned(), identity);
     row.merge(query.row(String::new(), usage(process, broker)));
     query.read(broker, broker.stats().node(), &[CHURN, RESOURCES].concat(), &mut row);
+    query.read(broker, broker.stats().node(), &IO_TIMES.map(|(_, time, _)| time), &mut row);
+    row.merge(links(broker, query));
     row
+}
+
+/// The name of a peer link's reading in a node's row.
+pub fn link_key(peer: &str, metric: Metric) -> String {
+    format!("{} {peer}", metric.name())
+}
+
+fn links(broker: &Broker, query: &Query) -> Row {
+    let (mut peers, mut links, mut row) = (broker.transport().traffic(), Vec::new(), Row::default());
+    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    for peer in peers.iter().filter(|peer| broker.transport().is_up(peer.node)) {
+        let meter = broker.stats().find(&Subject::Peer(peer.node));
+        let (Some((local, remote)), Some(meter)) = (peer.addresses, meter) else { continue };
+        links.push(json!({
+            "name": peer.name, "peer_addr": remote.ip().to_canonical(), "peer_port": remote.port(),
+            "sock_addr": local.ip().to_canonical(), "sock_port": local.port(),
+        }));
+        for &metric in TRAFFIC {
+            let reading = Reading::of(&meter, metric, broker.stats(), query.ranges.node_stats);
+            row.readings.insert(link_key(&peer.name, metric), reading);
+        }
+    }
+    row.merge(query.row(String::new(), json!({"cluster_links": links})));
+    row
+}
+
+/// The longest that a peer may be silent before it counts as down: what Erlang's `net_ticktime` is to RabbitMQ.
+pub fn silence_limit_s() -> u64 {
+    Suspicion::default().max.as_secs()
+}
+
+fn mechanisms(process: &dyn Process) -> Value {
+    let config = process.effective_config();
+    let enabled = config["auth_mechanisms"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    enabled.map(|name| json!({"name": name, "description": format!("SASL {name}"), "enabled": true})).collect()
 }
 
 /// The sockets that clients use, and their limit.
@@ -58,16 +100,13 @@ fn usage(process: &dyn Process, broker: &Broker) -> Value {
     let alarm = |wanted| broker.alarms().own().iter().any(|resource| resource == wanted);
     let runtime = tokio::runtime::Handle::current().metrics();
     json!({
-        "mem_used": (broker.config().alarms.memory_used)().unwrap_or_default(),
         "mem_limit": limits.memory_limit,
         "mem_alarm": alarm(Resource::Memory),
         "disk_free_limit": limits.disk_limit,
         "disk_free_alarm": alarm(Resource::Disk),
-        "fd_used": std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count),
         "fd_total": sockets.max() + reserved_descriptors(),
         "sockets_used": sockets.used() + process.listeners().len(),
         "sockets_total": sockets.max(),
-        "proc_used": runtime.num_alive_tasks(),
         "proc_total": PROCESS_LIMIT,
         "run_queue": runtime.global_queue_depth(),
         "processors": runtime.num_workers(),

@@ -26,8 +26,28 @@ pub const TRAFFIC: &[Metric] = &[ReceivedBytes, SentBytes];
 /// Objects that come and go.
 pub const CHURN: &[Metric] =
     &[ConnectionCreated, ConnectionClosed, ChannelCreated, ChannelClosed, QueueDeclared, QueueCreated, QueueDeleted];
-/// A node's memory and disk.
-pub const RESOURCES: &[Metric] = &[MemoryUsed, DiskFree];
+/// What a node uses.
+pub const RESOURCES: &[Metric] = &[
+    MemoryUsed,
+    DiskFree,
+    Descriptors,
+    Tasks,
+    ContextSwitches,
+    IoReads,
+    IoReadBytes,
+    IoWrites,
+    IoWriteBytes,
+    IoSyncs,
+    IoSeeks,
+    IoReopens,
+];
+/// The mean times of file operations: the field, the total time and the count.
+pub const IO_TIMES: [(&str, Metric, Metric); 4] = [
+    ("io_read_avg_time", IoReadTime, IoReads),
+    ("io_write_avg_time", IoWriteTime, IoWrites),
+    ("io_sync_avg_time", IoSyncTime, IoSyncs),
+    ("io_seek_avg_time", IoSeekTime, IoSeeks),
+];
 
 /// Evenly spaced times in the past.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
