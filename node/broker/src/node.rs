@@ -183,6 +183,12 @@ impl Broker {
         asked.await.unwrap_or_default()
     }
 
+    /// The segments of this node's log that hold entries of a queue.
+    pub fn log_segments(&self, group: GroupId) -> u64 {
+        let [_, queues] = &self.stores;
+        queues.segments_of(group)
+    }
+
     /// The node to ask about a queue: its leader as this node knows it, else its members in turn.
     pub fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
         self.router.find_leader(target, member)

@@ -37,7 +37,8 @@ fn escaped(text: &str) -> String {
 
 /// One of a database's two sets of groups.
 pub struct Database {
-    name: &'static str,
+    /// Its label.
+    pub name: &'static str,
     /// Its groups and their log writer.
     pub host: HostFigures,
     /// Its files.

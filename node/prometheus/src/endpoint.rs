@@ -107,6 +107,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     }
     let led = broker.local_queue_stats(None).await;
     let databases = metrics::databases(&broker).await;
+    let members = raft::Members::read(&selection, &broker).await;
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
         traffic::write(&mut page, broker.stats());
@@ -126,7 +127,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         flows::write(&mut page, &selection, &broker);
         topology::write_traffic(&mut page, &selection, &broker);
         streams::write_lag(&mut page, &selection, &broker);
-        raft::write(&mut page, &selection, &broker, &databases);
+        raft::write(&mut page, &selection, &broker, &databases, &members);
         page.text
     };
     tokio::task::spawn_blocking(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))

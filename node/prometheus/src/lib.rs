@@ -7,6 +7,7 @@ mod clients;
 mod disk;
 mod endpoint;
 mod flows;
+mod logs;
 mod node;
 mod page;
 mod queues;

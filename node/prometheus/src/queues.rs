@@ -8,7 +8,7 @@ use warren_management::stats::consumer_capacity;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use crate::page::{Column, Page, labels};
+use crate::page::{Column, Page, Row, labels};
 use crate::selection::Selection;
 use crate::traffic::{self, DELIVERIES};
 
@@ -46,13 +46,19 @@ pub fn labels_of(selection: &Selection, queue: &QueueTarget) -> Option<String> {
     selection.has_queue(&queue.vhost, &queue.name).then(|| selection.labels(&pairs))
 }
 
+/// The values of the selected queues, with their labels.
+pub fn labelled<T>(selection: &Selection, broker: &Broker, values: Vec<(GroupId, T)>) -> Vec<Row<T>> {
+    let view = broker.metadata().projections().load();
+    let row = |(group, value)| Some((labels_of(selection, view.queue_of_group(group)?)?, value));
+    values.into_iter().filter_map(row).collect()
+}
+
 pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(GroupId, QueueStats)>) {
     if selection.has_family("queue_metrics") {
         write_capacity(page, selection, broker, &led);
     }
     let view = broker.metadata().projections().load();
-    let row = |(group, stats)| Some((labels_of(selection, view.queue_of_group(group)?)?, stats));
-    let rows: Vec<_> = led.into_iter().filter_map(row).collect();
+    let rows = labelled(selection, broker, led);
     let all = [CONSUMERS, SIZES].concat();
     let families = [("queue_coarse_metrics", DEPTHS), ("queue_consumer_count", CONSUMERS), ("queue_metrics", &all[..])];
     families.iter().for_each(|(family, columns)| selection.write(page, family, columns, &rows));

@@ -5,11 +5,12 @@ use warren_management::metrics::Database;
 use warren_proto::ids::GroupId;
 use warren_raft::driver::GroupStatus;
 
-use crate::page::{Column, Page, labels};
-use crate::queues::labels_of;
-use crate::selection::Selection;
+use crate::logs::{self, METADATA};
+use crate::page::{Column, Page, Row, labels};
+use crate::queues::{labelled, labels_of};
+use crate::selection::{Registry, Selection};
 
-const METADATA: &[(&str, &str)] = &[("module", "rabbit_khepri"), ("ra_system", "coordination")];
+const LATENCY: &str = "Last time from append to commit on the leader, or the wait so far if that is longer.";
 
 const COLUMNS: &[Column<GroupStatus>] = &[
     ("raft_term", "Current term.", |g| g.term),
@@ -30,7 +31,32 @@ const OLD_COLUMNS: &[Column<GroupStatus>] = &[
     ("raft_log_snapshot_index", "Entries that the snapshots of queues cover.", |g| g.snapshot_index),
 ];
 
-pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, databases: &[Database; 2]) {
+const USAGE: &[Column<(u64, u64)>] = &[
+    ("raft_live_bytes", "Bodies that the queue's log must keep.", |(live, _)| *live),
+    ("raft_log_bytes", "Those bodies, and what the queue's next snapshot would free.", |(live, dead)| live + dead),
+];
+
+/// What only their shards know of the selected queues' members. Empty for sums.
+#[derive(Default)]
+pub struct Members {
+    latencies_ms: Vec<Row<u64>>,
+    usage: Vec<Row<(u64, u64)>>,
+}
+
+impl Members {
+    /// Wakes no group.
+    pub async fn read(selection: &Selection, broker: &Broker) -> Self {
+        if selection.is_aggregated() || !selection.has_family("ra_metrics") {
+            return Members::default();
+        }
+        let groups = broker.queues().groups();
+        let latencies = broker.queues().commit_latencies_ms(&groups).await;
+        let usage = broker.queues().inspect(&groups, |machine| machine.log_usage()).await;
+        Members { latencies_ms: labelled(selection, broker, latencies), usage: labelled(selection, broker, usage) }
+    }
+}
+
+pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, databases: &[Database; 2], members: &Members) {
     if !selection.has_family("ra_metrics") {
         return;
     }
@@ -46,26 +72,25 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, databases:
     let metadata = broker.metadata().host().and_then(|host| host.status(GroupId::METADATA));
     rows.extend(metadata.map(|status| (labels(METADATA), status)));
     page.table(COLUMNS, &rows);
-    write_logs(page, databases);
-}
 
-/// All queues share one log, so its segments are also the most that any queue has.
-fn write_logs(page: &mut Page, [metadata, queues]: &[Database; 2]) {
-    let of_queues = labels(&[("ra_system", "quorum_queues")]);
-    for (name, of, database) in [
-        ("raft_commit_latency_seconds", labels(METADATA), metadata),
-        ("raft_max_commit_latency_seconds", of_queues.clone(), queues),
-        ("raft_entry_commit_latency_seconds", String::new(), queues),
-    ] {
-        let seconds = database.host.groups.commit_latency_ms as f64 / 1000.0;
-        page.gauge(name, "Longest recent time from append to commit among the leaders here.", [(of, seconds)]);
+    let seconds = |millis: u64| millis as f64 / 1000.0;
+    let [of_metadata, slowest] = databases.each_ref().map(|database| seconds(database.host.groups.commit_latency_ms));
+    let latencies = members.latencies_ms.iter().map(|(of, millis)| (of.clone(), seconds(*millis)));
+    let aggregate = selection.is_aggregated().then(|| (String::new(), slowest));
+    page.gauge("raft_commit_latency_seconds", LATENCY, latencies.clone().chain([(labels(METADATA), of_metadata)]));
+    page.gauge("raft_entry_commit_latency_seconds", LATENCY, latencies.chain(aggregate));
+    let segments =
+        |group| if group == GroupId::METADATA { databases[0].store.segments } else { broker.log_segments(group) };
+    let segments = rows.iter().map(|(of, status)| (of, segments(status.group)));
+    page.metric("raft_num_segments", "Segments of the log that hold the group's entries.", segments);
+    logs::write(page, databases);
+
+    let prefix = std::mem::replace(&mut page.prefix, "warren_");
+    if !selection.is_aggregated() {
+        page.table(USAGE, &members.usage);
     }
-    page.metric("raft_num_segments", "Segments of the metadata's log.", [(labels(METADATA), metadata.store.segments)]);
-    page.metric("raft_max_num_segments", "Segments of the queues' log.", [(of_queues, queues.store.segments)]);
-    let writes: &[Column<&Database>] = &[
-        ("raft_bytes_written", "Bytes written to the log.", |d| d.host.written.bytes),
-        ("raft_batches", "Synced writes of the log.", |d| d.host.written.syncs),
-    ];
-    let log = |system| labels(&[("module", "ra_log_wal"), ("ra_system", system)]);
-    page.table(writes, &[(log("coordination"), metadata), (log("quorum_queues"), queues)]);
+    if selection.registry != Registry::Detailed {
+        logs::write_histograms(page, databases);
+    }
+    page.prefix = prefix;
 }

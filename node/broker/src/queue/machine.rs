@@ -47,6 +47,14 @@ impl GroupMachine {
         forward!(self.stats())
     }
 
+    /// The bytes of bodies that the log must keep, and the bytes that the next snapshot would free.
+    pub fn log_usage(&self) -> (u64, u64) {
+        match self {
+            Self::Quorum(machine) => machine.log_usage(),
+            Self::Stream(machine) => (0, machine.reclaimable_bytes()),
+        }
+    }
+
     /// A stream's machine has no messages: they are in its files.
     pub(super) fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
         match self {

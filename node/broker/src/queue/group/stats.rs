@@ -20,6 +20,11 @@ impl QuorumMachine {
             .collect()
     }
 
+    pub(crate) fn log_usage(&self) -> (u64, u64) {
+        let overview = self.queue.overview();
+        (overview.bytes + overview.bytes_dead, self.queue.reclaimable_bytes())
+    }
+
     pub(crate) fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
         QueueStats {
