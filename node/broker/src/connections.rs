@@ -98,6 +98,8 @@ pub struct ChannelFigures {
     pub unconfirmed: u32,
     /// Prefetch of the next consumer; 0 = no limit.
     pub prefetch: u16,
+    /// Prefetch of all consumers together; 0 = no limit.
+    pub global_prefetch: u16,
 }
 
 /// An open channel of a connection.

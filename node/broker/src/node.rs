@@ -239,6 +239,11 @@ impl Broker {
         self.hosts.peek(queue, offset, count).await
     }
 
+    /// The `timestamp` property of the first ready message, for those of these local queues that have one.
+    pub async fn head_timestamps(&self, groups: Vec<GroupId>) -> Vec<(GroupId, u64)> {
+        Arc::clone(&self.hosts).head_timestamps(groups).await
+    }
+
     /// This node's counters.
     pub fn stats(&self) -> &Arc<Stats> {
         &self.router.stats

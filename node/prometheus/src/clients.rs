@@ -26,7 +26,10 @@ const CHANNELS: &[Column<ChannelFigures>] = &[
     ("channel_messages_uncommitted", "Publishes in an open transaction.", |c| c.messages_uncommitted.into()),
     ("channel_acks_uncommitted", "Acknowledgements in an open transaction.", |c| c.acks_uncommitted.into()),
     ("consumer_prefetch", "Prefetch limit of new consumers.", |c| c.prefetch.into()),
+    ("channel_prefetch", "Prefetch limit of all consumers together.", |c| c.global_prefetch.into()),
 ];
+const PROCESSES: &[Column<ChannelFigures>] =
+    &[("channel_process_reductions_total", "Always 0: only Erlang counts reductions.", |_| 0)];
 
 /// The label of a connection or channel of this node.
 pub fn pid(broker: &Broker, id: u64) -> String {
@@ -44,4 +47,5 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
     let rows: Vec<_> =
         channels.iter().map(|channel| (label("channel", channel.session.id), channel.figures())).collect();
     selection.write(page, "channel_metrics", CHANNELS, &rows);
+    selection.write(page, "channel_process_metrics", PROCESSES, &rows);
 }

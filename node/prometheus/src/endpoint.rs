@@ -107,6 +107,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     }
     let led = broker.local_queue_stats(None).await;
     let databases = metrics::databases(&broker).await;
+    let heads = queues::heads(&selection, &broker, &led).await;
     let members = raft::Members::read(&selection, &broker).await;
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
@@ -124,6 +125,9 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         node::write(&mut page, &selection, &*process, &broker);
         clients::write(&mut page, &selection, &broker);
         queues::write(&mut page, &selection, &broker, led);
+        if let Some(heads) = heads {
+            page.metric("queue_head_message_timestamp", "The timestamp of the first ready message.", heads);
+        }
         flows::write(&mut page, &selection, &broker);
         topology::write_traffic(&mut page, &selection, &broker);
         streams::write_lag(&mut page, &selection, &broker);

@@ -6,6 +6,7 @@ use warren_broker::queue::protocol::QueueStats;
 use warren_broker::stats::Subject;
 use warren_management::stats::consumer_capacity;
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
 use crate::page::{Column, Page, Row, labels};
@@ -16,6 +17,7 @@ const DEPTHS: &[Column<QueueStats>] = &[
     ("queue_messages", "Messages in the queue.", messages),
     ("queue_messages_ready", "Messages ready for delivery.", |q| q.ready),
     ("queue_messages_unacked", "Messages delivered and not yet acknowledged.", |q| q.unacknowledged),
+    ("queue_process_reductions_total", "Always 0: only Erlang counts reductions.", |_| 0),
 ];
 const CONSUMERS: &[Column<QueueStats>] = &[("queue_consumers", "Consumers.", |q| q.consumers.len() as u64)];
 const SIZES: &[Column<QueueStats>] = &[
@@ -28,7 +30,11 @@ const SIZES: &[Column<QueueStats>] = &[
     ("queue_messages_ready_ram", "Ready messages in memory.", |q| q.in_memory.min(q.ready)),
     ("queue_messages_unacked_ram", "Other messages in memory.", |q| q.in_memory.saturating_sub(q.ready)),
     ("queue_process_memory_bytes", "Memory that the queue's messages take.", |q| q.memory_bytes),
-    ("queue_messages_ram_bytes", "Size of the messages in memory.", |q| q.memory_bytes),
+    (
+        "queue_messages_ram_bytes",
+        "Size of the messages in memory.",
+        |q| if q.in_memory > 0 { q.memory_bytes } else { 0 },
+    ),
 ];
 const SEGMENTS: &[Column<u64>] = &[("stream_segments", "Segments of the replica here.", |segments| *segments)];
 
@@ -56,6 +62,7 @@ pub fn labelled<T>(selection: &Selection, broker: &Broker, values: Vec<(GroupId,
 pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(GroupId, QueueStats)>) {
     if selection.has_family("queue_metrics") {
         write_capacity(page, selection, broker, &led);
+        write_disk_traffic(page, selection, broker, &led);
     }
     let view = broker.metadata().projections().load();
     let rows = labelled(selection, broker, led);
@@ -79,6 +86,32 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
     if selection.has_family("queue_delivery_metrics") {
         page.meters("queue_", DELIVERIES, &meters);
     }
+}
+
+/// Only by queue: a sum of timestamps means nothing, and each may take a disk read.
+pub async fn heads(selection: &Selection, broker: &Broker, led: &[(GroupId, QueueStats)]) -> Option<Vec<Row<u64>>> {
+    if selection.is_aggregated() || !selection.has_family("queue_metrics") {
+        return None;
+    }
+    let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| (*group, *group)).collect();
+    let selected = labelled(selection, broker, waiting).into_iter().map(|(_, group)| group).collect();
+    Some(labelled(selection, broker, broker.head_timestamps(selected).await))
+}
+
+/// The aggregate includes deleted queues, so that it never falls.
+fn write_disk_traffic(page: &mut Page, selection: &Selection, broker: &Broker, led: &[(GroupId, QueueStats)]) {
+    let view = broker.metadata().projections().load();
+    let row = |(group, _): &(GroupId, QueueStats)| {
+        let queue = view.queue_of_group(*group).filter(|queue| queue.kind == QueueKind::Classic)?;
+        Some((labels_of(selection, queue)?, broker.classic().disk_traffic(Some(*group))))
+    };
+    let rows = if selection.is_aggregated() {
+        vec![(String::new(), broker.classic().disk_traffic(None))]
+    } else {
+        led.iter().filter_map(row).collect()
+    };
+    page.metric("queue_disk_reads_total", "Messages read from disk.", rows.iter().map(|(of, n)| (of, n.reads)));
+    page.metric("queue_disk_writes_total", "Messages written to disk.", rows.iter().map(|(of, n)| (of, n.writes)));
 }
 
 /// The aggregate is the mean over the queues with consumers.

@@ -291,6 +291,11 @@ impl Queue {
         self.messages.reclaimable()
     }
 
+    /// Bytes of memory that the references to ready, delayed and unacknowledged messages take. Members may differ.
+    pub fn memory_bytes(&self) -> u64 {
+        self.messages.memory() as u64
+    }
+
     /// A snapshot was taken.
     pub fn reset_reclaimable_bytes(&mut self) {
         self.messages.reset_reclaimable();

@@ -280,6 +280,7 @@ impl Channel {
             unacknowledged: count(self.session.unacknowledged()),
             unconfirmed: count(self.session.unconfirmed()),
             prefetch: self.prefetch,
+            global_prefetch: self.session.shared_limit(),
         });
     }
 

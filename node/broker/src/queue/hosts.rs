@@ -31,6 +31,7 @@ pub(crate) struct QueueHosts {
     pub quorum: Host<GroupMachine>,
     pub streams: Arc<crate::stream::Streams>,
     pub groups: Arc<GroupContext>,
+    pub heads: super::heads::HeadCache,
 }
 
 impl QueueHosts {

@@ -4,6 +4,7 @@ pub mod classic;
 pub(crate) mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;
+mod heads;
 pub(crate) mod hosts;
 mod inspect;
 pub mod machine;

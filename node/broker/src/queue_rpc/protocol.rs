@@ -483,13 +483,15 @@ pub struct QueueStats {
     pub delayed_until: Option<(u64, u64)>,
     /// Failed deliveries after which a message leaves the queue; `None` = none.
     pub delivery_limit: Option<u32>,
+    /// How returned messages wait. Not sent to other nodes.
+    pub delayed_retry: Option<warren_queues::quorum::DelayedRetry>,
     /// Messages that would not survive a restart.
     pub transient: u64,
     /// Bytes of their bodies.
     pub transient_bytes: u64,
     /// Messages whose content is in memory (classic queues).
     pub in_memory: u64,
-    /// Bytes that they take there.
+    /// Bytes that they take there; for a quorum queue, those of its references to messages.
     pub memory_bytes: u64,
 }
 

@@ -249,6 +249,7 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                 delivery_limit: s.delivery_limit,
                 transient: s.transient,
                 transient_bytes: s.transient_bytes,
+                delayed_retry: None,
                 in_memory: s.in_memory,
                 memory_bytes: s.memory_bytes,
                 consumers: s

@@ -7,6 +7,11 @@ use crate::feature_flags::Feature;
 use crate::queue_rpc::protocol::QueueRequest;
 
 impl Session {
+    /// The limit that [`limit_all`](Self::limit_all) set.
+    pub fn shared_limit(&self) -> u16 {
+        self.window.limit()
+    }
+
     /// Limits the unacknowledged deliveries of all consumers of classic queues together, running ones included; 0 is
     /// no limit. Returns false, and changes nothing, if the deprecated feature `global_qos` is denied.
     pub fn limit_all(&mut self, limit: u16) -> bool {

@@ -88,8 +88,17 @@ pub(super) fn start_hosts(
     let classic = Arc::new(ClassicHost::new(context, recovered));
 
     let incarnation = boot.identity.incarnation;
-    let hosts =
-        Arc::new(QueueHosts { me, incarnation, metadata: metadata.clone(), links, classic, quorum, streams, groups });
+    let hosts = Arc::new(QueueHosts {
+        me,
+        incarnation,
+        metadata: metadata.clone(),
+        links,
+        classic,
+        quorum,
+        streams,
+        groups,
+        heads: Default::default(),
+    });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))
 }

@@ -34,7 +34,7 @@ pub async fn gather(call: &Call, query: Query) -> Result<Vec<Value>> {
     Ok(all)
 }
 
-fn queue_of(consumer: &Value) -> [&str; 2] {
+pub fn queue_of(consumer: &Value) -> [&str; 2] {
     ["vhost", "name"].map(|key| consumer["queue"][key].as_str().unwrap_or_default())
 }
 

@@ -17,6 +17,7 @@ mod overview;
 mod parameters;
 mod permissions;
 mod policies;
+mod queue_views;
 mod queues;
 mod replicas;
 mod shovels;

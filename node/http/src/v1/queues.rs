@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use warren_broker::Capabilities;
 use warren_broker::operations::QueueSpec;
 use warren_broker::operations::admin::DeleteConditions;
-use warren_management::queues;
-use warren_management::stats::{DEPTHS, Kind, Query, Row};
+use warren_management::stats::{Kind, Query};
 use warren_metastore::projections::QueueTarget;
 
-use super::{consumers, flows};
+use super::flows;
+use super::queue_views::{Detail, gather, key, view};
 use crate::Role::{Administrator, Management};
 use crate::listing::Listing;
 use crate::rates::{self, Rates};
@@ -23,16 +21,16 @@ use crate::{ApiError, Call, Result, Route, no_content};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn routes() -> Vec<Route> {
-    let list = |pattern, summary| {
-        Route::new(pattern, Management, summary, list)
+    let list = |pattern, summary, detail| {
+        Route::new(pattern, Management, summary, move |call| list(call, detail))
             .paged()
             .query(&["disable_stats:boolean?", "enable_queue_totals:boolean?"])
     };
     vec![
-        list("GET /queues", "List queues"),
-        list("GET /queues/detailed", "List queues"),
-        list("GET /queues/{vhost}", "List the queues of a virtual host"),
-        list("GET /users/{user}/queues", "List the queues that a user declared"),
+        list("GET /queues", "List queues", Detail::Listed),
+        list("GET /queues/detailed", "List queues", Detail::Full),
+        list("GET /queues/{vhost}", "List the queues of a virtual host", Detail::Listed),
+        list("GET /users/{user}/queues", "List the queues that a user declared", Detail::Listed),
         Route::new("GET /queues/{vhost}/{queue}", Management, "Get a queue with its consumers", get)
             .query(rates::PARAMETERS),
         Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).body(&[
@@ -58,10 +56,6 @@ pub async fn existing(call: &Call) -> Result<Arc<QueueTarget>> {
         .ok_or_else(ApiError::not_found)
 }
 
-fn key(queue: &QueueTarget) -> String {
-    queue.group.0.to_string()
-}
-
 fn visible(call: &Call) -> Vec<Arc<QueueTarget>> {
     let (metadata, mut all) = (call.broker.metadata().projections().load(), Vec::new());
     for vhost in call.vhosts().iter().filter_map(|name| metadata.vhost(name)) {
@@ -75,31 +69,11 @@ fn visible(call: &Call) -> Vec<Arc<QueueTarget>> {
     all
 }
 
-/// Without a reply from its leader a queue has no counts, rather than zeros.
-fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>) -> Value {
-    let (info, mut row) = (queues::info(&call.broker, queue, None), row.unwrap_or_default());
-    let mut view = json!(info);
-    view["vhost"] = (*queue.vhost).into();
-    view["node"] = json!(info.leader.as_ref().or(info.members.first()));
-    if let Some(leader) = row.fields.get("node") {
-        view["leader"] = leader.clone();
-        rates.add(&mut view, &row, DEPTHS);
-    }
-    rates.add_message_stats(&mut view, &row);
-    rates::add_idle_since(&mut view, &row);
-    if let Value::Object(fields) = &mut view {
-        fields.append(&mut row.fields);
-        if !Capabilities::of(queue.kind).replicated {
-            fields.retain(|name, _| !matches!(name.as_str(), "leader" | "members" | "online"));
-        }
-    }
-    view
-}
-
-async fn list(call: Call) -> Result {
+async fn list(call: Call, detail: Detail) -> Result {
+    let detail = if rates::are_disabled(&call)? { Detail::Totals } else { detail };
     let (mut listing, rates, queues) = (Listing::parse(&call)?, Rates::parse(&call)?, visible(&call));
     let with_stats =
-        !rates::are_disabled(&call)? || call.flag("enable_queue_totals")? || call.api.settings.enable_queue_totals;
+        detail != Detail::Totals || call.flag("enable_queue_totals")? || call.api.settings.enable_queue_totals;
     let field = listing.sort_field();
     let outlines = match field {
         Some(field) if with_stats => call.gather(Query::all(Kind::Queues).fields(&[field, "node"])).await?,
@@ -108,25 +82,18 @@ async fn list(call: Call) -> Result {
     let names: Vec<&str> = queues.iter().map(|queue| &*queue.name).collect();
     let page = listing.select(&names, &|at| match outlines.get(&key(&queues[at])) {
         Some(row) if field.is_some_and(|field| row.fields.contains_key(field)) => row.fields.clone().into(),
-        row => view(&call, &Rates::default(), &queues[at], row.cloned()),
+        row => view(&call, &Rates::default(), &queues[at], row.cloned(), Detail::Listed),
     })?;
-    let query = rates.query(Kind::Queues, page.iter().map(|at| key(&queues[*at])).collect())?;
-    let mut rows = if with_stats { call.gather(query).await? } else { BTreeMap::new() };
-    listing.respond(&mut page.into_iter().map(|at| view(&call, &rates, &queues[at], rows.remove(&key(&queues[at])))))
+    let page: Vec<&QueueTarget> = page.into_iter().map(|at| &*queues[at]).collect();
+    let mut rows = if with_stats { gather(&call, &rates, &page, detail).await? } else { BTreeMap::new() };
+    listing.respond(&mut page.into_iter().map(|queue| view(&call, &rates, queue, rows.remove(&key(queue)), detail)))
 }
 
 async fn get(call: Call) -> Result {
     let (rates, queue) = (Rates::parse(&call)?, existing(&call).await?);
-    let query = |kind| rates.all(kind).only([key(&queue)]);
-    let (mut rows, consumers) =
-        tokio::try_join!(call.gather(query(Kind::QueueDetails)), consumers::gather(&call, query(Kind::Consumers)))?;
-    let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)));
-    view["consumer_details"] = consumers::with_channels(&call, consumers).await?.into();
+    let mut rows = gather(&call, &rates, &[&*queue], Detail::Full).await?;
+    let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)), Detail::Full);
     flows::add(&call, &mut view, key(&queue), flows::OF_QUEUE).await?;
-    if let Some(owner) = view["owner_pid"].as_str().map(str::to_owned) {
-        let query = Query::all(Kind::Connections).only([owner]).fields(&["name", "peer_host", "peer_port"]);
-        view["owner_pid_details"] = call.gather(query).await?.pop_first().map(|(_, row)| row.fields).into();
-    }
     call.item(view)
 }
 

@@ -93,6 +93,7 @@ impl QueueCounts {
             message_bytes_ready: stats.ready_bytes,
             message_bytes_unacknowledged: stats.unacknowledged_bytes,
             message_bytes_persistent: bytes.saturating_sub(stats.transient_bytes),
+            memory: stats.memory_bytes,
             publishers: stats.publishers,
             consumers: stats.consumers.iter().filter(|consumer| counted(consumer.status)).count(),
             single_active_consumer_tag: single.map(tag),
@@ -105,7 +106,6 @@ impl QueueCounts {
                 messages_unacknowledged_ram: stats.in_memory.saturating_sub(stats.ready).min(stats.unacknowledged),
                 messages_ram: stats.in_memory,
                 message_bytes_ram: stats.memory_bytes,
-                memory: stats.memory_bytes,
                 ..common
             },
             // Bodies are in the log, not in memory.

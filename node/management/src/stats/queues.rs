@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
-use warren_broker::queue::protocol::{Body, ConsumerStats, QueueStats};
+use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
 use warren_broker::stats::{INTERVAL_S, Metric, Subject};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
-use warren_proto::message::Message;
+use warren_queues::quorum::{DelayedRetry, RetryOn};
 
 use super::{DEPTHS, Query, Reading, Row};
 use crate::queues::{ConsumerInfo, QueueCounts};
@@ -37,6 +37,9 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         if let Some(replica) = broker.router().streams().local_status(*group) {
             counts["segments"] = replica.segments.into();
         }
+        if queue.kind == QueueKind::Quorum {
+            counts["delayed_retry"] = stats.delayed_retry.map_or_else(|| "disabled".into(), delayed_retry);
+        }
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
@@ -44,6 +47,15 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         Some(query.row(group.0.to_string(), counts))
     };
     led.iter().filter_map(row).collect()
+}
+
+fn delayed_retry(retry: DelayedRetry) -> Value {
+    let kind = match retry.on {
+        RetryOn::All => "all",
+        RetryOn::Failed => "failed",
+        RetryOn::Returned => "returned",
+    };
+    json!({"type": kind, "min": retry.min_ms, "max": retry.max_ms})
 }
 
 /// The share of recent samples in which no message waited for a consumer; 0 without consumers. Streams have none, because
@@ -65,19 +77,11 @@ pub fn consumer_capacity(broker: &Broker, queue: &QueueTarget, stats: &QueueStat
 
 /// The `timestamp` property of each queue's first ready message.
 pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
-    let mut rows = Vec::new();
-    for (group, stats) in led {
-        let timestamp = if stats.ready > 0 { head_timestamp(broker, *group).await } else { None };
-        rows.push(query.row(group.0.to_string(), json!({"head_message_timestamp": timestamp})));
-    }
-    rows
-}
-
-async fn head_timestamp(broker: &Broker, group: GroupId) -> Option<u64> {
-    let queue = broker.metadata().projections().load().queue_of_group(group).cloned();
-    let queue = queue.filter(|queue| queue.kind != QueueKind::Stream)?;
-    let Body::Here(container) = broker.peek_local(&queue, 0, 1).await?.pop()?.body else { return None };
-    Message::parse(container).ok()?.into_amqp091().properties().timestamp()
+    let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| *group).collect();
+    let timestamps: HashMap<_, _> = broker.head_timestamps(waiting).await.into_iter().collect();
+    let row =
+        |group: &GroupId| query.row(group.0.to_string(), json!({"head_message_timestamp": timestamps.get(group)}));
+    led.iter().map(|(group, _)| row(group)).collect()
 }
 
 /// Depths and consumers by virtual host. They are readings, so that the nodes' shares add up.

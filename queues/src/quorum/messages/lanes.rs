@@ -47,6 +47,10 @@ fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
 }
 
 impl Lanes {
+    pub fn memory(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.fifo.memory()).sum()
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

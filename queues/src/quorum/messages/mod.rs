@@ -125,6 +125,12 @@ impl Messages {
         self.totals.ready_bytes + self.totals.delayed_bytes
     }
 
+    /// Bytes of memory, with the messages that consumers hold.
+    pub fn memory(&self) -> usize {
+        let unpacked = self.returns.capacity() + self.delayed.len() + self.totals.held as usize;
+        self.lanes.memory() + unpacked * size_of::<Message>()
+    }
+
     pub fn totals(&self) -> &Totals {
         &self.totals
     }

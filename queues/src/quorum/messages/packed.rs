@@ -161,7 +161,6 @@ impl PackedFifo {
     }
 
     /// Bytes of memory taken.
-    #[cfg(test)]
     pub fn memory(&self) -> usize {
         let chunks = self.chunks.iter().map(|c| {
             c.slots.capacity() * size_of::<Slot>()

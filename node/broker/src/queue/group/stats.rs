@@ -41,10 +41,11 @@ impl QuorumMachine {
             by_priority: self.queue.ready_by_priority().collect(),
             delayed_until: self.queue.delayed_until(),
             delivery_limit: self.queue.config().delivery_limit,
+            delayed_retry: self.queue.config().delayed_retry,
             transient: 0,
             transient_bytes: 0,
             in_memory: 0,
-            memory_bytes: 0,
+            memory_bytes: self.queue.memory_bytes(),
             consumers: self
                 .queue
                 .consumers()
