@@ -27,10 +27,25 @@ pub async fn local_members(broker: &Broker, with_digests: bool) -> Vec<Value> {
     views
 }
 
+/// As this node sees it, without asking the member.
+fn member_state(broker: &Broker, status: &GroupStatus, member: &Member) -> RaftState {
+    match member.node {
+        node if node == broker.me() => RaftState::of(status),
+        node if !peers::is_up(broker, node) => RaftState::Nodedown,
+        node if status.leader == Some(node) => RaftState::Leader,
+        _ => RaftState::Follower,
+    }
+}
+
 fn view(broker: &Broker, status: &GroupStatus, digest: Option<(u64, u64)>) -> Value {
     let queue = broker.metadata().queue_of_group(status.group);
-    let member =
-        |member: &Member| json!({"node": peers::name(broker, member.node), "voter": member.role == MemberRole::Voter});
+    let member = |member: &Member| {
+        json!({
+            "node": peers::name(broker, member.node),
+            "voter": member.role == MemberRole::Voter,
+            "state": member_state(broker, status, member),
+        })
+    };
     json!({
         // As text, because JavaScript's numbers have 53 bits.
         "id": status.group.0.to_string(),
@@ -47,6 +62,7 @@ fn view(broker: &Broker, status: &GroupStatus, digest: Option<(u64, u64)>) -> Va
         "commit_index": status.commit,
         "last_applied": status.applied,
         "snapshot_index": status.snapshot_index,
+        "log_bytes": status.log_bytes,
         "machine_version": status.version.0,
         "members": status.membership.members.iter().map(member).collect::<Value>(),
         "digest_index": digest.map(|(index, _)| index),

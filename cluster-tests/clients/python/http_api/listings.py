@@ -110,3 +110,13 @@ def test_capacity_and_the_first_timestamp(case: Case) -> None:
             case.publish(kind, timestamp=timestamp)
         becomes(lambda path=path: case.on(1).get(path)["head_message_timestamp"], 6)
         assert case.get(path)["consumer_utilisation"] < 1
+
+
+def test_raft_shows_the_log_and_the_members(case: Case) -> None:
+    def group() -> dict:
+        return next(row for row in case.get("raft") if row["vhost"] == case.vhost)
+
+    case.queue("q", "quorum")
+    case.publish("q", "m" * 10_000)
+    becomes(lambda: group()["log_bytes"] // 10_000, 1)
+    becomes(lambda: sorted(member["state"] for member in group()["members"]), ["follower", "follower", "leader"])

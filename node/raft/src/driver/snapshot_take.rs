@@ -50,6 +50,11 @@ impl Snapshots {
         new
     }
 
+    /// Bytes of entries applied since the newest one.
+    pub fn log_bytes(&self) -> u64 {
+        self.replayed
+    }
+
     /// Whether one is on its way to the disk.
     pub fn is_writing(&self) -> bool {
         self.encoding.is_some() || self.writing.is_some()

@@ -30,6 +30,8 @@ pub struct GroupStatus {
     pub last_written: u64,
     /// Index of the newest snapshot.
     pub snapshot_index: u64,
+    /// Bytes of the entries applied since that snapshot: what a restart would replay.
+    pub log_bytes: u64,
     /// The effective machine version.
     pub version: MachineVersion,
     /// The versions that this binary supports: lowest and highest.
@@ -83,6 +85,7 @@ impl<M: StateMachine> Driver<M> {
             last_index: log.last(),
             last_written: log.written(),
             snapshot_index: group.snapshot_index(),
+            log_bytes: group.snapshots.log_bytes(),
             version: group.state.version,
             supported: (*supported.start(), *supported.end()),
             membership: group.state.membership.clone(),

@@ -24,6 +24,7 @@ pub(super) struct Published {
     last_index: AtomicU64,
     last_written: AtomicU64,
     snapshot_index: AtomicU64,
+    log_bytes: AtomicU64,
     version: AtomicU64,
     asleep: AtomicBool,
     supported: (MachineVersion, MachineVersion),
@@ -59,6 +60,7 @@ impl Published {
             last_index: AtomicU64::new(0),
             last_written: AtomicU64::new(0),
             snapshot_index: AtomicU64::new(0),
+            log_bytes: AtomicU64::new(0),
             version: AtomicU64::new(0),
             asleep: AtomicBool::new(false),
             supported: status.supported,
@@ -86,6 +88,7 @@ impl Published {
         self.last_index.store(status.last_index, Ordering::Release);
         self.last_written.store(status.last_written, Ordering::Release);
         self.snapshot_index.store(status.snapshot_index, Ordering::Release);
+        self.log_bytes.store(status.log_bytes, Ordering::Release);
         self.version.store(status.version.0.into(), Ordering::Release);
         self.asleep.store(status.asleep, Ordering::Release);
         let slow = self.slow.load();
@@ -167,6 +170,7 @@ impl Published {
             leader: self.leader(),
             commit: self.commit.load(Ordering::Acquire),
             applied: self.applied(),
+            log_bytes: self.log_bytes.load(Ordering::Acquire),
             last_index: self.last_index.load(Ordering::Acquire),
             last_written: self.last_written.load(Ordering::Acquire),
             snapshot_index: self.snapshot_index.load(Ordering::Acquire),
