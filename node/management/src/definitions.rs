@@ -8,6 +8,7 @@ use warren_broker::Broker;
 use warren_broker::definitions::export::{self, ExportError, IMPORTED_HASH};
 use warren_broker::definitions::{Count, Document};
 use warren_broker::events::Attributed;
+use warren_broker::operations::admin::AdminError;
 use warren_metastore::records::GlobalParameter;
 
 use crate::progress::INTERVAL;
@@ -31,14 +32,21 @@ pub struct ImportSummary {
     pub notices: Vec<String>,
 }
 
-/// Streams one consistent version of the definitions as chunks of JSON. They include password hashes.
-pub fn export(broker: &Broker, actor: &Actor) -> Result<mpsc::Receiver<Result<String>>> {
+/// Streams one consistent version of the cluster's definitions, or a virtual host's, as chunks of JSON. They include
+/// password hashes.
+pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mpsc::Receiver<Result<String>>> {
     actor.require_administrator()?;
     let view = broker.metadata().projections().load();
+    let find = |name: &str| view.vhost(name).cloned().ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()));
+    let vhost = vhost.map(find).transpose()?;
     let cipher = Arc::clone(broker.uri_cipher());
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || {
-        let sent = export::export(&view, &cipher, |chunk| chunks.blocking_send(Ok(chunk)).is_ok());
+        let sink = |chunk| chunks.blocking_send(Ok(chunk)).is_ok();
+        let sent = match vhost {
+            Some(vhost) => export::export_vhost(&view, &cipher, &vhost, sink),
+            None => export::export(&view, &cipher, sink),
+        };
         match sent {
             Ok(()) | Err(ExportError::Unwanted) => {}
             Err(error) => drop(chunks.blocking_send(Err(Error::new(Code::Internal, error.to_string())))),

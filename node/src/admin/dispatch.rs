@@ -81,7 +81,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         forget::COMMAND => cluster::forget(state, request, progress).await,
         "metadata" => metadata::show(broker, request).await,
         "metadata_store_status" => rows(groups::metadata_status(broker).await),
-        "export_definitions" => management::definitions::export(broker, OPERATOR).map(Response::Text),
+        "export_definitions" => management::definitions::export(broker, OPERATOR, None).map(Response::Text),
         "import_definitions" => cluster::import_definitions(state, request, progress).await,
         "list_feature_flags" => rows(feature_flags::list(broker).await),
         "enable_feature_flag" => {

@@ -42,6 +42,7 @@ def test_a_vhost_is_copied_by_upload(case: Case) -> None:
     copy.upload(204, "defs.json", document)
     copy.upload(303, "defs.json", document, "../../#/queues")
     equal([len(document[section]) for section in SECTIONS], [1] * 5)
+    has(document, rabbitmq_definition_format="single_virtual_host", limits={"max-queues": 5}, users=None)
     has(copy.get("definitions/$"), **{section: document[section] for section in SECTIONS})
 
 

@@ -148,37 +148,13 @@ pub enum ExportError {
 
 /// Writes the definitions of the cluster, at one point of its history, into `sink`; false ends the export.
 pub fn export(view: &View, cipher: &UriCipher, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
-    export_only(view, cipher, None, sink)
-}
-
-/// [`export`], leaving out all virtual hosts but `only` if that is given.
-pub fn export_only(
-    view: &View,
-    cipher: &UriCipher,
-    only: Option<&str>,
-    sink: impl FnMut(String) -> bool,
-) -> Result<(), ExportError> {
     let tree = view.tree();
     let name = Cluster::name(tree)?.unwrap_or_default();
-    let explanation = format!("Definitions of cluster '{name}'");
-    let mut out = Out { text: String::from("{"), sink };
-    for (key, value) in [
-        ("rabbit_version", identity::CLIENT_VERSION),
-        ("rabbitmq_version", identity::CLIENT_VERSION),
-        ("product_name", identity::PRODUCT),
-        ("product_version", identity::VERSION),
-        ("rabbitmq_definition_format", "cluster"),
-        ("original_cluster_name", name.as_str()),
-        ("explanation", explanation.as_str()),
-    ] {
-        out.field(key, &json!(value));
-    }
-    let vhosts: Vec<Arc<_>> = {
-        let mut vhosts: Vec<_> = view.vhosts().cloned().collect();
-        vhosts.retain(|vhost| only.is_none_or(|only| *vhost.name == *only));
-        vhosts.sort_by(|a, b| a.name.cmp(&b.name));
-        vhosts
-    };
+    let mut out = Out::new(Format::Cluster, sink);
+    out.field("original_cluster_name", &json!(name));
+    out.field("explanation", &json!(format!("Definitions of cluster '{name}'")));
+    let mut vhosts: Vec<Arc<_>> = view.vhosts().cloned().collect();
+    vhosts.sort_by(|a, b| a.name.cmp(&b.name));
     out.list("users", |out| User::list(tree)?.iter().try_for_each(|user| out.item(&user_out(user))))?;
     out.list("vhosts", |out| vhosts.iter().try_for_each(|vhost| out.item(&vhost_out(vhost))))?;
     let names: Vec<&str> = vhosts.iter().map(|vhost| &*vhost.name).collect();
@@ -200,9 +176,46 @@ pub fn export_only(
             out.item(&TopicPermissionOut { user: &p.user, vhost: &p.vhost, exchange, write, read })
         },
     )?;
+    parameters(&mut out, view, cipher, &names)?;
+    out.list("global_parameters", |out| {
+        let all = GlobalParameter::list(tree)?;
+        let shown = all.iter().filter(|(name, _)| is_shown(name));
+        shown.into_iter().try_for_each(|(name, p)| {
+            out.item(&GlobalParameterOut { name, value: &clipped(cipher.decrypt_for_export(name, p.value.clone())) })
+        })
+    })?;
+    topology(&mut out, view, &names)?;
+    out.finish()
+}
+
+/// As [`export`], for one virtual host. Its objects have no `vhost` field, so that they can be imported into another.
+pub fn export_vhost(
+    view: &View,
+    cipher: &UriCipher,
+    vhost: &Vhost,
+    sink: impl FnMut(String) -> bool,
+) -> Result<(), ExportError> {
+    let VhostOut { name, description, metadata, limits, .. } = vhost_out(vhost);
+    let mut out = Out::new(Format::SingleVirtualHost, sink);
+    out.field("original_vhost_name", &json!(name));
+    out.field("explanation", &json!(format!("Definitions of virtual host '{name}'")));
+    out.field("description", &json!(description));
+    out.field("metadata", &json!(metadata));
+    out.field("limits", &if limits.is_object() { limits } else { json!({}) });
+    parameters(&mut out, view, cipher, &[name])?;
+    topology(&mut out, view, &[name])?;
+    out.finish()
+}
+
+fn parameters<S: FnMut(String) -> bool>(
+    out: &mut Out<S>,
+    view: &View,
+    cipher: &UriCipher,
+    vhosts: &[&str],
+) -> Result<(), ExportError> {
+    let tree = view.tree();
     out.list("parameters", |out| {
-        for vhost in &vhosts {
-            let vhost = &*vhost.name;
+        for &vhost in vhosts {
             for policy in &OperatorPolicy::list(tree, vhost)? {
                 let value = &json!({
                     "pattern": policy.pattern,
@@ -222,17 +235,15 @@ pub fn export_only(
             }
         }
         Ok(())
-    })?;
-    out.list("global_parameters", |out| {
-        let all = GlobalParameter::list(tree)?;
-        let shown = all.iter().filter(|(name, _)| is_shown(name));
-        shown.into_iter().try_for_each(|(name, p)| {
-            out.item(&GlobalParameterOut { name, value: &clipped(cipher.decrypt_for_export(name, p.value.clone())) })
-        })
-    })?;
+    })
+}
+
+/// Policies, queues, exchanges and bindings.
+fn topology<S: FnMut(String) -> bool>(out: &mut Out<S>, view: &View, vhosts: &[&str]) -> Result<(), ExportError> {
+    let tree = view.tree();
     out.list_in(
         "policies",
-        &names,
+        vhosts,
         |vhost| Policy::list(tree, vhost),
         |out, policy| {
             out.item(&PolicyOut {
@@ -246,7 +257,7 @@ pub fn export_only(
         },
     )?;
     out.list("queues", |out| {
-        for vhost in vhosts.iter().filter_map(|vhost| view.vhost(&vhost.name)) {
+        for vhost in vhosts.iter().filter_map(|vhost| view.vhost(vhost)) {
             let mut queues: Vec<_> = vhost.queues().collect();
             queues.sort_by(|a, b| a.name.cmp(&b.name));
             for queue in
@@ -266,7 +277,7 @@ pub fn export_only(
     })?;
     out.list_in(
         "exchanges",
-        &names,
+        vhosts,
         |vhost| Exchange::list(tree, vhost),
         |out, exchange| {
             if !is_declared(&exchange.name) {
@@ -283,9 +294,7 @@ pub fn export_only(
             })
         },
     )?;
-    out.list("bindings", |out| vhosts.iter().try_for_each(|vhost| bindings(out, view, &vhost.name)))?;
-    out.text.push_str("\n}\n");
-    out.flush()
+    out.list("bindings", |out| vhosts.iter().try_for_each(|vhost| bindings(out, view, vhost)))
 }
 
 /// By exchange, so that only those of one are in memory.
@@ -360,13 +369,36 @@ fn is_declared(name: &str) -> bool {
     name == LOG_EXCHANGE || !(name.is_empty() || name.starts_with("amq."))
 }
 
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Format {
+    Cluster,
+    SingleVirtualHost,
+}
+
 /// The document so far.
 struct Out<S> {
+    format: Format,
     text: String,
     sink: S,
 }
 
 impl<S: FnMut(String) -> bool> Out<S> {
+    fn new(format: Format, sink: S) -> Self {
+        let mut out = Out { format, text: String::from("{"), sink };
+        out.field("rabbit_version", &json!(identity::CLIENT_VERSION));
+        out.field("rabbitmq_version", &json!(identity::CLIENT_VERSION));
+        out.field("product_name", &json!(identity::PRODUCT));
+        out.field("product_version", &json!(identity::VERSION));
+        out.field("rabbitmq_definition_format", &json!(format));
+        out
+    }
+
+    fn finish(mut self) -> Result<(), ExportError> {
+        self.text.push_str("\n}\n");
+        self.flush()
+    }
+
     fn field(&mut self, key: &str, value: &Value) {
         self.key(key);
         self.text.push_str(&value.to_string());
@@ -421,7 +453,16 @@ impl<S: FnMut(String) -> bool> List<'_, S> {
         self.out.text.push_str(if self.is_empty { "\n    " } else { ",\n    " });
         self.is_empty = false;
         // A record of texts, numbers and JSON values has no way to fail.
-        self.out.text.push_str(&serde_json::to_string(item).unwrap_or_default());
+        let text = match self.out.format {
+            Format::Cluster => serde_json::to_string(item),
+            Format::SingleVirtualHost => serde_json::to_value(item).map(|mut item| {
+                if let Value::Object(fields) = &mut item {
+                    fields.remove("vhost");
+                }
+                item.to_string()
+            }),
+        };
+        self.out.text.push_str(&text.unwrap_or_default());
         if self.out.text.len() >= PIECE { self.out.flush() } else { Ok(()) }
     }
 }

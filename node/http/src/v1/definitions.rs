@@ -63,7 +63,7 @@ async fn export(call: Call) -> Result {
     let mut response = if call.header("if-none-match").is_some_and(|known| known.contains(&etag)) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        ([("content-type", "application/json")], document(&call).await?).into_response()
+        ([("content-type", "application/json")], document(&call)?).into_response()
     };
     if let Some(name) = download {
         response = with_header(response, "content-disposition", &format!("attachment; filename={name}"));
@@ -71,15 +71,12 @@ async fn export(call: Call) -> Result {
     Ok(with_header(response, "etag", &etag))
 }
 
-async fn document(call: &Call) -> Result<Body> {
+fn document(call: &Call) -> Result<Body> {
     if call.head.method == Method::HEAD {
         // Of unknown length: an empty body would be announced as `content-length: 0`.
         return Ok(Body::from_stream(futures_util::stream::empty::<warren_management::Result<String>>()));
     }
-    if let Some(vhost) = call.optional_param("vhost") {
-        return Ok(vhost_definitions::export(&call.broker, &call.actor(), vhost).await?.into());
-    }
-    let mut chunks = definitions::export(&call.broker, &call.actor())?;
+    let mut chunks = definitions::export(&call.broker, &call.actor(), call.optional_param("vhost"))?;
     Ok(Body::from_stream(futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx))))
 }
 
