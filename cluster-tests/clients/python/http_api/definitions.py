@@ -26,10 +26,12 @@ def test_a_deleted_vhost_comes_back_from_an_export(case: Case) -> None:
     case.expect(200, "GET definitions", if_none_match=export.headers["etag"])
     case.expect(204, "POST definitions", b"\xef\xbb\xbf" + export.body)
     equal(case.get("definitions"), export.json())
-    becomes(
-        lambda: case.send("GET", "definitions", if_none_match=case.send("HEAD", "definitions").headers["etag"]).status,
-        304,
-    )
+
+    def revalidate_on_another_node(path: str) -> int:
+        return case.on(1).send("GET", path, if_none_match=case.send("HEAD", "definitions").headers["etag"]).status
+
+    becomes(lambda: revalidate_on_another_node("definitions"), 304)
+    equal(revalidate_on_another_node("definitions/$"), 200)
 
 
 def test_a_vhost_is_copied_by_upload(case: Case) -> None:

@@ -7,10 +7,13 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 use warren_broker::definitions::Document;
 use warren_broker::identity;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::{Error, Progress, definitions, prune, vhost_definitions};
+use warren_metastore::records::Cluster;
+use warren_proto::ids::GroupId;
 
 use crate::Role::Administrator;
 use crate::body::missing;
@@ -57,9 +60,7 @@ async fn export(call: Call) -> Result {
     if !download.is_none_or(is_token) {
         return Err(ApiError::bad_request("download must be a file name without spaces or separators"));
     }
-    // The generation is local to the process, so the tag names that too.
-    let (run, generation) = (call.broker.sessions().incarnation(), call.broker.metadata().projections().generation());
-    let etag = format!("\"{}-{run:x}-{generation}\"", identity::VERSION);
+    let etag = etag(&call)?;
     let mut response = if call.header("if-none-match").is_some_and(|known| known.contains(&etag)) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -69,6 +70,17 @@ async fn export(call: Call) -> Result {
         response = with_header(response, "content-disposition", &format!("attachment; filename={name}"));
     }
     Ok(with_header(response, "etag", &etag))
+}
+
+/// The same on all nodes that have applied the same changes, so that it works behind a load balancer.
+fn etag(call: &Call) -> Result<String> {
+    let metadata = call.broker.metadata();
+    let view = metadata.projections().load();
+    let raft = metadata.host().and_then(|host| host.status(GroupId::METADATA));
+    // Copies of the legacy store may diverge, so there a tag holds only for this process.
+    let epoch = raft.map_or_else(|| json!([call.broker.sessions().incarnation()]), |status| json!(status.term));
+    let state = json!([Cluster::internal_id(view.tree())?, epoch, view.applied().0, call.optional_param("vhost")]);
+    Ok(format!("\"{}-{:.32x}\"", identity::VERSION, Sha256::digest(state.to_string())))
 }
 
 fn document(call: &Call) -> Result<Body> {
