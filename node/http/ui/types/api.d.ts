@@ -59,7 +59,23 @@ declare namespace Api {
     config_files?: string[];
     log_files?: string[];
     db_dir?: string;
+    product_version?: string;
+    cluster_links?: ClusterLink[];
+    auth_attempts?: Table[];
     memory?: Table & { budget?: Record<string, { used: number; limit: number }> };
+  }
+
+  interface ClusterLink {
+    name: string;
+    peer_addr: string;
+    peer_port: number;
+  }
+
+  /** Has one of the three. */
+  interface Flow {
+    exchange?: Named;
+    queue?: Named;
+    channel_details?: { name?: string };
   }
 
   interface Listener {
@@ -121,11 +137,14 @@ declare namespace Api {
     internal?: boolean;
     arguments: Table;
     policy?: string | null;
+    incoming?: Flow[];
+    outgoing?: Flow[];
     message_stats?: Table;
   }
 
   interface Queue extends Exchange, Depth {
     exclusive: boolean;
+    deliveries?: Flow[];
     state?: string;
     node?: string;
     leader?: string | null;
@@ -195,6 +214,8 @@ declare namespace Api {
     state?: string;
     confirm: boolean;
     transactional: boolean;
+    publishes?: Flow[];
+    deliveries?: Flow[];
     prefetch_count: number;
     messages_unacknowledged: number;
     messages_unconfirmed: number;

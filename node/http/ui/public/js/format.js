@@ -20,6 +20,7 @@ export const bytes = ifKnown((value) => {
 });
 
 export const byteRate = ifKnown((value) => `${bytes(value)}/s`);
+export const milliseconds = ifKnown((ms) => `${ms.toFixed(2)} ms`);
 export const dateTime = ifKnown((ms) => new Date(ms).toLocaleString());
 
 export const duration = ifKnown((ms) => {
@@ -39,6 +40,9 @@ export function plain(value) {
 
 /** @param {unknown} value */
 export const textOrJson = (value) => (typeof value === "string" ? value : JSON.stringify(value));
+
+/** @type {(ip: string, port: number) => string} */
+export const endpoint = (ip, port) => `${ip.includes(":") ? `[${ip}]` : ip}:${port}`;
 
 /** @param {string} identifier */
 export const words = (identifier) => identifier.replaceAll("_", " ");

@@ -1,6 +1,6 @@
 // Charts of the sample history in the API's `*_details` fields.
 
-import { byteRate, compact, count, rate } from "../format.js";
+import { byteRate, bytes, count, rate } from "../format.js";
 import { setPreference, stored } from "../state.js";
 import { html } from "../vendor.js";
 import { valueAt } from "./columns.js";
@@ -34,7 +34,14 @@ const MESSAGE_COUNTERS = {
   return_unroutable: "Unroutable (returned)",
   drop_unroutable: "Unroutable (dropped)",
 };
-const ROUTING_COUNTERS = { publish_in: "In", publish_out: "Out" };
+const ROUTING_COUNTERS = {
+  publish_in: "In",
+  publish_out: "Out",
+  confirm: "Confirm",
+  return_unroutable: MESSAGE_COUNTERS.return_unroutable,
+  drop_unroutable: MESSAGE_COUNTERS.drop_unroutable,
+};
+const DISK_COUNTERS = { io_write_bytes: "Written", io_read_bytes: "Read" };
 const CHURN_COUNTERS = {
   connection_created: "Connections opened",
   connection_closed: "Connections closed",
@@ -61,6 +68,9 @@ const KINDS = {
   rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
   routing: { title: "Message rates", labels: ROUTING_COUNTERS, format: rate, counters: true },
   churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },
+  memory: { title: "Memory in use", labels: { mem_used: "Used" }, format: bytes, counters: false },
+  space: { title: "Free disk space", labels: { disk_free: "Free" }, format: bytes, counters: false },
+  disk: { title: "Disk traffic", labels: DISK_COUNTERS, format: byteRate, counters: true },
   traffic: { title: "Network traffic", labels: BYTE_COUNTERS, format: byteRate, counters: true },
 };
 
@@ -100,6 +110,8 @@ export class Charts {
       msg_rates_incr: step,
       data_rates_age: age,
       data_rates_incr: step,
+      node_stats_age: age,
+      node_stats_incr: step,
     };
   }
 
@@ -110,8 +122,9 @@ export class Charts {
   card(kind, source) {
     const { title, format } = KINDS[kind];
     const { age, step } = this.#range;
+    const binary = format === bytes || format === byteRate;
     /** @type {Chart} */
-    const chart = { lines: linesOf(KINDS[kind], source), format, tick: compact, spanMs: (age - step) * 1000 };
+    const chart = { lines: linesOf(KINDS[kind], source), format, binary, spanMs: (age - step) * 1000 };
     const choices = picker(
       "Chart range",
       this.#ranges.map((range) => [String(range.age), range.label]),

@@ -1,6 +1,6 @@
 // <time-chart>: a uPlot line chart that follows its element's width and the theme.
 
-import { dateTime } from "../format.js";
+import { bytes, compact, dateTime } from "../format.js";
 import { uPlot } from "../vendor.js";
 
 /**
@@ -8,11 +8,12 @@ import { uPlot } from "../vendor.js";
  * @property {{label: string, color: string, times: number[], values: number[]}[]} lines Times ascend, in milliseconds.
  * @property {number} spanMs
  * @property {(value: unknown) => string} format For the legend.
- * @property {(value: unknown) => string} tick For the vertical axis.
+ * @property {boolean} binary Whether the vertical axis counts bytes.
  */
 
 const HEIGHT = 180;
 const MINUTE_MS = 60_000;
+const POWERS_OF_TWO = Array.from({ length: 53 }, (_, power) => 2 ** power);
 
 /** @type {(time: number, step: number) => string} */
 const clock = (time, step) =>
@@ -59,7 +60,7 @@ class TimeChart extends HTMLElement {
    * @param {Chart} chart
    * @returns {uPlot.Options}
    */
-  #options({ lines, spanMs, format, tick }) {
+  #options({ lines, spanMs, format, binary }) {
     const style = getComputedStyle(this);
     const axis = { stroke: () => style.color, font: `11px ${style.fontFamily}`, ticks: { show: false } };
     /** @type {uPlot.Series[]} */
@@ -93,7 +94,12 @@ class TimeChart extends HTMLElement {
           grid: { show: false },
           values: (_plot, times, _axis, _space, step) => times.map((time) => clock(time, step)),
         },
-        { ...axis, size: 44, grid: { stroke: "#8884", width: 1 }, values: (_, values) => values.map(tick) },
+        {
+          ...axis,
+          ...(binary ? { size: 58, space: 24, incrs: POWERS_OF_TWO } : { size: 44 }),
+          grid: { stroke: "#8884", width: 1 },
+          values: (_, values) => values.map(binary ? bytes : compact),
+        },
       ],
     };
   }

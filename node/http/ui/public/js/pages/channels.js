@@ -26,6 +26,7 @@ import {
 } from "../components/display.js";
 import { pagedTable, table } from "../components/table.js";
 import { count, duration, plain, UNKNOWN } from "../format.js";
+import { flowCards } from "./flows.js";
 
 /** @param {string | undefined} name */
 const channelLink = (name) => (name ? link(name, "channels", name) : UNKNOWN);
@@ -97,6 +98,7 @@ export const channelPage = async (name) => {
       Uncommitted: count(channel.messages_uncommitted),
     }),
     sideBySide(charts.card("rates", channel.message_stats), card("Details", details)),
+    flowCards(["To exchanges", channel.publishes, "publish"], ["From queues", channel.deliveries, "deliver_get"]),
     consumersCard(channel.consumer_details),
   ];
 };

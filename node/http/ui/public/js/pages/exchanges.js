@@ -20,6 +20,7 @@ import { checkbox, inline, nameField, select, vhostField } from "../components/f
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
 import { bindingsCard } from "./bindings.js";
+import { flowCards } from "./flows.js";
 import { publish } from "./messages.js";
 
 /** Loaded once. @type {Pick<Api.Overview, "exchange_types"> | undefined} */
@@ -34,6 +35,7 @@ const COLUMNS = [
   optional(textColumn("Policy", "policy")),
   rateColumn("In", "publish_in"),
   rateColumn("Out", "publish_out"),
+  optional(rateColumn("Confirm", "confirm")),
 ];
 
 function addExchange() {
@@ -108,6 +110,7 @@ export const exchangePage = async (vhost, name) => {
       when(!name.startsWith("amq."), deleteButton(name, "Its bindings are deleted too.", resource, "exchanges")),
     ),
     sideBySide(charts.card("routing", exchange.message_stats), card("Details", details)),
+    flowCards(["From channels", exchange.incoming, "publish"], ["To queues", exchange.outgoing, "publish"]),
     bindingCards,
   ];
 };

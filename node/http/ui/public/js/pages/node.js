@@ -1,6 +1,7 @@
 // One node: resources, alarms and maintenance mode.
 
 import { get, path, post, remove } from "../api.js";
+import { Charts } from "../components/charts.js";
 import { numberColumn } from "../components/columns.js";
 import { confirmButton } from "../components/dialog.js";
 import {
@@ -20,6 +21,7 @@ import {
 } from "../components/display.js";
 import { bytes, count, duration, UNKNOWN, words } from "../format.js";
 import { hasRole } from "../session.js";
+import { ioCard, linksCard, loginsCard } from "./node-activity.js";
 
 const MEMORY_WARNING_RATIO = 0.8;
 
@@ -65,6 +67,11 @@ export const NODE_COLUMNS = [
   numberColumn("Open files", "fd_used"),
   numberColumn("Tasks", "proc_used"),
   numberColumn("Cores", "processors"),
+  {
+    title: "Plugins",
+    numeric: true,
+    cell: ({ enabled_plugins: names }) => (names ? badge(count(names.length), "", names.join(", ")) : UNKNOWN),
+  },
   numberColumn("Uptime", "uptime", duration),
 ];
 
@@ -80,7 +87,7 @@ export function maintenanceButton({ name, running, being_drained }) {
 }
 
 /** @param {Api.Node} node */
-function resetButton({ name, running }) {
+export function resetButton({ name, running }) {
   if (!running || !hasRole("administrator")) return null;
   const effect = "The node forgets its share of the charts' history. Counters keep their values.";
   return confirmButton("Reset statistics", name, effect, () => remove(path`reset/${name}`));
@@ -111,6 +118,7 @@ const processCard = (node) =>
   card(
     "Process",
     facts({
+      Version: node.product_version,
       "Process ID": node.os_pid,
       Cores: node.processors,
       Tasks: node.proc_used,
@@ -123,8 +131,10 @@ const processCard = (node) =>
 
 /** @type {Page} */
 export const nodePage = async (name) => {
+  const charts = new Charts("cluster");
+  const query = { ...charts.query, memory: true };
   /** @type {[Api.Node, Api.Cluster]} */
-  const [node, cluster] = await Promise.all([get(path`nodes/${name}`, { memory: true }), get("cluster")]);
+  const [node, cluster] = await Promise.all([get(path`nodes/${name}`, query), get("cluster")]);
   const groups = cluster.nodes.find((member) => member.name === name);
   return [
     heading(name, ["Node ", nodeState(node)], resetButton(node), maintenanceButton(node)),
@@ -137,8 +147,11 @@ export const nodePage = async (name) => {
         Leaders: [count(groups?.leaders), note(`of ${count(groups?.replicas)} replicas`)],
         Uptime: duration(node.uptime),
       }),
+      sideBySide(charts.card("memory", node), charts.card("space", node)),
+      sideBySide(charts.card("disk", node), ioCard(node)),
+      linksCard(node),
       sideBySide(memoryCard(node), budgetCard(node)),
-      processCard(node),
+      sideBySide(processCard(node), loginsCard(node)),
     ]),
   ];
 };

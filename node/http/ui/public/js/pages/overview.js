@@ -2,7 +2,7 @@
 
 import { get, put } from "../api.js";
 import { Charts } from "../components/charts.js";
-import { textColumn } from "../components/columns.js";
+import { actionsColumn, textColumn } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import { button, card, heading, link, note, sideBySide, stats, when } from "../components/display.js";
 import { input } from "../components/fields.js";
@@ -10,7 +10,7 @@ import { table } from "../components/table.js";
 import { count } from "../format.js";
 import { hasRole, invalidateSession } from "../session.js";
 import { exportDefinitions, importDefinitions } from "./definitions.js";
-import { NODE_COLUMNS, nodeWarnings } from "./node.js";
+import { NODE_COLUMNS, nodeWarnings, resetButton } from "./node.js";
 
 /** @param {string} current */
 function renameCluster(current) {
@@ -44,6 +44,7 @@ export const overviewPage = async () => {
     get("overview", charts.query),
     hasRole("monitoring") ? get("nodes") : [],
   ]);
+  const nodeColumns = hasRole("administrator") ? [...NODE_COLUMNS, actionsColumn(resetButton)] : NODE_COLUMNS;
   const totals = overview.object_totals;
   return [
     heading(
@@ -66,7 +67,7 @@ export const overviewPage = async () => {
     }),
     sideBySide(charts.card("depth", overview.queue_totals), charts.card("rates", overview.message_stats)),
     when(hasRole("monitoring"), [
-      card("Nodes", table("nodes", nodes, NODE_COLUMNS)),
+      card("Nodes", table("nodes", nodes, nodeColumns)),
       sideBySide(charts.card("churn", overview.churn_rates), listenersCard(overview.listeners ?? [])),
     ]),
   ];

@@ -21,6 +21,7 @@ import { bytes, count } from "../format.js";
 import { hasRole } from "../session.js";
 import { bindingsCard } from "./bindings.js";
 import { consumersCard } from "./channels.js";
+import { flowCards } from "./flows.js";
 import { getMessages, peek, publish } from "./messages.js";
 import { replicasCard } from "./replicas.js";
 import { moveMessages } from "./shovels.js";
@@ -114,6 +115,7 @@ export const queuePage = async (vhost, name) => {
     }),
     sideBySide(charts.card("depth", queue), charts.card("rates", queue.message_stats)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
+    flowCards(["From exchanges", queue.incoming, "publish"], ["To channels", queue.deliveries, "deliver_get"]),
     consumersCard(queue.consumer_details),
     bindingsCard("Bindings", bindings, { vhost, destination: name, destination_type: "queue" }),
     queue.type === "quorum" ? await replicasCard(queue) : null,
