@@ -18,6 +18,7 @@ module.exports = {
     await ui.row(MARKUP, ui.card('Consumers')).getByRole('link', { name: '->' }).click();
     await ui.card('Details').getByRole('link', { name: '->' }).click();
     await ui.sees(MARKUP, ui.card('Client properties'));
+    assert(await ui.main.evaluate((main) => main.scrollWidth <= main.clientWidth), 'the page is wider than the window');
     await ui.act('Close connection', { Reason: 'bye ✓' });
     assert.match(String(await closed), /320.*bye ✓/);
   },

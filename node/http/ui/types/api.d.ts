@@ -34,6 +34,7 @@ declare namespace Api {
     message_stats?: Table;
     churn_rates?: Table;
     listeners?: Listener[];
+    contexts?: { node: string; port: string; path: string }[];
     exchange_types: { name: string }[];
   }
 

@@ -27,7 +27,7 @@ export const duration = ifKnown((ms) => {
   const [seconds, minutes, hours, days] = [1, 60, 3600, 86400].map((unit) => Math.floor(ms / 1000 / unit));
   if (days) return `${days}d ${hours % 24}h`;
   if (hours) return `${hours}h ${minutes % 60}m`;
-  if (minutes) return `${minutes}m ${seconds % 60}s`;
+  if (minutes) return seconds % 60 ? `${minutes}m ${seconds % 60}s` : `${minutes}m`;
   return seconds ? `${seconds}s` : `${ms}ms`;
 });
 

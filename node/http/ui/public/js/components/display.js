@@ -104,26 +104,26 @@ export const facts = (values) =>
     )}
   </dl>`;
 
-/** Arguments, headers or a policy definition. @param {Api.Table | undefined} table */
-export function pairs(table) {
-  const entries = Object.entries(table ?? {});
-  return when(
-    entries.length,
-    entries.map(([key, value]) => html`<code class="pair"><span>${key}:</span> ${textOrJson(value)}</code>`),
-  );
-}
+/** Arguments, headers or a policy definition. Nested tables are indented. @type {(table: Api.Table | undefined) => View} */
+export const pairs = (table) => {
+  const lines = Object.entries(table ?? {}).map(([key, value]) => {
+    const nested = typeof value === "object" && !Array.isArray(value) ? pairs(Object(value)) : null;
+    return html`<code class="pair"><span>${key}:</span> ${nested ?? textOrJson(value)}</code>`;
+  });
+  return when(lines.length, html`<div>${lines}</div>`);
+};
 
 /** @type {(label: string, value: number, max: number, tone?: Tone) => View} */
 export const bar = (label, value, max, tone) =>
   html`<progress aria-label=${label} class=${tone ?? ""} max=${max || 1} value=${value}></progress>`;
 
-/** Each value's share of their sum. @param {[string, number][]} values */
+/** Each value's share of its limit, or else of their sum. @param {[label: string, value: number, limit?: number][]} values */
 export function bars(values, format = count) {
   const total = values.reduce((sum, [, value]) => sum + value, 0);
-  const rows = values.map(
-    ([label, value]) =>
-      html`<span>${label}</span>${bar(label, value, total)}<span class="numeric">${format(value)}</span>`,
-  );
+  const rows = values.map(([label, value, limit]) => {
+    const text = limit === undefined ? format(value) : `${format(value)} of ${format(limit)}`;
+    return html`<span>${label}</span>${bar(label, value, limit ?? total)}<span class="numeric">${text}</span>`;
+  });
   return html`<div class="bars">${rows}</div>`;
 }
 

@@ -39,7 +39,9 @@ const FLAG_COLUMNS = [
 export const featureFlagsPage = async () => {
   /** @type {Api.Feature[]} */
   const flags = await get("feature-flags");
-  flags.sort((a, b) => Number(a.state === "enabled") - Number(b.state === "enabled"));
+  /** @param {Api.Feature} flag */
+  const rank = ({ state, stability }) => Number(state === "enabled") + Number(stability === "required");
+  flags.sort((a, b) => rank(a) - rank(b));
   const pending = flags.filter(({ state, stability }) => state === "disabled" && stability === "stable");
   return [
     heading("Feature flags", null, when(pending.length, enableButton("Enable all stable", "flags", pending))),

@@ -106,11 +106,9 @@ function memoryCard(node) {
 
 /** @param {Api.Node} node */
 function budgetCard(node) {
-  const parts = Object.entries(node.memory?.budget ?? {}).map(([name, { used, limit }]) => [
-    words(name),
-    [`${bytes(used)} of ${bytes(limit)}`, bar(name, used, limit)],
-  ]);
-  return when(parts.length, card("Memory budget", facts(Object.fromEntries(parts))));
+  /** @type {[string, number, number][]} */
+  const parts = Object.entries(node.memory?.budget ?? {}).map(([name, { used, limit }]) => [words(name), used, limit]);
+  return when(parts.length, card("Memory budget", bars(parts, bytes)));
 }
 
 /** @param {Api.Node} node */

@@ -4,10 +4,10 @@ import { get, put } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { actionsColumn, textColumn } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
-import { button, card, heading, link, note, sideBySide, stats, when } from "../components/display.js";
+import { button, card, heading, link, sideBySide, stats, when } from "../components/display.js";
 import { input } from "../components/fields.js";
 import { table } from "../components/table.js";
-import { count } from "../format.js";
+import { count, endpoint, UNKNOWN } from "../format.js";
 import { hasRole, invalidateSession } from "../session.js";
 import { exportDefinitions, importDefinitions } from "./definitions.js";
 import { NODE_COLUMNS, nodeWarnings, resetButton } from "./node.js";
@@ -22,18 +22,23 @@ function renameCluster(current) {
   });
 }
 
-/** One row for each protocol. @param {Api.Listener[]} listeners */
-function listenersCard(listeners) {
-  const protocols = [...new Set(listeners.map(({ protocol }) => protocol))].sort().map((protocol) => ({ protocol }));
+/** A row for each protocol, and a column for each node. @param {Api.Overview} overview */
+function listenersCard({ listeners = [], contexts = [] }) {
+  /** @param {"protocol" | "node"} key */
+  const distinct = (key) => [...new Set(listeners.map((listener) => listener[key]))].sort();
   /** @param {Api.Listener} listener */
-  const address = ({ node, ip_address: ip, port }) => note(`${ip.includes(":") ? `[${ip}]` : ip}:${port} on ${node}`);
-  return card(
-    "Listeners",
-    table("listeners", protocols, [
-      textColumn("Protocol", "protocol"),
-      { title: "Addresses", cell: (row) => listeners.filter(({ protocol }) => protocol === row.protocol).map(address) },
-    ]),
-  );
+  const address = ({ node, ip_address: ip, port }) =>
+    endpoint(ip, port) + (contexts.find((web) => web.node === node && Number(web.port) === port)?.path ?? "");
+  /** @type {Column<{protocol: string}>[]} */
+  const nodes = distinct("node").map((node) => ({
+    title: node,
+    cell: ({ protocol }) => {
+      const open = listeners.filter((listener) => listener.node === node && listener.protocol === protocol);
+      return open.map(address).join(", ") || UNKNOWN;
+    },
+  }));
+  const rows = distinct("protocol").map((protocol) => ({ protocol }));
+  return card("Listeners", table("listeners", rows, [textColumn("Protocol", "protocol"), ...nodes]));
 }
 
 /** @type {Page} */
@@ -68,7 +73,8 @@ export const overviewPage = async () => {
     sideBySide(charts.card("depth", overview.queue_totals), charts.card("rates", overview.message_stats)),
     when(hasRole("monitoring"), [
       card("Nodes", table("nodes", nodes, nodeColumns)),
-      sideBySide(charts.card("churn", overview.churn_rates), listenersCard(overview.listeners ?? [])),
+      charts.card("churn", overview.churn_rates),
+      listenersCard(overview),
     ]),
   ];
 };
