@@ -10,6 +10,8 @@ module.exports = {
     await ui.act('Add stream', { Name: 'log' });
     await ui.card('Streams').getByRole('link', { name: 'log' }).click();
     await ui.sees('x-queue-type: stream');
+    await ui.seesStat('Messages', 0);
+    await ui.sees('follower', ui.card('Replicas'));
   },
 
   async 'messages are moved to an existing queue'(ui) {

@@ -145,6 +145,8 @@ declare namespace Api {
 
   interface Queue extends Exchange, Depth {
     exclusive: boolean;
+    owner_pid_details?: { name: string } | null;
+    segments?: number;
     deliveries?: Flow[];
     state?: string;
     node?: string;
@@ -198,6 +200,8 @@ declare namespace Api {
     auth_mechanism?: string;
     connected_at: number;
     timeout?: number;
+    recv_oct?: number;
+    send_oct?: number;
     frame_max?: number;
     container_id?: string;
     client_properties?: Table & { connection_name?: unknown; client_id?: string };

@@ -65,6 +65,7 @@ function perSecond(samples) {
 /** @satisfies {Record<string, Kind>} */
 const KINDS = {
   depth: { title: "Queued messages", labels: DEPTHS, format: count, counters: false },
+  stored: { title: "Stored messages", labels: { messages: "Messages" }, format: count, counters: false },
   rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
   routing: { title: "Message rates", labels: ROUTING_COUNTERS, format: rate, counters: true },
   churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },

@@ -141,6 +141,7 @@ export const connectionPage = async (name) => {
     TLS: connection.ssl ? (connection.ssl_protocol ?? "yes") : "no",
     Certificate: connection.peer_cert_subject,
     Connected: dateTime(connection.connected_at),
+    Traffic: `${bytes(connection.recv_oct)} from the client, ${bytes(connection.send_oct)} to it`,
     Heartbeat: heartbeat(connection.timeout),
     "Frame limit": when(connection.frame_max, bytes(connection.frame_max)),
   });

@@ -10,6 +10,7 @@ import {
   facts,
   features,
   heading,
+  link,
   notice,
   pairs,
   sideBySide,
@@ -25,6 +26,12 @@ import { flowCards } from "./flows.js";
 import { getMessages, peek, publish } from "./messages.js";
 import { replicasCard } from "./replicas.js";
 import { moveMessages } from "./shovels.js";
+
+/** Consuming removes nothing from a stream. @param {Api.Queue} queue */
+const depths = ({ type, messages, messages_ready: ready, messages_unacknowledged: unacked, segments }) =>
+  type === "stream"
+    ? { Messages: count(messages), Segments: count(segments) }
+    : { Ready: count(ready), Unacked: count(unacked), Total: count(messages) };
 
 /** @param {Api.Queue} queue */
 function lanesCard(queue) {
@@ -54,6 +61,7 @@ const detailsCard = (queue) =>
       Features: features(queue),
       Node: queue.leader ?? queue.node,
       Members: queue.members?.join(", "),
+      Owner: queue.owner_pid_details && link(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name),
       Arguments: pairs(queue.arguments),
       Policy: queue.policy,
       "Operator policy": queue.operator_policy,
@@ -106,18 +114,16 @@ export const queuePage = async (vhost, name) => {
       notice("bad", "The queue is unavailable until a majority of its replicas is online."),
     ),
     stats({
-      Ready: count(queue.messages_ready),
-      Unacked: count(queue.messages_unacknowledged),
-      Total: count(queue.messages),
+      ...depths(queue),
       Consumers: count(queue.consumers),
       Size: bytes(queue.message_bytes),
       Memory: when(queue.memory, bytes(queue.memory)),
     }),
-    sideBySide(charts.card("depth", queue), charts.card("rates", queue.message_stats)),
+    sideBySide(charts.card(queue.type === "stream" ? "stored" : "depth", queue), charts.card("rates", queue.message_stats)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
     flowCards(["From exchanges", queue.incoming, "publish"], ["To channels", queue.deliveries, "deliver_get"]),
     consumersCard(queue.consumer_details),
     bindingsCard("Bindings", bindings, { vhost, destination: name, destination_type: "queue" }),
-    queue.type === "quorum" ? await replicasCard(queue) : null,
+    queue.members ? await replicasCard(queue) : null,
   ];
 };

@@ -1,4 +1,4 @@
-// The members of a quorum queue.
+// The members of a quorum queue or stream.
 
 import { get, path, post, remove } from "../api.js";
 import { actionsColumn, numberColumn, stateColumn, textColumn } from "../components/columns.js";
