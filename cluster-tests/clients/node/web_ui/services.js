@@ -7,6 +7,10 @@ const { VHOST, QUEUE, MARKUP } = require('./driver');
 module.exports = {
   async 'a stream is added'(ui) {
     await ui.open('streams');
+    for (const kind of ['Publishers', 'Connections', 'Consumers']) {
+      await ui.fill({ 'Kind of client': kind }, ui.main);
+      await ui.sees(`No stream ${kind.toLowerCase()}.`);
+    }
     await ui.act('Add stream', { Name: 'log' });
     await ui.card('Streams').getByRole('link', { name: 'log' }).click();
     await ui.sees('x-queue-type: stream');

@@ -4,6 +4,7 @@ import { textOrJson } from "./format.js";
 import { selectedVhost, stored } from "./state.js";
 
 const READ_TIMEOUT_MS = 30_000;
+const CACHE_MS = 30_000;
 
 /** The nodes that were missing from replies since this was last cleared. @type {Set<string>} */
 export const missingNodes = new Set();
@@ -70,6 +71,21 @@ export const get = async (resource, query = {}) => {
     signal: AbortSignal.timeout(READ_TIMEOUT_MS),
   });
   return response.json();
+};
+
+/** @type {Map<string, {expires: number, reply: any}>} */
+const cache = new Map();
+
+export const clearCache = () => cache.clear();
+
+/** For what seldom changes: timed refreshes reuse the reply. @type {<T>(resource: string) => Promise<T>} */
+export const getCached = async (resource) => {
+  const known = cache.get(resource);
+  if (known && known.expires > Date.now()) return known.reply;
+  const reply = get(resource);
+  cache.set(resource, { expires: Date.now() + CACHE_MS, reply });
+  reply.catch(() => cache.delete(resource));
+  return reply;
 };
 
 /** Null instead of a 404. @type {<T>(resource: string) => Promise<T | null>} */

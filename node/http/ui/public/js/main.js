@@ -1,6 +1,6 @@
 // Loads the current page and keeps it up to date.
 
-import { ApiError, missingNodes } from "./api.js";
+import { ApiError, clearCache, missingNodes } from "./api.js";
 import { closeDialogs } from "./components/dialog.js";
 import { empty, heading, notice, when } from "./components/display.js";
 import { errorText } from "./format.js";
@@ -48,7 +48,13 @@ function draw(error) {
   render(shell(content), document.body);
 }
 
-async function load() {
+/** Loads everything anew, after an action or a navigation. */
+function load() {
+  clearCache();
+  update();
+}
+
+async function update() {
   const id = ++latestLoad;
   clearTimeout(timer);
   missingNodes.clear();
@@ -68,7 +74,7 @@ async function load() {
     draw(error);
   }
   if (refreshSeconds() && !document.hidden)
-    timer = setTimeout(load, (currentSection()?.refreshSeconds ?? refreshSeconds()) * 1000);
+    timer = setTimeout(update, (currentSection()?.refreshSeconds ?? refreshSeconds()) * 1000);
 }
 
 function enterPage() {

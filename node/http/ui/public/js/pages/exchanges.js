@@ -1,6 +1,6 @@
 // Exchanges.
 
-import { get, path, put, scoped } from "../api.js";
+import { get, getCached, path, put, scoped } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { optional, rateColumn, textColumn, VHOST } from "../components/columns.js";
 import { deleteButton, openForm } from "../components/dialog.js";
@@ -80,7 +80,10 @@ const bindings = async (vhost, name) => {
     return notice("", "The default exchange routes a message to the queue that its routing key names.");
   const resource = path`exchanges/${vhost}/${name}/bindings`;
   /** @type {[Api.Binding[], Api.Binding[]]} */
-  const [outgoing, incoming] = await Promise.all([get(`${resource}/source`), get(`${resource}/destination`)]);
+  const [outgoing, incoming] = await Promise.all([
+    getCached(`${resource}/source`),
+    getCached(`${resource}/destination`),
+  ]);
   return [
     bindingsCard("Outgoing bindings", outgoing, { vhost, source: name }),
     bindingsCard("Incoming bindings", incoming, { vhost, destination: name, destination_type: "exchange" }),

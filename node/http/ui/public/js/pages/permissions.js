@@ -1,6 +1,6 @@
 // Permissions and topic permissions, of a user or in a virtual host.
 
-import { get, path, put, remove } from "../api.js";
+import { getCached, path, put, remove } from "../api.js";
 import { actionsColumn } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
 import { button, card, code, link, note } from "../components/display.js";
@@ -79,7 +79,7 @@ export const permissionCards = (resource, owner) =>
   Promise.all(
     KINDS.map(async (kind) => {
       /** @type {Api.Permission[]} */
-      const rows = await get(`${resource}/${kind.collection}`);
+      const rows = await getCached(`${resource}/${kind.collection}`);
       const noun = kind.title.toLowerCase();
       return card(
         kind.title,

@@ -1,6 +1,6 @@
 // One queue or stream.
 
-import { get, path, remove } from "../api.js";
+import { get, getCached, path, remove } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { confirmButton, deleteButton } from "../components/dialog.js";
 import {
@@ -102,7 +102,7 @@ export const queuePage = async (vhost, name) => {
   const charts = new Charts("queue");
   const resource = path`queues/${vhost}/${name}`;
   /** @type {[Api.Queue, Api.Binding[]]} */
-  const [queue, bindings] = await Promise.all([get(resource, charts.query), get(`${resource}/bindings`)]);
+  const [queue, bindings] = await Promise.all([get(resource, charts.query), getCached(`${resource}/bindings`)]);
   return [
     heading(
       name,

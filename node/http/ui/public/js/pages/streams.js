@@ -1,18 +1,20 @@
 // Streams, and the clients of the stream protocol.
 
-import { find, get, path, put, scoped } from "../api.js";
+import { get, path, put, scoped } from "../api.js";
 import { NODE, numberColumn, stateColumn, textColumn, VHOST } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
-import { button, card, heading, link, notice, queueLink } from "../components/display.js";
-import { inline, input, nameField, vhostField } from "../components/fields.js";
+import { button, card, heading, link, queueLink } from "../components/display.js";
+import { inline, input, nameField, picker, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { bytes } from "../format.js";
+import { query, setQuery } from "../state.js";
 import { CONNECTION_COLUMNS } from "./connections.js";
 import { queueArguments } from "./queue-settings.js";
 import { addQueue } from "./queues.js";
 
 const MAX_STREAMS = 100;
+const PROTOCOL = { protocol: "stream" };
 
 /** @type {Column<Api.Queue>[]} */
 const STREAM_COLUMNS = [
@@ -80,19 +82,18 @@ async function streamsCard() {
   return card("Streams", table("streams", streams, STREAM_COLUMNS), all);
 }
 
-async function clientCards() {
-  /** @type {[Api.Connection[], Api.StreamClient[] | null, Api.StreamClient[] | null]} */
-  const [connections, publishers, consumers] = await Promise.all([
-    get(scoped("connections"), { protocol: "stream" }),
-    find(scoped("stream/publishers")),
-    find(scoped("stream/consumers")),
-  ]);
-  if (!publishers || !consumers) return notice("", "The stream protocol is not enabled on this node.");
-  return [
-    card("Publishers", table("stream publishers", publishers, PUBLISHER_COLUMNS)),
-    card("Consumers", table("stream consumers", consumers, CONSUMER_COLUMNS)),
-    card("Connections", table("stream connections", connections, CONNECTION_COLUMNS)),
-  ];
+/** @type {Record<string, () => Promise<View>>} */
+const CLIENT_TABLES = {
+  Consumers: async () => table("stream consumers", await get(scoped("stream/consumers")), CONSUMER_COLUMNS),
+  Publishers: async () => table("stream publishers", await get(scoped("stream/publishers")), PUBLISHER_COLUMNS),
+  Connections: async () => table("stream connections", await get(scoped("connections"), PROTOCOL), CONNECTION_COLUMNS),
+};
+
+async function clientsCard() {
+  const kinds = Object.keys(CLIENT_TABLES);
+  const kind = kinds.find((name) => name === query().get("clients")) ?? kinds[0];
+  const choices = picker("Kind of client", kinds, kind, (clients) => setQuery({ clients }));
+  return card("Clients", await CLIENT_TABLES[kind](), choices);
 }
 
 /** @type {Page} */
@@ -103,5 +104,5 @@ export const streamsPage = async () => [
     button("Add super stream", addSuperStream),
     button("Add stream", () => addQueue("stream"), "primary"),
   ),
-  await Promise.all([streamsCard(), clientCards()]),
+  await Promise.all([streamsCard(), clientsCard()]),
 ];
