@@ -5,6 +5,8 @@ const assert = require('node:assert/strict');
 const { buffer } = require('node:stream/consumers');
 const { VHOST, QUEUE } = require('./driver');
 
+const NO_DIALOG = { 'x-requested-with': 'test' };
+
 /** @type {import('./driver').Cases} */
 module.exports = {
   async 'exported definitions restore a deleted queue'(ui) {
@@ -38,7 +40,13 @@ module.exports = {
 
   async 'tags decide what a user sees, and a new password ends the session'(ui) {
     await ui.open('');
+    const statusWithCookie = () =>
+      ui.page.evaluate(async (headers) => (await fetch('api/whoami', { headers })).status, NO_DIALOG);
+    assert.equal(await statusWithCookie(), 200);
+    const cleared = ui.page.waitForResponse((response) => response.request().method() === 'DELETE');
     await ui.click('Log out', ui.page);
+    await cleared;
+    assert.equal(await statusWithCookie(), 401);
     await ui.logIn('monitor');
     await ui.card('Nodes').waitFor();
     assert.doesNotMatch(await ui.main.innerText(), /Export definitions/);
