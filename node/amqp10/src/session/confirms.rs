@@ -1,7 +1,7 @@
 //! Reports the outcomes of publishes, as ranges.
 
 use warren_broker::session::Outstanding;
-use warren_broker::session::confirms::{Cause, Failure, Token};
+use warren_broker::session::confirms::{Cause, Failure, Token, UNREPORTED};
 use warren_proto::amqp10::{
     Accepted, DeliveryId, Disposition, Encode, Encoded, Rejected, Released, Role, Symbol, condition,
 };
@@ -30,7 +30,9 @@ impl Confirms {
     #[inline]
     pub fn track(&mut self, link: LinkId, delivery: Delivery, size: usize) -> Token {
         self.bytes += size;
-        self.waiting.push(Unconfirmed { link, id: (!delivery.settled).then_some(delivery.id), size: size as u32 })
+        let number =
+            self.waiting.push(Unconfirmed { link, id: (!delivery.settled).then_some(delivery.id), size: size as u32 });
+        if delivery.settled { number | UNREPORTED } else { number }
     }
 
     /// Records a message that was refused before it could be routed.
@@ -76,7 +78,7 @@ impl Session {
     /// Finishes a publish, once. Returns its id if the client waits for the outcome.
     #[inline]
     fn confirmed(&mut self, token: Token) -> Option<DeliveryId> {
-        let publish = self.confirms.waiting.take(token)?;
+        let publish = self.confirms.waiting.take(token & !UNREPORTED)?;
         self.confirms.bytes -= publish.size as usize;
         match self.links.get_mut(&publish.link.handle)? {
             Link::Incoming(link) if link.id == publish.link => {

@@ -10,6 +10,8 @@ use crate::stats::ExchangeSlot;
 
 /// The caller's name for a publish, such as a confirm sequence number. It comes back with the outcome.
 pub type Token = u64;
+/// Set in the token of a publish whose client wants no outcome. Statistics do not count its confirm.
+pub const UNREPORTED: Token = 1 << 63;
 
 /// A mandatory message that had no route.
 #[derive(Debug, PartialEq, Eq)]

@@ -43,6 +43,8 @@ pub(super) struct SessionConsumer {
     pub tag: Bytes,
     pub handle: ConsumerHandle,
     pub no_ack: bool,
+    /// The client acknowledges nothing. Without `no_ack`, the frontend does once it has written a message.
+    pub presettled: bool,
     /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
     pub reports_sent: bool,
     /// Deliveries that the client has not answered. A cancelled consumer is forgotten once there are none.

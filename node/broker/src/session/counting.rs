@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_metastore::projections::QueueTarget;
 
+use super::confirms::UNREPORTED;
 use super::{PublishOptions, Session};
 use crate::route::Route;
 use crate::stats::{ExchangeSlot, Metric, Protocol, Recorder};
@@ -42,11 +43,12 @@ impl Session {
             copies => (Metric::Routed, copies as u32),
         };
         recorder.published(exchange, size as u64, outcome, count);
-        recorder.add(Metric::PublishWithConfirm, options.token.is_some().into());
+        let wants_confirm = options.token.is_some_and(|token| token < UNREPORTED);
+        recorder.add(Metric::PublishWithConfirm, wants_confirm.into());
         for queue in route.queues.iter() {
             recorder.routed(exchange, queue);
         }
-        exchange
+        exchange.filter(|_| wants_confirm)
     }
 
     pub(super) fn flush_counts(&mut self) {

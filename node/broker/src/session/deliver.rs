@@ -156,7 +156,7 @@ impl Session {
                 // Settled elsewhere meanwhile; there is nothing to show.
                 continue;
             };
-            let metric = if consumer.no_ack { Metric::DeliverNoAck } else { Metric::Deliver };
+            let metric = if consumer.presettled { Metric::DeliverNoAck } else { Metric::Deliver };
             count(&mut self.recorder, &client.target, metric, message.acquired_count > 0);
             if traced {
                 self.reporting.trace_delivery(

@@ -69,6 +69,7 @@ impl Session {
                 tag: Bytes::new(),
                 handle: ConsumerHandle { tag, key },
                 no_ack: false,
+                presettled: false,
                 reports_sent: false,
                 unanswered: 1,
                 next_msg_id: message.msg_id + 1,

@@ -8,7 +8,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::meter::Charge;
 
 use super::Session;
-use super::confirms::{Cause, Resolved, Token, Unroutable};
+use super::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
 use super::queue_client::QueueClient;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
@@ -143,7 +143,7 @@ impl Session {
         let resolved = self.confirms.take()?;
         if let Some(recorder) = &mut self.recorder {
             self.confirms.take_acks_by_exchange().for_each(|(exchange, acks)| recorder.confirmed_at(exchange, acks));
-            recorder.add(Metric::Confirm, resolved.acks.len() as u64);
+            recorder.add(Metric::Confirm, resolved.acks.partition_point(|token| *token < UNREPORTED) as u64);
             recorder.flush();
         }
         Some(resolved)

@@ -59,14 +59,15 @@ pub(super) fn settle_one(
     if consumer.shares_window {
         window.answered();
     }
+    let acknowledged = !consumer.presettled && settlement == Settlement::Ack;
     if let Some(feed) = &consumer.feed {
         feed.settled();
-        if let Some(client) = clients.get(&delivery.group) {
+        if acknowledged && let Some(client) = clients.get(&delivery.group) {
             count(recorder, &client.target, Metric::Ack, false);
         }
     } else if let Some(client) = clients.get_mut(&delivery.group).filter(|c| !c.gone) {
         client.settle(&consumer.handle, settlement, delivery.msg_id);
-        if settlement == Settlement::Ack {
+        if acknowledged {
             count(recorder, &client.target, Metric::Ack, false);
         }
         if dirty.last() != Some(&delivery.group) && !dirty.contains(&delivery.group) {

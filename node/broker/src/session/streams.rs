@@ -41,7 +41,7 @@ impl Session {
     /// [`consume_with_credit`](Self::consume_with_credit) for a stream.
     pub fn consume_stream_with_credit(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec, options: ReadOptions) {
         let demand = Demand { grant: Some(Default::default()), ..Demand::default() };
-        tokio::spawn(self.add_feed(target, ConsumerSpec { no_ack: false, ..spec }, options, demand).attach_and_run());
+        tokio::spawn(self.add_feed(target, spec, options, demand).attach_and_run());
     }
 
     fn add_feed(
@@ -51,10 +51,12 @@ impl Session {
         options: ReadOptions,
         demand: Demand,
     ) -> Feeder {
-        let (number, attach) = self.add_consumer(target, spec, None);
+        let presettled = spec.no_ack;
+        let (number, attach) = self.add_consumer(target, ConsumerSpec { no_ack: false, ..spec }, None);
         self.command(target.group, attach);
         let ((demands, demand), (reports, reported)) = (watch::channel(demand), mpsc::channel(1));
         let consumer = &mut self.consumers[number as usize];
+        consumer.presettled = presettled;
         consumer.feed = Some(Feed { demand: demands, reports: reported });
         let (router, target, tag) = (Arc::clone(&self.broker), Arc::clone(target), consumer.handle.tag.clone());
         Feeder { router, target, session: self.me, tag, options, demand, reports }

@@ -110,6 +110,7 @@ impl Session {
             tag: spec.tag.clone(),
             handle: ConsumerHandle { tag, key: Reference::default() },
             no_ack: spec.no_ack && !credited,
+            presettled: spec.no_ack,
             reports_sent,
             unanswered: 0,
             next_msg_id: 0,
