@@ -23,7 +23,7 @@ mkdir -p "$results"
 
 stop() {
   local pid
-  [ -z "$peer" ] || "$peers" wipe "$peer"
+  [ -z "$peer" ] || "$peers" wipe "$peer" || status=1
   for pid in "${running[@]}"; do
     kill -KILL "$pid" 2>/dev/null || continue
     tail --pid="$pid" -s 0.05 -f /dev/null
