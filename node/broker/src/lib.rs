@@ -67,4 +67,5 @@ pub use queue_rpc::router::QueueRouter;
 pub use route::Route;
 pub use session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
+pub use tasks::Tasks;
 pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;

@@ -17,7 +17,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// A task that panics is logged and restarted. Exiting instead would be worse: these tasks act on replicated metadata, so
 /// the same input could take down every node.
 #[derive(Default)]
-pub(crate) struct Tasks(Mutex<JoinSet<()>>);
+pub struct Tasks(Mutex<JoinSet<()>>);
 
 impl Tasks {
     /// Runs `task` on a clone of `state` until it returns, and again after each panic.

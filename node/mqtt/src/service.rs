@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::Either;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use warren_broker::Broker;
 use warren_broker::plugins::Plugin;
+use warren_broker::{Broker, Tasks};
 use warren_net::{Handler, Socket};
 use warren_proto::mqtt::Reason;
 
@@ -30,6 +30,7 @@ pub struct Mqtt {
     pub(crate) expiring: Turns,
     connections: Arc<Semaphore>,
     websockets: Arc<Semaphore>,
+    tasks: Tasks,
 }
 
 impl Mqtt {
@@ -40,9 +41,9 @@ impl Mqtt {
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
-        let (quotas, closing, expiring) = Default::default();
-        let mqtt = Arc::new(Mqtt { broker, settings, quotas, closing, expiring, connections, websockets });
-        tokio::spawn(sweeper::run(Arc::downgrade(&mqtt)));
+        let (quotas, closing, expiring, tasks) = Default::default();
+        let mqtt = Arc::new(Mqtt { broker, settings, quotas, closing, expiring, connections, websockets, tasks });
+        mqtt.tasks.spawn("mqtt sweeper", Arc::downgrade(&mqtt), sweeper::run);
         mqtt
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, JoinSet};
-use warren_broker::Broker;
+use tokio::task::JoinHandle;
 use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
 use warren_broker::plugins::Plugin;
+use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
 use warren_management::{Code, Error};
 use warren_proto::ids::Reference;
@@ -60,7 +60,7 @@ pub struct Service {
     jobs: Mutex<(Option<Reference>, Arc<Jobs>)>,
     workers: Mutex<BTreeMap<JobId, Handle>>,
     pub(crate) claimant: Claimant,
-    supervisor: Mutex<JoinSet<()>>,
+    supervisor: Tasks,
 }
 
 impl Service {
@@ -72,10 +72,10 @@ impl Service {
             jobs: Mutex::default(),
             workers: Mutex::default(),
             claimant: Claimant::new(Arc::clone(broker)),
-            supervisor: Mutex::default(),
+            supervisor: Tasks::default(),
         });
         broker.set_extension(Arc::<Service>::downgrade(&service));
-        service.supervisor.lock().spawn(Arc::clone(&service).supervise());
+        service.supervisor.spawn("shovels", Arc::clone(&service), Service::supervise);
         service
     }
 
@@ -88,8 +88,7 @@ impl Service {
 
     /// Stops all workers, which first await their outstanding confirms.
     pub async fn stop(&self) {
-        let mut supervisor = std::mem::take(&mut *self.supervisor.lock());
-        supervisor.shutdown().await;
+        self.supervisor.shutdown().await;
         let mut workers = std::mem::take(&mut *self.workers.lock());
         let leased = workers.values().any(|worker| worker.lease.is_some());
         let kinds = [Kind::Dynamic, Kind::Static, Kind::Exchange, Kind::Queue].map(|kind| {
