@@ -19,6 +19,7 @@ import scenario
 from scenario import QUORUM
 
 RETRY = 0.1  # seconds between attempts to connect
+ACK_BATCHES = random.Random(os.environ.get("PROPTEST_RNG_SEED", "1"))
 
 
 class Recorder:
@@ -215,7 +216,7 @@ class Consumer(Client):
         )
         self._last_tag = method.delivery_tag
         self._unacked += 1
-        if self._unacked >= random.randint(1, 40):
+        if self._unacked >= ACK_BATCHES.randint(1, 40):
             self._acknowledge()
 
     def _acknowledge(self):
