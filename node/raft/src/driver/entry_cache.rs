@@ -47,8 +47,32 @@ struct Part {
     alive: usize,
     /// Bytes inserted since a group last released entries.
     unreleased: usize,
-    /// The batches that were last read from disk.
-    loaded: VecDeque<(GroupId, u64, Batch)>,
+    /// The batches that were last read from disk, with their cost. They take at most half of the limit.
+    loaded: VecDeque<(GroupId, u64, Batch, usize)>,
+}
+
+impl Part {
+    fn loaded_bytes(&self) -> usize {
+        self.loaded.iter().map(|(.., cost)| cost).sum()
+    }
+
+    /// Drops the oldest inserted entries until they fit `limit`.
+    fn evict(&mut self, limit: usize) {
+        while self.bytes > limit {
+            let Some((group, index, cost)) = self.order.pop_front() else { break };
+            self.bytes -= cost;
+            if let Some(Cached { entries, bytes, .. }) = self.groups.get_mut(&group) {
+                // None where the place is that of a member that was here before.
+                while let Some((_, _, cost)) = entries.pop_front_if(|(i, ..)| *i <= index) {
+                    *bytes -= cost;
+                    self.alive -= cost;
+                }
+                if entries.is_empty() {
+                    self.groups.remove(&group);
+                }
+            }
+        }
+    }
 }
 
 impl EntryCache {
@@ -61,7 +85,7 @@ impl EntryCache {
 
     /// Bytes in the cache, and at most.
     pub fn bytes(&self) -> (usize, usize) {
-        let used = self.parts.iter().map(|part| part.read().alive).sum();
+        let used = self.parts.iter().map(|part| part.read()).map(|part| part.alive + part.loaded_bytes()).sum();
         (used, self.part_limit * self.parts.len())
     }
 
@@ -89,25 +113,13 @@ impl EntryCache {
         part.unreleased += cost;
         let backlog_limit = (self.part_limit / 8).max(BACKLOG_BYTES).min(self.part_limit);
         let limit = if part.unreleased > 2 * backlog_limit { backlog_limit } else { self.part_limit };
-        while part.bytes > limit {
-            let Some((group, index, cost)) = part.order.pop_front() else { break };
-            part.bytes -= cost;
-            if let Some(Cached { entries, bytes, .. }) = part.groups.get_mut(&group) {
-                // None where the place is that of a member that was here before.
-                while let Some((_, _, cost)) = entries.pop_front_if(|(i, ..)| *i <= index) {
-                    *bytes -= cost;
-                    part.alive -= cost;
-                }
-                if entries.is_empty() {
-                    part.groups.remove(&group);
-                }
-            }
-        }
+        part.evict(limit.min(self.part_limit - part.loaded_bytes()));
     }
 
     /// Forgets a group's entries below `first_live`, which nobody will read.
     pub(crate) fn release(&self, group: GroupId, first_live: u64) {
         let part = &mut *self.part(group).write();
+        part.loaded.retain(|(of, index, ..)| *of != group || *index >= first_live);
         let Some(cached) = part.groups.get_mut(&group) else { return };
         while let Some((_, _, cost)) = cached.entries.pop_front_if(|(index, ..)| *index < first_live) {
             cached.bytes -= cost;
@@ -123,17 +135,20 @@ impl EntryCache {
 
     fn loaded(&self, group: GroupId, index: u64) -> Option<Batch> {
         let part = self.part(group).read();
-        part.loaded.iter().find(|(of, at, _)| (*of, *at) == (group, index)).map(|(.., batch)| batch.clone())
+        part.loaded.iter().find(|(of, at, ..)| (*of, *at) == (group, index)).map(|(_, _, batch, _)| batch.clone())
     }
 
     /// Parses an entry from disk, and keeps it if it holds several commands.
     fn load(&self, group: GroupId, entry: Entry) -> Option<Batch> {
-        let fits = entry.data.len() <= LOADED_BYTES.min(self.part_limit / LOADED_BATCHES);
+        let (cost, room) = (entry.data.len() + OVERHEAD, self.part_limit / 2);
         let batch = Batch::parse(entry.data).ok()?;
-        if fits && batch.len() > 1 {
-            let loaded = &mut self.part(group).write().loaded;
-            loaded.truncate(LOADED_BATCHES - 1);
-            loaded.push_front((group, entry.index, batch.clone()));
+        if cost <= LOADED_BYTES.min(room) && batch.len() > 1 {
+            let part = &mut *self.part(group).write();
+            part.loaded.push_front((group, entry.index, batch.clone(), cost));
+            while part.loaded.len() > LOADED_BATCHES || part.loaded_bytes() > room {
+                part.loaded.pop_back();
+            }
+            part.evict(self.part_limit - part.loaded_bytes());
         }
         Some(batch)
     }
@@ -203,17 +218,36 @@ mod tests {
         assert_eq!([Some(2), Some(40), Some(100), None].map(kept_mib), [2, 40, 64, 8]);
     }
 
-    #[test]
-    fn the_batches_last_read_are_not_read_again() {
-        let cache = EntryCache::new(Arc::new(MemStore::default()), 1 << 20, 1);
+    /// Loads entries 1 to 5 of group 1. Returns the cost of each.
+    fn load_five(cache: &EntryCache) -> usize {
         let mut builder = BatchBuilder::new(MachineVersion(1));
         for _ in 0..2 {
-            builder.push(MachineVersion(1), |bytes| bytes.extend_from_slice(b"command")).unwrap();
+            builder.push(MachineVersion(1), |bytes| bytes.extend_from_slice(&[1; 1000])).unwrap();
         }
         let data = builder.finish(1);
         for index in 1..=5 {
             cache.load(GroupId(1), Entry { index, term: 1, kind: EntryKind::Commands, data: data.clone() });
         }
+        data.len() + OVERHEAD
+    }
+
+    #[test]
+    fn batches_from_disk_count_against_the_limit_until_they_are_released() {
+        let cache = EntryCache::new(Arc::new(MemStore::default()), 10_000, 1);
+        let insert = |index| cache.insert(GroupId(2), index, batch(), 1000 - OVERHEAD);
+        (1..=10).for_each(insert);
+        let cost = load_five(&cache);
+        assert_eq!(cache.bytes().0, 5000 + 2 * cost);
+        (11..=20).for_each(insert);
+        assert_eq!(cache.bytes().0, 5000 + 2 * cost);
+        cache.release(GroupId(1), 6);
+        assert_eq!(cache.bytes().0, 5000);
+    }
+
+    #[test]
+    fn the_batches_last_read_are_not_read_again() {
+        let cache = EntryCache::new(Arc::new(MemStore::default()), 1 << 20, 1);
+        load_five(&cache);
         assert!(cache.read(GroupId(1), &[2, 5]).unwrap().iter().all(Option::is_some));
         assert!(cache.loaded(GroupId(1), 1).is_none() && cache.loaded(GroupId(2), 5).is_none());
     }
