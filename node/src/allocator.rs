@@ -33,6 +33,25 @@ pub fn release_large_at_once() {
     debug_assert_eq!(result, 0);
 }
 
+/// Returns freed pages to the system now, if they take more than `bytes`.
+pub fn purge_above(bytes: u64) {
+    let [_, (_, active), (_, resident), _, (_, metadata)] = figures();
+    if resident.saturating_sub(active + metadata) <= bytes {
+        return;
+    }
+    // SAFETY: the name takes and gives no value. Arena 4096 stands for all.
+    let result = unsafe {
+        tikv_jemalloc_sys::mallctl(
+            c"arena.4096.purge".as_ptr(),
+            std::ptr::null_mut(),
+            std::ptr::null_mut(),
+            std::ptr::null_mut(),
+            0,
+        )
+    };
+    debug_assert_eq!(result, 0);
+}
+
 /// What jemalloc says of itself, in bytes: allocated, active (whole pages of it), resident, retained (mapped without
 /// memory), metadata (its own records). 0 where it does not say.
 pub fn figures() -> [(&'static str, u64); 5] {

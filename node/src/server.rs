@@ -581,6 +581,7 @@ impl Server {
                 total_memory: settings.alarms.total_memory,
                 budget: settings.alarms.budget,
                 memory_used: memory::used(settings.alarms.strategy),
+                trim_memory: memory::trim,
                 disk: settings.alarms.disk,
             },
             faults: self.faults,

@@ -57,6 +57,8 @@ pub struct AlarmSettings {
     pub budget: Option<u64>,
     /// Tells the bytes in use, by the strategy that was chosen (`vm_memory_calculation_strategy`).
     pub memory_used: fn() -> Option<u64>,
+    /// Returns freed memory to the system if more than so many bytes are resident, and tells how many were. May block.
+    pub trim_memory: fn(u64) -> Option<u64>,
     /// The free space that a node starts with as its limit (`disk_free_limit`).
     pub disk: DiskLimit,
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::{Alarms, disk};
+use super::{Alarms, disk, memory};
 use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
@@ -19,6 +19,7 @@ pub(crate) async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
     alarms.compare();
     tasks.spawn("peer alarms", Arc::downgrade(alarms), hear_others);
     tasks.spawn("memory monitor", Arc::downgrade(alarms), watch_memory);
+    tasks.spawn("memory trimmer", Arc::downgrade(alarms), trim_memory);
     tasks.spawn("disk monitor", Arc::downgrade(alarms), watch_disk);
 }
 
@@ -49,6 +50,18 @@ async fn hear_others(alarms: Weak<Alarms>) {
 async fn watch_memory(alarms: Weak<Alarms>) {
     while let Some(pause) = alarms.upgrade().map(|alarms| alarms.look_at_memory()) {
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Keeps its pace during an alarm, which stops neither deliveries nor dead letters.
+async fn trim_memory(alarms: Weak<Alarms>) {
+    while let Some(alarms) = alarms.upgrade() {
+        let (trim, interval) = (alarms.settings.trim_memory, alarms.settings.memory_interval);
+        let target =
+            memory::trim_target(alarms.figures().memory_limit, memory::available(alarms.settings.total_memory));
+        drop(alarms);
+        let resident = tokio::task::spawn_blocking(move || trim(target)).await.ok().flatten().unwrap_or(0);
+        tokio::time::sleep(memory::pause(resident.min(target), target).min(interval)).await;
     }
 }
 
