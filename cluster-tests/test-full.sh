@@ -14,5 +14,8 @@ PROPTEST_RNG_SEED=$seed WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 WARREN_TEST_FRAM
   WARREN_TEST_QUEUES=10000 WARREN_TEST_IMPORT=10000 WARREN_TEST_BINDINGS=100000 \
   cluster-tests/run-tests.sh
 cargo test --locked --workspace --features warren/tested --test clusters -- --ignored --test-threads=1 forwarding::rabbitmq
+# A faster node fills its buffers faster.
+make release
+WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget::
 # The binary as it is shipped, without the test features.
 cargo test --locked --workspace --test command_line --test one_node
