@@ -85,8 +85,8 @@ fn drained_queues_leave_no_alarm() {
     let memory: Value = serde_json::from_str(&cluster[0].ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
     let parts = memory["budget"].as_object().unwrap();
     let limit_of = |name: &str| parts[name]["limit"].as_u64().unwrap();
-    let bursts = ["intake", "peer_lanes"].map(limit_of);
-    assert_eq!(bursts.map(|limit| limit / MIB), [19, 38]);
+    let bursts = ["intake", "dead_letters", "peer_lanes"].map(limit_of);
+    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38]);
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());
@@ -128,6 +128,13 @@ fn small_messages_do_not_keep_a_deleted_queues_disk_space() {
 fn a_backlog_that_expires_at_once_is_dead_lettered_within_memory() {
     let cluster = start(1, 256);
     load(&cluster, "expire", scaled(200, 2000), MIB).pass();
+    assert_peaks(&cluster, 256);
+}
+
+#[test]
+fn dead_letters_of_many_queues_share_one_budget() {
+    let (cluster, queues) = (start(1, 256), scaled(150, 900));
+    load(&cluster, "reject", 6 * queues, 250_000).arg("--queues", queues).pass();
     assert_peaks(&cluster, 256);
 }
 

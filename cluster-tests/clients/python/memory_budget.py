@@ -14,6 +14,8 @@ from pika.adapters.blocking_connection import BlockingChannel
 from scenario import QUORUM, Scenario
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
+AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+TO_Q = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
 # Of a prime length, so that a misplaced part of a body shows.
 PATTERN = bytes(range(251))
 
@@ -91,8 +93,7 @@ def interleave(run: Scenario) -> None:
 def expire(run: Scenario) -> None:
     """Expired messages wait behind one that does not expire, until that is taken."""
     channel, body = declare(run, "q"), body_of(run.options.size)
-    to_q = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
-    channel.queue_declare("source", durable=True, arguments=QUORUM | to_q)
+    channel.queue_declare("source", durable=True, arguments=QUORUM | TO_Q)
     channel.basic_publish("", "source", b"head")
     for _ in range(run.options.count):
         channel.basic_publish("", "source", body, pika.BasicProperties(expiration="1"))
@@ -100,13 +101,27 @@ def expire(run: Scenario) -> None:
     run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
 
 
+def reject(run: Scenario) -> None:
+    """One nack lets the backlogs of many queues of all kinds die at once."""
+    channel, body = declare(run, "q"), body_of(run.options.size)
+    queues = [f"source{n}" for n in range(run.options.queues)]
+    for queue, kind in zip(queues, itertools.cycle([QUORUM, QUORUM | AT_LEAST_ONCE, {"x-queue-type": "classic"}])):
+        channel.queue_declare(queue, durable=True, arguments=kind | TO_Q)
+        channel.queue_bind(queue, "amq.fanout")
+    for _ in range(run.options.count // len(queues)):
+        channel.basic_publish("amq.fanout", "", body, PERSISTENT)
+        for queue in queues:
+            channel.basic_get(queue)
+    channel.basic_nack(multiple=True, requeue=False)
+    run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
+
+
 def keep(run: Scenario) -> None:
     """Several queues keep dead letters for an exchange that appears later."""
     channel, body = declare(run, "q"), body_of(run.options.size)
-    at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
     to_late = {"x-dead-letter-exchange": "late", "x-message-ttl": 0}
     for queue in (f"source{n}" for n in range(run.options.queues)):
-        channel.queue_declare(queue, durable=True, arguments=QUORUM | at_least_once | to_late)
+        channel.queue_declare(queue, durable=True, arguments=QUORUM | AT_LEAST_ONCE | to_late)
         channel.queue_bind(queue, "amq.fanout")
     for _ in range(run.options.count // run.options.queues):
         channel.basic_publish("amq.fanout", "", body, PERSISTENT)
@@ -184,7 +199,7 @@ def mixed(run: Scenario) -> None:
     run.equal("confirmed and not received", len(load.confirmed.keys() - load.received), 0)
 
 
-CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, keep, mixed)}
+CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, reject, keep, mixed)}
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
 use warren_raft::meter::Meter;
 
 use crate::intake::Intake;
@@ -17,6 +18,8 @@ const BYTES_PER_SHARD: u64 = 384 << 20;
 const BASE_BYTES: usize = 192 << 20;
 /// The sum of all parts' weights.
 const WEIGHTS: usize = 48;
+/// Keeps a pool within what a semaphore hands out at once.
+const MAX_POOL: usize = 256 << 20;
 
 /// What draws from the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +88,32 @@ impl Part {
     }
 }
 
+/// The node's memory for small and for large dead letters. A permit is a byte; clones share them.
+#[derive(Debug, Clone)]
+pub struct Pools {
+    pub(crate) small: Arc<Semaphore>,
+    pub(crate) large: Arc<Semaphore>,
+    /// The size of either pool.
+    pub(crate) each: usize,
+}
+
+impl Pools {
+    pub(crate) fn new(limit: usize) -> Self {
+        let each = (limit / 2).min(MAX_POOL);
+        Pools { small: Arc::new(Semaphore::new(each)), large: Arc::new(Semaphore::new(each)), each }
+    }
+
+    /// Bytes in use.
+    pub fn used(&self) -> usize {
+        self.limit() - self.small.available_permits() - self.large.available_permits()
+    }
+
+    /// The limit in bytes. A message that is larger than its pool takes all of it.
+    pub fn limit(&self) -> usize {
+        2 * self.each
+    }
+}
+
 /// The budget of a node.
 #[derive(Debug)]
 pub struct Budget {
@@ -95,6 +124,8 @@ pub struct Budget {
     pub deliveries: Meter,
     /// Large messages on their way in.
     pub intake: Arc<Intake>,
+    /// Dead letters on their way to their targets.
+    pub dead_letters: Pools,
 }
 
 impl Budget {
@@ -106,13 +137,14 @@ impl Budget {
             publishes: meter(Part::Publishes),
             deliveries: meter(Part::Deliveries),
             intake: Intake::new(total),
+            dead_letters: Pools::new(total),
         }
     }
 
     /// Sizes the room for bursts. It is empty most of the time, so it follows the watermark and takes no share from the caches.
     pub(crate) fn with_watermark(self, watermark: u64) -> Self {
         let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
-        Budget { intake: Intake::new(eighth), ..self }
+        Budget { intake: Intake::new(eighth), dead_letters: Pools::new(eighth), ..self }
     }
 
     /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.

@@ -119,15 +119,6 @@ impl Inflow {
         Ok(())
     }
 
-    /// Returns whether `bytes` may be read from disk, and if so counts them.
-    pub(crate) fn reserve(&mut self, intake: &Arc<Intake>, bytes: usize) -> bool {
-        let admitted = self.admit(intake, bytes.min(LARGE + 1));
-        if admitted && let Some(claim) = &mut self.0 {
-            claim.charge.set(bytes);
-        }
-        admitted
-    }
-
     /// Gives up the bytes and the turn.
     #[inline]
     pub fn release(&mut self) {

@@ -32,8 +32,11 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     };
     let shares = Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 }));
     let waiting = broker.transport().waiting().into_iter().flat_map(|(_, lanes)| lanes).sum::<usize>();
-    let bursts =
-        [("intake", budget.intake.used(), budget.intake.limit()), ("peer_lanes", waiting, budget.peer_lanes())];
+    let bursts = [
+        ("intake", budget.intake.used(), budget.intake.limit()),
+        ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
+        ("peer_lanes", waiting, budget.peer_lanes()),
+    ];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
     shares.into_iter().chain(bursts).collect()
 }

@@ -13,10 +13,10 @@ use warren_queues::quorum::DeadLetter;
 use super::deaths::Rewritten;
 use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
+use super::quota::{Lease, Quota};
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Handout};
-use crate::intake::{Inflow, LARGE};
-use crate::queue_rpc::protocol::{Body, Delivery, Room};
+use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
 
 /// A message in the window. Only the session holds its body, until the targets answer; a retry reads it again.
@@ -30,10 +30,6 @@ struct InFlight {
     tried_at: Instant,
 }
 
-fn in_log(kept: &Kept) -> Body {
-    Body::InLog(kept.reference, kept.annotations.clone())
-}
-
 /// A body cannot be read on this node now.
 pub(super) struct Unreadable;
 
@@ -41,15 +37,15 @@ pub(super) struct Forwarder {
     shared: Arc<DeadLetters>,
     pub source: Source,
     pub session: Session,
-    pub inflow: Inflow,
+    pub quota: Quota,
     /// To be settled at the queue.
     pub finished: MsgIds,
     to: Option<DeadLetter>,
     may_park: bool,
     /// Handed out and not yet tried.
-    fresh: VecDeque<(Kept, Body)>,
+    fresh: VecDeque<Kept>,
     /// Have a place in the window, and wait for memory.
-    ready: BTreeMap<u64, (InFlight, Body)>,
+    ready: BTreeMap<u64, InFlight>,
     window: BTreeMap<u64, InFlight>,
     parked: Parked,
     /// Message id and target by confirm tag.
@@ -64,9 +60,9 @@ impl Forwarder {
         session.select_confirms();
         Forwarder {
             shared,
+            quota: source.quota(),
             source,
             session,
-            inflow: Inflow::default(),
             finished: MsgIds::new(),
             to: None,
             may_park: false,
@@ -104,18 +100,11 @@ impl Forwarder {
     pub async fn fill_window(&mut self) -> Result<bool, Unreadable> {
         self.take_next();
         let waiting = self.ready.len();
-        while !self.ready.is_empty() && !self.session.is_blocked() {
-            let mut room = Room::new(LARGE);
-            let sizes = self.ready.values().map(|(message, _)| message.kept.size).take_while(|size| room.take(*size));
-            let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size as usize));
-            if !self.inflow.reserve(&self.source.router.sessions().budget().intake, bytes) {
-                return Ok(self.ready.len() < waiting);
-            }
-            self.publish_ready(count).await?;
+        while !self.session.is_blocked() {
+            let Some(lease) = self.quota.lease(self.ready.values().map(|message| message.kept.size)) else { break };
+            self.publish_ready(&lease).await?;
             self.session.flush();
-            self.inflow.release();
         }
-        self.inflow.release();
         Ok(self.ready.len() < waiting)
     }
 
@@ -128,26 +117,27 @@ impl Forwarder {
         let now = Instant::now();
         let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, now);
         let fresh = if swept.is_empty() { room.min(self.fresh.len()) } else { 0 };
-        for (kept, body) in swept.iter().map(|kept| (kept.clone(), in_log(kept))).chain(self.fresh.drain(..fresh)) {
+        for kept in swept.into_iter().chain(self.fresh.drain(..fresh)) {
             let message = InFlight { kept, confirmed: Vec::new(), pending: 0, refused: false, tried_at: now };
-            self.ready.insert(message.kept.msg_id, (message, body));
+            self.ready.insert(message.kept.msg_id, message);
         }
     }
 
-    /// Reads and publishes the oldest `count` messages that are ready.
-    async fn publish_ready(&mut self, count: usize) -> Result<(), Unreadable> {
+    /// Reads and publishes the oldest messages that are ready, as far as the lease goes.
+    async fn publish_ready(&mut self, lease: &Lease) -> Result<(), Unreadable> {
         let (mut messages, mut deliveries) = (Vec::new(), Vec::new());
-        for (msg_id, (message, body)) in std::iter::from_fn(|| self.ready.pop_first()).take(count) {
+        for (msg_id, message) in std::iter::from_fn(|| self.ready.pop_first()).take(lease.count) {
+            let body = Body::InLog(message.kept.reference, message.kept.annotations.clone());
             deliveries.push(Delivery { msg_id, acquired_count: 0, delivery_count: message.kept.delivery_count, body });
             messages.push(message);
         }
         let (mut messages, mut deliveries) = (messages.into_iter(), deliveries.into_iter());
         while !deliveries.as_slice().is_empty() {
-            let loaded = self.source.load(&mut deliveries).await.ok_or(Unreadable)?;
+            let loaded = self.source.load(&self.shared, &mut deliveries).await.ok_or(Unreadable)?;
             for (delivery, message) in loaded.iter().zip(&mut messages) {
                 let (body, to) = stored(delivery).zip(self.to.as_ref()).ok_or(Unreadable)?;
                 match self.source.rewritten(body, message.kept.reason, to) {
-                    Some(rewritten) => self.publish(message, &rewritten),
+                    Some(rewritten) => self.publish(message, &rewritten, lease),
                     // No worker will ever be able to parse it.
                     None => self.give_up(message.kept, DropCause::Unreadable),
                 }
@@ -157,7 +147,7 @@ impl Forwarder {
     }
 
     /// Publishes a message to those of its targets that have not confirmed it.
-    fn publish(&mut self, mut message: InFlight, rewritten: &Rewritten) {
+    fn publish(&mut self, mut message: InFlight, rewritten: &Rewritten, lease: &Lease) {
         let kept = message.kept.clone();
         match self.source.route(rewritten, kept.reason) {
             // Then no other message of the queue has a route either, and parking gains nothing.
@@ -165,8 +155,10 @@ impl Forwarder {
             Route::Queues { queues, cycles } => {
                 for queue in queues.iter().filter(|queue| !message.confirmed.contains(&queue.group)) {
                     let copy = queued(&rewritten.message, kept.delivery_count);
-                    let tag = self.session.publish(std::slice::from_ref(queue), copy);
-                    self.publishes.extend(tag.map(|tag| (tag, (kept.msg_id, queue.group))));
+                    if let Some(tag) = self.session.publish(std::slice::from_ref(queue), copy) {
+                        self.publishes.insert(tag, (kept.msg_id, queue.group));
+                        self.quota.hold(tag, lease);
+                    }
                     message.pending += 1;
                 }
                 if message.pending == 0 {
@@ -213,6 +205,7 @@ impl Forwarder {
     }
 
     fn resolve(&mut self, tag: u64, accepted: bool) {
+        self.quota.release(tag);
         let Some((msg_id, target)) = self.publishes.remove(&tag) else { return };
         let Some(message) = self.window.get_mut(&msg_id) else { return };
         message.pending -= 1;
@@ -239,9 +232,6 @@ impl Forwarder {
         let due = self
             .window
             .extract_if(.., |_, message| message.pending == 0 && (changed || message.tried_at.elapsed() >= interval));
-        for (msg_id, message) in due {
-            let body = in_log(&message.kept);
-            self.ready.insert(msg_id, (message, body));
-        }
+        self.ready.extend(due);
     }
 }

@@ -10,6 +10,7 @@ mod forwarder;
 mod once;
 mod parked;
 mod pins;
+mod quota;
 mod source;
 mod worker;
 
@@ -20,7 +21,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::DeadReason;
@@ -36,6 +37,8 @@ pub(crate) use worker::{Handout, Worker};
 /// How long shutdown waits for at-most-once dead letters to reach their targets.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_POLL: Duration = Duration::from_millis(50);
+/// Queues that read dead letters at a time. A read takes a thread, and whole log entries however small the messages are.
+const READERS: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -87,6 +90,7 @@ pub struct DeadLetters {
     phase: watch::Sender<Phase>,
     /// At-most-once dead letters that have left their queues and are not confirmed.
     in_flight: Arc<AtomicUsize>,
+    readers: Arc<Semaphore>,
     /// How many workers each queue's group has here.
     workers: Mutex<BTreeMap<GroupId, u32>>,
 }
@@ -121,6 +125,7 @@ impl DeadLetters {
             drops: Drops::default(),
             phase: watch::Sender::new(Phase::Booting),
             in_flight: Arc::default(),
+            readers: Arc::new(Semaphore::new(READERS)),
             workers: Mutex::default(),
         }
     }

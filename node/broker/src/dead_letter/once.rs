@@ -12,6 +12,7 @@ use warren_queues::quorum::{DeadLetter, DeadReason};
 
 use super::deaths::Rewritten;
 use super::pins::Pins;
+use super::quota::{Lease, Quota};
 use super::source::{Route, Source, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
 use crate::queue_rpc::protocol::Delivery;
@@ -28,14 +29,19 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(100);
 /// Dead messages of a queue that wait to be published: beyond that, expiry and other work that can wait does.
 const CROWDED: usize = 64 * 1024;
+/// The same while those of all queues together take more than the node's memory for dead letters.
+const CROWDED_ON_FULL_NODE: usize = 1024;
 /// While so many wait, more are dropped: they die faster than they can be published.
 const FULL: usize = 1024 * 1024;
+
+/// A dead message whose body is still in its queue's storage, and its size in bytes.
+type Unread = (Delivery, u32);
 
 /// What a queue's leader has for its task.
 struct Post {
     reason: DeadReason,
     to: DeadLetter,
-    messages: Vec<Delivery>,
+    messages: Vec<Unread>,
     /// Lets the queue's storage go of the messages.
     published: Box<dyn FnOnce() + Send>,
     /// In the counts of the queue and of the node.
@@ -91,7 +97,7 @@ impl Outlet {
         group: GroupId,
         reason: DeadReason,
         to: &DeadLetter,
-        messages: Vec<Delivery>,
+        messages: Vec<Unread>,
         (pins, indexes): (&Pins, Vec<u64>),
     ) {
         let count = messages.len();
@@ -111,7 +117,7 @@ impl Outlet {
         group: GroupId,
         reason: DeadReason,
         to: &DeadLetter,
-        messages: Vec<Delivery>,
+        messages: Vec<Unread>,
         published: impl FnOnce() + Send + 'static,
     ) {
         let (count, published) = (messages.len(), Box::new(published));
@@ -135,8 +141,13 @@ impl Outlet {
     }
 
     /// Whether so many wait that what makes more should wait as well.
-    pub fn is_crowded(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) >= CROWDED
+    pub fn is_crowded(&self, shared: &DeadLetters) -> bool {
+        let node_is_full = || {
+            let bytes = shared.in_flight.load(Ordering::Relaxed) * size_of::<Unread>();
+            shared.router().is_some_and(|router| bytes >= router.sessions().budget().dead_letters.limit())
+        };
+        let waiting = self.waiting.load(Ordering::Relaxed);
+        waiting >= CROWDED || (waiting >= CROWDED_ON_FULL_NODE && node_is_full())
     }
 }
 
@@ -176,7 +187,7 @@ async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::Unbounded
     // Only to count what is refused: nothing is published twice.
     session.select_confirms();
     let unconfirmed = Waiting::new(&shared.in_flight, 0);
-    let mut task = Task { shared, source, session, unconfirmed, fenced_at: None };
+    let mut task = Task { shared, quota: source.quota(), source, session, unconfirmed, fenced_at: None };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut idle_since = Instant::now();
@@ -206,11 +217,7 @@ async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::Unbounded
             }
         }
         unused.clear();
-        task.session.flush();
-        if let Some(resolved) = task.session.take_confirms() {
-            task.unconfirmed.remove(resolved.acks.len() + resolved.nacks.len());
-            shared.dropped(task.source.group, DropCause::Refused, resolved.nacks.len());
-        }
+        task.flush();
     }
     shared.dropped(task.source.group, DropCause::Refused, task.unconfirmed.1);
     drop(task.session.close());
@@ -220,23 +227,41 @@ struct Task<'a> {
     shared: &'a DeadLetters,
     source: Source,
     session: Session,
+    quota: Quota,
     unconfirmed: Waiting,
     /// When the latest metadata fence began; it covers all earlier posts.
     fenced_at: Option<Instant>,
 }
 
 impl Task<'_> {
-    /// Waits until the targets take more: one post can stand for gigabytes.
-    async fn wait_for_room(&mut self, events: &mut EventReceiver) {
-        while self.session.is_blocked() {
-            match tokio::time::timeout(TICK, events.recv()).await {
-                Ok(Some(SessionEvent::Queue(to))) => self.session.handle(to, &mut Vec::new()),
-                Ok(Some(SessionEvent::NodeUp(node))) => self.session.node_up(node),
-                Ok(Some(_)) => {}
-                Ok(None) => return,
-                Err(_) => self.session.tick(&mut Vec::new()),
+    /// Sends what was published, and takes the answers.
+    fn flush(&mut self) {
+        self.session.flush();
+        if let Some(resolved) = self.session.take_confirms() {
+            resolved.acks.iter().chain(&resolved.nacks).for_each(|tag| self.quota.release(*tag));
+            self.unconfirmed.remove(resolved.acks.len() + resolved.nacks.len());
+            self.shared.dropped(self.source.group, DropCause::Refused, resolved.nacks.len());
+        }
+    }
+
+    /// Waits until the targets take more, and there is memory for the first of `messages`: one post can stand for gigabytes.
+    async fn wait_for_room(&mut self, messages: &[Unread], events: &mut EventReceiver) -> Option<Lease> {
+        loop {
+            if !self.session.is_blocked()
+                && let Some(lease) = self.quota.lease(messages.iter().map(|(_, size)| *size))
+            {
+                return Some(lease);
             }
-            self.session.flush();
+            tokio::select! {
+                event = events.recv() => match event? {
+                    SessionEvent::Queue(to) => self.session.handle(to, &mut Vec::new()),
+                    SessionEvent::NodeUp(node) => self.session.node_up(node),
+                    _ => {}
+                },
+                () = self.quota.turn() => {}
+                () = tokio::time::sleep(TICK) => self.session.tick(&mut Vec::new()),
+            }
+            self.flush();
         }
     }
 
@@ -244,33 +269,45 @@ impl Task<'_> {
         let Post { reason, to, messages, published, waiting, posted_at } = post;
         let mut unread = messages.len();
         let mut messages = messages.into_iter();
-        while let Some(chunk) = self.source.load(&mut messages).await.filter(|chunk| !chunk.is_empty()) {
-            self.wait_for_room(events).await;
-            for delivery in chunk {
-                let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
-                else {
-                    continue;
-                };
-                unread -= 1;
-                let mut outcome = self.try_publish(&rewritten, reason, delivery.delivery_count);
-                if outcome.is_err() && self.catch_up(posted_at).await {
-                    outcome = self.try_publish(&rewritten, reason, delivery.delivery_count);
-                }
-                let treatment =
-                    if outcome == Err(DropCause::NoExchange) { Treatment::Disabled } else { Treatment::AtMostOnce };
-                self.shared.count(self.source.kind, reason, treatment, 1);
-                if let Err(cause) = outcome {
-                    self.shared.dropped(self.source.group, cause, 1);
+        while !messages.as_slice().is_empty() {
+            let Some(lease) = self.wait_for_room(messages.as_slice(), events).await else { break };
+            let leased: Vec<Delivery> = messages.by_ref().take(lease.count).map(|(delivery, _)| delivery).collect();
+            let mut leased = leased.into_iter();
+            while !leased.as_slice().is_empty() {
+                for delivery in self.source.load(self.shared, &mut leased).await.unwrap_or_default() {
+                    if let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
+                    {
+                        unread -= 1;
+                        let mut outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
+                        if outcome.is_err() && self.catch_up(posted_at).await {
+                            outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
+                        }
+                        self.count(reason, outcome);
+                    }
                 }
             }
-            self.session.flush();
+            self.flush();
         }
         unreadable(self.shared, self.source.group, self.source.kind, reason, unread);
         published();
         drop(waiting);
     }
 
-    fn try_publish(&mut self, rewritten: &Rewritten, reason: DeadReason, failed: u32) -> Result<(), DropCause> {
+    fn count(&self, reason: DeadReason, outcome: Result<(), DropCause>) {
+        let treatment = if outcome == Err(DropCause::NoExchange) { Treatment::Disabled } else { Treatment::AtMostOnce };
+        self.shared.count(self.source.kind, reason, treatment, 1);
+        if let Err(cause) = outcome {
+            self.shared.dropped(self.source.group, cause, 1);
+        }
+    }
+
+    fn try_publish(
+        &mut self,
+        rewritten: &Rewritten,
+        reason: DeadReason,
+        failed: u32,
+        lease: &Lease,
+    ) -> Result<(), DropCause> {
         let Route::Queues { queues, cycles } = self.source.route(rewritten, reason) else {
             return Err(DropCause::NoExchange);
         };
@@ -278,7 +315,9 @@ impl Task<'_> {
             return Err(if cycles { DropCause::Cycle } else { DropCause::Unroutable });
         }
         self.unconfirmed.add(1);
-        self.session.publish(&queues, queued(&rewritten.message, failed));
+        if let Some(tag) = self.session.publish(&queues, queued(&rewritten.message, failed)) {
+            self.quota.hold(tag, lease);
+        }
         Ok(())
     }
 

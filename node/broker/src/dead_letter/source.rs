@@ -11,12 +11,14 @@ use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
 
+use super::DeadLetters;
 use super::deaths::{Rewritten, rewrite};
+use super::quota::Quota;
 use crate::queue_rpc::protocol::{Body, Delivery, QueuedMessage, load_bodies};
 use crate::queue_rpc::router::QueueRouter;
 
-/// Body bytes that are read at a time.
-const CHUNK_BYTES: usize = 1 << 20;
+/// Log entries that are read from disk at a time.
+const CHUNK_ENTRIES: usize = 2;
 /// Messages that are read at a time.
 const CHUNK: usize = 256;
 /// Reads of a classic queue's store before an I/O error counts as permanent. The store pauses after each failure.
@@ -54,39 +56,44 @@ impl Source {
         Source { router, group: queue.group, kind: queue.kind, vhost, name, told: FxHashSet::default() }
     }
 
-    /// Reads the bodies of the first of `messages`, as many as are to be in memory at a time. `None` if that went wrong.
-    pub async fn load(&self, messages: &mut impl Iterator<Item = Delivery>) -> Option<Vec<Delivery>> {
-        let mut bytes = 0;
-        let mut chunk = Vec::new();
-        let mut last_entry = None;
-        while chunk.len() < CHUNK && bytes < CHUNK_BYTES {
+    pub fn quota(&self) -> Quota {
+        Quota::new(self.router.sessions().budget().dead_letters.clone())
+    }
+
+    /// Reads the bodies of the first of `messages`, for all of which the caller has a lease. `None` if that went wrong.
+    pub async fn load(
+        &self,
+        shared: &DeadLetters,
+        messages: &mut impl Iterator<Item = Delivery>,
+    ) -> Option<Vec<Delivery>> {
+        let mut permit = Arc::clone(&shared.readers).acquire_owned().await.ok();
+        let (entries, group) = (self.router.entry_reader(), self.group);
+        let (mut chunk, mut on_disk, mut last_entry) = (Vec::new(), 0, None);
+        while chunk.len() < CHUNK && on_disk < CHUNK_ENTRIES {
             let Some(message) = messages.next() else { break };
-            bytes += message.body.len();
             if let Body::InLog(reference, _) = &message.body
                 && last_entry.replace(reference.index()) != Some(reference.index())
+                && entries.cached(group, reference.index()).is_none()
             {
-                // Its size is not known before it is read.
-                bytes += CHUNK_BYTES / 2;
+                on_disk += 1;
             }
             chunk.push(message);
         }
-        if chunk.iter().any(|message| message.body.needs_read()) {
-            let (entries, group) = (self.router.entry_reader(), self.group);
-            let loading = tokio::task::spawn_blocking(move || {
-                for _ in 1..STORE_ATTEMPTS {
-                    let mut loaded = chunk.clone();
-                    load_bodies(group, &mut loaded, &entries);
-                    let mut bodies = chunk.iter().zip(&loaded).map(|(before, after)| (&before.body, &after.body));
-                    if !bodies.any(|pair| matches!(pair, (Body::InStore(..), Body::Unreadable))) {
-                        return loaded;
-                    }
+        let loading = tokio::task::spawn_blocking(move || {
+            for _ in 1..STORE_ATTEMPTS {
+                let mut loaded = chunk.clone();
+                load_bodies(group, &mut loaded, &entries);
+                // Other queues do not wait for the retries.
+                drop(permit.take());
+                let mut bodies = chunk.iter().zip(&loaded).map(|(before, after)| (&before.body, &after.body));
+                if !bodies.any(|pair| matches!(pair, (Body::InStore(..), Body::Unreadable))) {
+                    return loaded;
                 }
-                load_bodies(group, &mut chunk, &entries);
-                chunk
-            });
-            chunk = loading.await.ok()?;
-        }
-        Some(chunk)
+            }
+            load_bodies(group, &mut chunk, &entries);
+            chunk
+        });
+        loading.await.ok()
     }
 
     /// The dead message in its new form. `None`, and a line in the log, if it cannot be read.

@@ -14,7 +14,7 @@ use warren_queues::quorum::DeadLetter;
 use super::forwarder::Forwarder;
 use super::source::Source;
 use super::{DeadLetters, Kept};
-use crate::queue_rpc::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
+use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
 use crate::queue_rpc::registry::{SessionEvent, Sessions};
 use crate::session::Session;
 
@@ -31,7 +31,7 @@ pub(crate) struct Handout {
     pub to: DeadLetter,
     /// Whether the queue's machine version lets the worker raise its prefetch past unroutable messages.
     pub may_park: bool,
-    pub messages: Vec<(Kept, Body)>,
+    pub messages: Vec<Kept>,
 }
 
 /// The leader's end of its worker, which ends with it.
@@ -90,7 +90,7 @@ async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::Unbou
                 forwarder.session.tick(&mut unused);
                 forwarder.retry();
             }
-            () = forwarder.inflow.retry() => {}
+            () = forwarder.quota.turn() => {}
             () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();

@@ -70,7 +70,7 @@ impl ClassicQueue {
     }
 
     /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until they are published.
-    pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State, bodies: &mut Bodies<'_>) {
+    pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State) {
         while state.machine.dead_letters().0 > 0 && state.dead_lettering.is_empty() {
             if self.cx.dead_letters.is_stopping()
                 && state.stopping_since.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_GRACE
@@ -89,7 +89,12 @@ impl ClassicQueue {
                 continue;
             };
             state.dead_lettering = positions;
-            let messages = entries.into_iter().map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect();
+            // They are read once the node has memory for them.
+            let mut bodies = Bodies { budget: 0, ..self.bodies() };
+            let messages = entries
+                .into_iter()
+                .map(|entry| (bodies.delivery(Assigned { msg_id: 0, entry }), entry.size()))
+                .collect();
             let queue = Arc::clone(self);
             let published = move || {
                 let (store, group) = (&queue.cx.store, queue.record.group);

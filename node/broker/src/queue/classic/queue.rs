@@ -128,7 +128,7 @@ impl ClassicQueue {
             let _ = self.cx.abandoned.send(self.record.group);
         }
         self.remove_content(state);
-        self.dead_letter(state, &mut bodies);
+        self.dead_letter(state);
         self.arm_timer(state, now_ms);
     }
 

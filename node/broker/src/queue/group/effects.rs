@@ -9,10 +9,7 @@ use warren_raft::machine::{GroupCx, Role};
 use super::QuorumMachine;
 use super::delivery::Bodies;
 use crate::dead_letter::{Handout, Kept, Treatment, Worker};
-use crate::queue::protocol::{Body, QueueEvent};
-
-/// Larger dead letters wait for their worker in the log.
-const EAGER_BYTES: u32 = 8 << 10;
+use crate::queue::protocol::QueueEvent;
 
 impl QuorumMachine {
     /// Carries out what the machine asked for. Each member delivers to the sessions of its own node; all else, also
@@ -53,7 +50,7 @@ impl QuorumMachine {
                 // An effect can be lost, so the state of the credit goes in the reply to the command.
                 Effect::CreditReply(_) | Effect::ConsumerActive { .. } => {}
                 Effect::DeadLetter { reason, messages } => self.publish_dead(reason, &messages, &mut bodies, cx),
-                Effect::DlxDeliver { session, messages } => self.hand_to_worker(session, &messages, &mut bodies),
+                Effect::DlxDeliver { session, messages } => self.hand_to_worker(session, &messages),
                 Effect::DlxWorker(needed) => self.set_worker(needed, cx),
                 Effect::Kept { reason, count } => self.count_dead(reason, Treatment::AtLeastOnce, count),
                 Effect::Timer { key, at_ms: Some(at) } => {
@@ -90,18 +87,13 @@ impl QuorumMachine {
         let indexes = messages.iter().map(|m| m.reference.index()).collect();
         // Read when its turn comes: much can die at once.
         let lean = std::mem::replace(&mut bodies.lean, true);
-        let messages = messages.iter().map(|m| bodies.delivery(m)).collect();
+        let messages = messages.iter().map(|m| (bodies.delivery(m), m.size)).collect();
         bodies.lean = lean;
         let shared = &self.context.dead_letters;
         self.outlet.publish(shared, cx.group, reason, to, messages, (&self.pins, indexes));
     }
 
-    pub(super) fn hand_to_worker(
-        &self,
-        session: SessionRef,
-        messages: &[(DeadReason, Delivered)],
-        bodies: &mut Bodies<'_>,
-    ) {
+    pub(super) fn hand_to_worker(&self, session: SessionRef, messages: &[(DeadReason, Delivered)]) {
         if let (Some(worker), Some(to)) = (&self.worker, &self.queue.config().dead_letter) {
             let kept = |reason, m: &Delivered| Kept {
                 msg_id: m.msg_id,
@@ -111,10 +103,7 @@ impl QuorumMachine {
                 delivery_count: m.delivery_count,
                 annotations: m.annotations.clone(),
             };
-            let mut body = |m: &Delivered| {
-                if m.size <= EAGER_BYTES { bodies.body(m) } else { Body::InLog(m.reference, m.annotations.clone()) }
-            };
-            let messages = messages.iter().map(|(reason, m)| (kept(*reason, m), body(m))).collect();
+            let messages = messages.iter().map(|(reason, m)| kept(*reason, m)).collect();
             worker.deliver(Handout { session, to: to.clone(), may_park: self.version >= MV3, messages });
         }
     }

@@ -31,14 +31,15 @@ impl QuorumMachine {
             return;
         }
         // What expires or is dropped now only makes more dead letters; it cannot be delivered any more in any case.
-        let crowded = self.outlet.is_crowded();
+        let crowded = self.outlet.is_crowded(&self.context.dead_letters);
         let waits = crowded && !self.queue.deliveries_owed();
         let (later, now) = std::mem::take(&mut self.owed).into_iter().partition(|c| waits && *c == Command::Continue);
         self.owed = later;
         for command in now {
             self.append(&command, out);
         }
-        let waits = |key: &TimerKey| *key == TimerKey::ExpireMessages && self.outlet.is_crowded();
+        let waits =
+            |key: &TimerKey| *key == TimerKey::ExpireMessages && self.outlet.is_crowded(&self.context.dead_letters);
         let due = self.timers.iter().filter(|(key, at)| **at <= cx.now_ms && !waits(key)).map(|(key, _)| *key);
         let due: Vec<TimerKey> = due.collect();
         for key in due {
@@ -76,7 +77,7 @@ impl QuorumMachine {
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
         let unused = self.expiry_due_at();
         let configure = self.unconfigured.then_some(self.configure_at);
-        let expiry = self.outlet.is_crowded().then_some(self.rechecked_at + RECHECK_MS);
+        let expiry = self.outlet.is_crowded(&self.context.dead_letters).then_some(self.rechecked_at + RECHECK_MS);
         let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
             (TimerKey::ExpireMessages, Some(later)) => later.max(*at),
             _ => *at,

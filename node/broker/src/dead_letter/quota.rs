@@ -1,0 +1,148 @@
+//! Bounds the memory of all queues' dead letters, from before they are read until their targets have answered.
+//!
+//! A target that does not answer keeps what was sent to it. So that it holds up few others, large messages have a pool of their
+//! own, and the second half of a pool is only for queues that have nothing unconfirmed.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+use tokio::sync::{AcquireError, OwnedSemaphorePermit};
+
+use crate::budget::Pools;
+use crate::intake::LARGE;
+use crate::queue_rpc::protocol::Room;
+
+/// Bytes that a queue with nothing unconfirmed may send although the pool is empty.
+const RESERVE: usize = 8 << 10;
+/// Bytes that a message costs beside its size: its death record and bookkeeping.
+const OVERHEAD: u32 = 512;
+
+/// Memory for a queue's next messages, until the last clone is dropped.
+#[derive(Clone)]
+pub(super) struct Lease {
+    /// How many messages it covers.
+    pub count: usize,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
+
+/// One queue's use of the [`Pools`].
+pub(super) struct Quota {
+    pools: Pools,
+    /// By confirm tag.
+    unconfirmed: FxHashMap<u64, Lease>,
+    /// Its place in a pool's line, for one message.
+    waiting: Option<Acquire>,
+    granted: Option<OwnedSemaphorePermit>,
+}
+
+impl Quota {
+    pub fn new(pools: Pools) -> Self {
+        Quota { pools, unconfirmed: FxHashMap::default(), waiting: None, granted: None }
+    }
+
+    /// Takes memory for the first of the messages of these sizes. After `None`, ask again following a
+    /// [`release`](Self::release) or a [`turn`](Self::turn).
+    pub fn lease(&mut self, sizes: impl Iterator<Item = u32>) -> Option<Lease> {
+        let mut costs = sizes.map(|size| size.saturating_add(OVERHEAD)).peekable();
+        let (first, each) = (*costs.peek()? as usize, self.pools.each);
+        if let Some(permit) = self.granted.take().filter(|permit| permit.num_permits() >= first.min(each)) {
+            return Some(Lease { count: 1, _permit: Some(Arc::new(permit)) });
+        }
+        let pool = if first > LARGE { &self.pools.large } else { &self.pools.small };
+        let (scarce, busy) = (pool.available_permits() < each / 2, !self.unconfirmed.is_empty());
+        if self.waiting.is_some() || (scarce && busy) {
+            return None;
+        }
+        let mut room = Room::new(if scarce { RESERVE } else { LARGE });
+        let fitting = costs.take_while(|cost| room.take(*cost));
+        let (count, bytes) = fitting.fold((0, 0), |(count, bytes), cost| (count + 1, bytes + cost as usize));
+        match Arc::clone(pool).try_acquire_many_owned(bytes.min(each) as u32) {
+            Ok(permit) => Some(Lease { count, _permit: Some(Arc::new(permit)) }),
+            Err(_) if busy => None,
+            Err(_) if bytes <= RESERVE => Some(Lease { count, _permit: None }),
+            Err(_) => {
+                self.waiting = Some(Box::pin(Arc::clone(pool).acquire_many_owned(first.min(each) as u32)));
+                None
+            }
+        }
+    }
+
+    /// Completes when a queue that waits in line has got its memory, and never for another. Cancel safe.
+    pub async fn turn(&mut self) {
+        let Some(waiting) = &mut self.waiting else { return std::future::pending().await };
+        self.granted = waiting.await.ok();
+        self.waiting = None;
+    }
+
+    /// Keeps the lease until the publish with this tag is [released](Self::release).
+    pub fn hold(&mut self, tag: u64, lease: &Lease) {
+        self.unconfirmed.insert(tag, lease.clone());
+    }
+
+    pub fn release(&mut self, tag: u64) {
+        self.unconfirmed.remove(&tag);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::repeat;
+    use std::time::Duration;
+
+    use super::*;
+
+    const LIMIT: usize = 8 << 20;
+
+    /// A queue that has sent all that it may to a target that does not answer.
+    fn stalled(pools: &Pools, size: u32) -> Quota {
+        let mut quota = Quota::new(pools.clone());
+        while let Some(lease) = quota.lease(repeat(size)) {
+            quota.hold(quota.unconfirmed.len() as u64, &lease);
+        }
+        quota
+    }
+
+    fn sent(quota: &Quota) -> usize {
+        quota.unconfirmed.values().map(|lease| lease.count).sum()
+    }
+
+    async fn has_turn(quota: &mut Quota) -> bool {
+        tokio::time::timeout(Duration::from_secs(1), quota.turn()).await.is_ok()
+    }
+
+    #[test]
+    fn many_queues_share_one_limit_and_tiny_messages_still_pass() {
+        for size in [20_000, 200_000, 2_000_000] {
+            let pools = Pools::new(LIMIT);
+            let queues: Vec<Quota> = (0..1000).map(|_| stalled(&pools, size)).collect();
+            let bytes = queues.iter().map(sent).sum::<usize>() * size as usize;
+            assert!((LIMIT / 4..=LIMIT / 2).contains(&bytes), "{bytes} bytes of messages of {size}");
+            let tiny: Vec<Quota> = (0..1000).map(|_| stalled(&pools, 100)).collect();
+            assert!(tiny.iter().all(|quota| sent(quota) > 0));
+            drop((queues, tiny));
+            assert_eq!(pools.used(), 0);
+        }
+    }
+
+    #[test]
+    fn a_stalled_queue_leaves_room_for_others() {
+        let pools = Pools::new(LIMIT);
+        let _stalled = [100_000, u32::MAX].map(|size| stalled(&pools, size));
+        assert_eq!(sent(&stalled(&pools, 100_000)), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn messages_above_the_limit_take_turns() {
+        let (pools, size) = (Pools::new(LIMIT), 2 * LIMIT as u32);
+        let [mut first, mut second] = [(); 2].map(|()| stalled(&pools, size));
+        assert!(!has_turn(&mut second).await);
+        first.release(0);
+        assert!(first.lease(repeat(size)).is_none());
+        assert!(has_turn(&mut second).await);
+        assert_eq!(second.lease(repeat(size)).map(|lease| lease.count), Some(1));
+        assert!(has_turn(&mut first).await);
+    }
+}
