@@ -16,6 +16,9 @@ use crate::stats::{Metric, Stats, Subject};
 
 /// A connection gets a meter once it has moved this many bytes, so that idle ones cost nothing.
 const METERED_BYTES: u64 = 4096;
+/// Or after this many reads and writes, which is more than a handshake, if they come faster than heartbeats.
+const METERED_OPERATIONS: u64 = 12;
+const SECONDS_PER_OPERATION: u64 = 5;
 
 /// Counts created and deleted queues, each on one node.
 pub(crate) struct QueueChurn(pub NodeId, pub Arc<Stats>);
@@ -42,7 +45,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 
 fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
     set_depths(broker, queues);
-    add_traffic(broker);
+    add_traffic(broker, now_s);
     broker.measure_node();
     let view = broker.metadata().projections().load();
     broker.stats().sample(now_s, |subject| match subject {
@@ -122,14 +125,19 @@ fn set_depths(broker: &Broker, queues: &[(GroupId, QueueStats)]) {
     }
 }
 
-fn add_traffic(broker: &Broker) {
+fn add_traffic(broker: &Broker, now_s: u64) {
     for connection in broker.connections().list() {
         let traffic = &connection.info.traffic;
         let (received, sent) = (traffic.received.load(Relaxed), traffic.sent.load(Relaxed));
-        if received + sent < METERED_BYTES {
+        let subject = Subject::Connection(connection.id);
+        let operations = traffic.reads.load(Relaxed) + traffic.writes.load(Relaxed);
+        let is_busy = operations * SECONDS_PER_OPERATION > now_s.saturating_sub(connection.connected_at / 1000);
+        let is_metered = received + sent >= METERED_BYTES
+            || (operations >= METERED_OPERATIONS && (is_busy || broker.stats().find(&subject).is_some()));
+        if !is_metered {
             continue;
         }
-        let meter = broker.stats().meter(Subject::Connection(connection.id));
+        let meter = broker.stats().meter(subject);
         for (metric, total) in [(Metric::ReceivedBytes, received), (Metric::SentBytes, sent)] {
             if let new @ 1.. = total.saturating_sub(meter.set(metric, total)) {
                 broker.stats().meter(Subject::Vhost(connection.info.vhost.as_str().into())).add(metric, new);
