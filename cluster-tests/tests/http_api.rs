@@ -35,6 +35,16 @@ fn the_api_answers_as_rabbitmqs_clients_expect() {
 }
 
 #[test]
+fn statistics_follow_the_rates_mode() {
+    let setup = Setup::new().http().line("collect_statistics_interval = 1000\nmanagement.rates_mode = detailed");
+    let mut cluster = setup.lay_out(3);
+    let plain = "= none\nmanagement.disable_stats = true\nmanagement.enable_queue_totals = true";
+    cluster[2].configure(|text| text.replace("= detailed", plain));
+    cluster.start_all();
+    suite(&cluster, "statistics").pass();
+}
+
+#[test]
 fn the_api_shows_and_survives_lost_nodes() {
     let cluster = Setup::new().http().line("metadata_store.khepri.default_timeout = 5000").start(3);
     suite(&cluster, "operations").pass();

@@ -27,7 +27,7 @@ fn suite(setup: Setup, count: usize, modules: &str) {
 
 #[test]
 fn metrics_events_and_traces_tell_what_clients_did() {
-    suite(Setup::new(), 3, "metrics,links,events,firehose");
+    suite(Setup::new(), 3, "metrics,per_object,links,events,firehose");
 }
 
 #[test]

@@ -193,6 +193,20 @@ proptest! {
 }
 
 #[test]
+fn disk_traffic_counts_by_queue_and_stays_in_the_total() {
+    let (mut fixture, queue) = (Fixture::new(plain()), GroupId(1));
+    fixture.append(1, 3, 10, true);
+    fixture.append(2, 2, 10, true);
+    fixture.flush();
+    let store = &fixture.store;
+    assert!(store.reader(queue).read(0).unwrap().is_some());
+    assert_eq!(store.traffic(Some(queue)), DiskTraffic { reads: 3, writes: 3 });
+    store.delete_queue(queue);
+    assert_eq!(store.traffic(Some(queue)), DiskTraffic::default());
+    assert_eq!(store.traffic(None), DiskTraffic { reads: 3, writes: 5 });
+}
+
+#[test]
 fn transient_messages_reach_the_disk_only_beyond_the_cache_and_go_with_a_restart() {
     let mut f = Fixture::new(small());
     f.append(1, 10, 100, false);

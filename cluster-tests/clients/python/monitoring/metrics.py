@@ -109,7 +109,7 @@ def test_raft_has_its_old_names_and_its_new_ones(case: Case) -> None:
     before = totals(case, names)
     case.queue(messages=3, queue_type="quorum")
     becomes(lambda: all(new > old for old, new in zip(before, totals(case, names), strict=True)), True)
-    page = scrape(case, "/per-object")
+    page = scrape(case)
     equal(
         page['rabbitmq_raft_max_commit_latency_seconds{ra_system="quorum_queues"}'],
         page["rabbitmq_raft_entry_commit_latency_seconds"],

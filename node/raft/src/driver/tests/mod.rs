@@ -3,6 +3,7 @@
 mod abstention;
 mod byte_limits;
 mod cluster;
+mod counters;
 mod forgetful_disks;
 mod hibernation;
 mod light_load;
