@@ -1,5 +1,7 @@
 //! Carries the topology API in AMQP messages.
 
+use std::time::Instant;
+
 use bytes::{Bytes, BytesMut};
 use warren_broker::BrokerError;
 use warren_proto::amqp10::{
@@ -19,10 +21,7 @@ const MAX_REQUEST: usize = 1 << 20;
 /// Executes a request message and returns the response message.
 pub async fn execute(cx: &Context, request: &[u8]) -> Result<Bytes, Fault> {
     let (properties, body) = sections(request)?;
-    let result = match request.len() {
-        ..=MAX_REQUEST => respond(cx, &properties, body).await,
-        _ => Err(ApiError::BadRequest(format!("the request is larger than {MAX_REQUEST} bytes"))),
-    };
+    let result = respond(cx, &properties, body, request.len()).await;
     let response = match result {
         Err(ApiError::Unauthorized(text)) if cx.settings.tuning.unauthorized_scope == ErrorScope::Session => {
             return Err(cx.fault(BrokerError::AccessRefused(text)));
@@ -55,7 +54,41 @@ fn sections(mut message: &[u8]) -> Result<(Properties<'_>, Value<'_>), DecodeErr
     Ok((properties, body))
 }
 
-async fn respond(cx: &Context, properties: &Properties<'_>, body: Value<'_>) -> Result<Response, ApiError> {
+enum Operation<'a> {
+    Topology(Request<'a>),
+    ReplaceToken(&'a [u8]),
+}
+
+async fn respond(
+    cx: &Context,
+    properties: &Properties<'_>,
+    body: Value<'_>,
+    size: usize,
+) -> Result<Response, ApiError> {
+    let began = Instant::now();
+    let result = match operation(properties, body, size) {
+        Ok(Operation::Topology(request)) => {
+            let timeout = cx.settings.tuning.management_request_timeout;
+            return warren_topology_api::handle(&cx.broker, &cx.caller, request, timeout).await;
+        }
+        Ok(Operation::ReplaceToken(token)) => {
+            // Clients expect a refusal as a closed connection, not as a status.
+            if let Err(error) = cx.broker.update_secret(&cx.caller.user, token, &cx.caller.vhost) {
+                cx.refused_token.get_or_init(|| error);
+            }
+            Ok(Response::NO_CONTENT)
+        }
+        Err(error) => Err(error),
+    };
+    let line = (properties.subject.as_str().unwrap_or_default(), properties.to.as_str().unwrap_or_default());
+    warren_topology_api::report(&cx.broker, &cx.caller, line, began, &result);
+    result
+}
+
+fn operation<'a>(properties: &Properties<'a>, body: Value<'a>, size: usize) -> Result<Operation<'a>, ApiError> {
+    if size > MAX_REQUEST {
+        return Err(ApiError::BadRequest(format!("the request is larger than {MAX_REQUEST} bytes")));
+    }
     let bad = |text: &str| ApiError::BadRequest(text.to_owned());
     if properties.message_id == Value::Null {
         return Err(bad("the request has no message-id"));
@@ -65,15 +98,9 @@ async fn respond(cx: &Context, properties: &Properties<'_>, body: Value<'_>) -> 
     }
     let target = properties.to.as_str().ok_or_else(|| bad("'to' must be the URI of a resource"))?;
     let method = properties.subject.as_str().ok_or_else(|| bad("'subject' must be the method"))?;
-    if target == "/auth/tokens" {
+    if target.split('?').next() == Some("/auth/tokens") {
         return match (method, body) {
-            ("PUT", Value::Binary(token)) => {
-                // Clients expect a refusal as a closed connection, not as a status.
-                if let Err(error) = cx.broker.update_secret(&cx.caller.user, token, &cx.caller.vhost) {
-                    cx.refused_token.get_or_init(|| error);
-                }
-                Ok(Response::NO_CONTENT)
-            }
+            ("PUT", Value::Binary(token)) => Ok(Operation::ReplaceToken(token)),
             ("PUT", _) => Err(bad("the token must be binary")),
             _ => Err(ApiError::MethodNotAllowed(&["PUT"])),
         };
@@ -85,8 +112,7 @@ async fn respond(cx: &Context, properties: &Properties<'_>, body: Value<'_>) -> 
         }
         _ => return Err(bad("the body must be a map or null")),
     };
-    let timeout = cx.settings.tuning.management_request_timeout;
-    warren_topology_api::handle(&cx.broker, &cx.caller, Request { method, target, body }, timeout).await
+    Ok(Operation::Topology(Request { method, target, body }))
 }
 
 struct Body<'a>(&'a Document);

@@ -15,7 +15,7 @@ use warren_management::{Code, Error, Process, Result, metrics};
 
 use crate::page::Page;
 use crate::selection::{Registry, Selection};
-use crate::{clients, flows, node, queues, raft, streams, topology, traffic};
+use crate::{clients, flows, node, queues, raft, streams, topology, topology_requests, traffic};
 
 /// Pages that are built at a time. One with every object can have tens of megabytes.
 static SCRAPES: Semaphore = Semaphore::const_new(2);
@@ -112,6 +112,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
         traffic::write(&mut page, broker.stats());
+        topology_requests::write(&mut page, broker.stats());
         streams::write_errors(&mut page, &broker);
         page.merge(&metrics::render_with(&*process, &databases)?);
     }

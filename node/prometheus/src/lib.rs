@@ -15,6 +15,7 @@ mod raft;
 mod selection;
 mod streams;
 mod topology;
+mod topology_requests;
 mod traffic;
 
 pub use endpoint::{Settings, router};

@@ -85,13 +85,7 @@ pub fn write_histograms(page: &mut Page, databases: &[Database]) {
         page.header(name, "histogram", help);
         for database in databases {
             let Some(histogram) = read(database) else { continue };
-            let label = ("database", database.name);
-            let bucket = |exponent: usize| (((1u64 << exponent) as f64 / scale).to_string(), histogram.up_to(exponent));
-            for (bound, count) in exponents.clone().map(bucket).chain([("+Inf".to_owned(), histogram.count())]) {
-                page.sample(&format!("{name}_bucket"), labels(&[label, ("le", &bound)]), count);
-            }
-            page.sample(&format!("{name}_count"), labels(&[label]), histogram.count());
-            page.sample(&format!("{name}_sum"), labels(&[label]), histogram.sum() as f64 / scale);
+            page.histogram(name, &[("database", database.name)], &histogram, exponents.clone(), *scale);
         }
     }
 }

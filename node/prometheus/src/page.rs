@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
+use std::ops::RangeInclusive;
 
 use warren_broker::stats::{Meter, Metric};
+use warren_raft::histogram::Histogram;
 
 /// A metric of an object: name, help and value.
 pub type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
@@ -62,6 +64,23 @@ impl Page {
         if self.header(name, "gauge", help) {
             samples.into_iter().for_each(|(labels, value)| self.sample(name, labels, value));
         }
+    }
+
+    /// The samples of one histogram. Its buckets end at 2 to the `exponents`; `scale` of its values make one unit.
+    pub fn histogram(
+        &mut self,
+        name: &str,
+        pairs: &[(&str, &str)],
+        histogram: &Histogram,
+        exponents: RangeInclusive<usize>,
+        scale: f64,
+    ) {
+        let bucket = |exponent: usize| (((1u64 << exponent) as f64 / scale).to_string(), histogram.up_to(exponent));
+        for (bound, count) in exponents.map(bucket).chain([("+Inf".to_owned(), histogram.count())]) {
+            self.sample(&format!("{name}_bucket"), labels(&[pairs, &[("le", bound.as_str())]].concat()), count);
+        }
+        self.sample(&format!("{name}_count"), labels(pairs), histogram.count());
+        self.sample(&format!("{name}_sum"), labels(pairs), histogram.sum() as f64 / scale);
     }
 
     /// A metric without labels. An unknown value has no sample.

@@ -8,15 +8,17 @@ mod error;
 mod exchanges;
 mod fields;
 mod queues;
+mod report;
 mod target;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use warren_broker::Broker;
 use warren_broker::operations::Context;
 use warren_proto::table::FieldTable;
 
 pub use error::ApiError;
+pub use report::report;
 use target::{Target, name};
 
 /// A request within the caller's virtual host.
@@ -83,27 +85,18 @@ impl Response {
     }
 }
 
-/// Authorises, executes and logs a request. After `timeout` it fails with [`ApiError::Unavailable`].
+/// Authorises, executes, logs and counts a request. After `timeout` it fails with [`ApiError::Unavailable`].
 pub async fn handle(
     broker: &Broker,
     caller: &Context,
     request: Request<'_>,
     timeout: Duration,
 ) -> Result<Response, ApiError> {
-    let (method, path) = (request.method, &request.target[..request.target.floor_char_boundary(1024)]);
-    let method = &method[..method.floor_char_boundary(16)];
+    let (line, began) = ((request.method, request.target), Instant::now());
     let result = tokio::time::timeout(timeout, dispatch(broker, caller, request)).await.unwrap_or_else(|_| {
         Err(ApiError::Unavailable("the request timed out and its outcome is unknown; it is safe to retry".into()))
     });
-    let (user, vhost) = (&*caller.user.name, &*caller.vhost);
-    match &result {
-        Ok(_) | Err(ApiError::NotFound(_)) if method == "GET" => {}
-        Ok(response) => tracing::info!(user, vhost, method, path, status = response.status, "topology request"),
-        Err(error) => {
-            let (status, error) = (error.status(), error.to_string());
-            tracing::warn!(user, vhost, method, path, status, error, "topology request failed");
-        }
-    }
+    report(broker, caller, line, began, &result);
     result
 }
 

@@ -51,3 +51,14 @@ def test_settled_transfers_count_as_neither_confirmed_nor_acknowledged(case: Cas
             raw.detach(receiver)
         becomes(published, [4, 2, 2])
         becomes(delivered, [2, 2, 1])
+
+
+def test_management_requests_are_counted_and_timed(case: Case) -> None:
+    kinds = [("PUT", "queues", 201), ("GET", "queues", 200), ("other", "other", 404), ("PUT", "auth", 400)]
+    name = 'warren_management_{}{{method="{}",resource="{}",status="{}"}}'
+    metrics = ["requests_total", "request_duration_seconds_count"]
+    counts = growth(case, *[name.format(metric, *kind) for metric in metrics for kind in kinds])
+    manage = Pair(case.raw())
+    for request in ["PUT /queues/q", "GET /queues/q", "GET /queues/q", "BREW /tea", "PUT /auth/tokens"]:
+        manage(*request.split())
+    equal(counts(), [1, 2, 1, 1] * 2)

@@ -13,6 +13,7 @@ mod pending;
 mod protocol;
 mod recorder;
 mod settings;
+mod topology_requests;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ pub(crate) use pending::ExchangeSlot;
 pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
 pub use settings::{RatesMode, StatsSettings};
+pub use topology_requests::{RequestKind, TopologyRequests};
 
 /// What a meter measures.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -72,6 +74,7 @@ pub struct Stats {
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
     mqtt: MqttStats,
+    topology_requests: TopologyRequests,
     sampled_at: AtomicU64,
     login_sources: Option<Mutex<LoginSources>>,
     stream_errors: Mutex<FxHashMap<u16, u64>>,
@@ -94,6 +97,7 @@ impl Stats {
             meters,
             protocols: Default::default(),
             mqtt: MqttStats::default(),
+            topology_requests: TopologyRequests::default(),
             sampled_at: AtomicU64::new(0),
             login_sources: None,
             stream_errors: Mutex::default(),
@@ -132,6 +136,11 @@ impl Stats {
     /// The totals of one protocol since the node started.
     pub fn protocol(&self, protocol: Protocol) -> &ProtocolStats {
         &self.protocols[protocol as usize]
+    }
+
+    /// The requests to the topology API.
+    pub fn topology_requests(&self) -> &TopologyRequests {
+        &self.topology_requests
     }
 
     /// The totals that only MQTT has.
