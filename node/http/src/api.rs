@@ -66,7 +66,9 @@ async fn respond(State(api): State<Arc<Api>>, Extension(peer): Extension<Peer>, 
 }
 
 async fn route(api: &Arc<Api>, peer: Peer, path: &str, request: Request) -> Response {
-    let segments: Vec<&str> = path.strip_suffix('/').unwrap_or(path).split('/').collect();
+    // In API v2, an empty last segment is the empty name.
+    let segments: Vec<&str> =
+        path.strip_suffix('/').filter(|_| !path.starts_with("v2/")).unwrap_or(path).split('/').collect();
     let matching: Vec<&Route> = api.routes.iter().filter(|route| route.matches(&segments)).collect();
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let Some(route) = matching.iter().filter(|route| route.method == method).max_by_key(|route| route.specificity())
