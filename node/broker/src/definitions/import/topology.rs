@@ -39,7 +39,7 @@ impl Run<'_> {
             ));
             return Ok(None);
         }
-        if kind.balancing().is_some()
+        if (kind.balancing().is_some() || kind.is_federation_upstream())
             && let Err(error) = self.broker.flags.require_warren_0_2(&of.kind)
         {
             self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
