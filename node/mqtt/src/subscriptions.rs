@@ -117,6 +117,10 @@ impl Subscriptions {
         (list, self.lists[list].binary_search_by(|(other, _)| (*other.pattern).cmp(pattern)))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.lists.iter().all(Vec::is_empty)
+    }
+
     pub fn get(&self, pattern: &str) -> Option<&(Subscription, Arc<[u8]>)> {
         let (list, at) = self.find(pattern);
         Some(&self.lists[list][at.ok()?])

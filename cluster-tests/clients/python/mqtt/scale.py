@@ -46,6 +46,15 @@ def test_metrics_count_what_clients_do(case: Case) -> None:
     expect("warren_mqtt_{}", connections=1, inflight_qos2=0, sessions=0, shared_groups=0)
 
 
+def test_a_connection_is_one_consumer_while_it_has_subscriptions(case: Case) -> None:
+    client, consumers = case.paho(version=3, client_id="c"), 'rabbitmq_global_consumers{protocol="mqtt310"}'
+    for qos in [0, 1]:
+        client.subscribe(f"t/{qos}", qos)
+    becomes(lambda: scrape(case, consumers), [1])
+    client.client.unsubscribe(["t/0", "t/1"])
+    becomes(lambda: scrape(case, consumers), [0])
+
+
 def test_idle_subscribers_are_small_and_counted(case: Case) -> None:
     count, consumers = int(os.environ.get("WARREN_TEST_CONNECTIONS", "500")), 'rabbitmq_global_consumers{protocol="mqtt311"}'
     before = case.metric(ALLOCATED)

@@ -20,6 +20,11 @@ impl Session {
         self.recorder = Some(Box::new(recorder));
     }
 
+    /// Counts the client as one consumer or as none from the next flush on, however many queues it consumes.
+    pub fn count_as_consumer(&mut self, consumes: bool) {
+        self.counted_consumers = Some(consumes);
+    }
+
     /// Reports how many publishers share the session.
     pub fn count_publishers(&mut self, publishers: usize) {
         if let Some(recorder) = &mut self.recorder {
@@ -53,7 +58,7 @@ impl Session {
 
     pub(super) fn flush_counts(&mut self) {
         if let Some(recorder) = &mut self.recorder {
-            recorder.set_consumers(self.by_tag.len());
+            recorder.set_consumers(self.counted_consumers.map_or(self.by_tag.len(), usize::from));
             recorder.flush();
             recorder.trim(|exchange| self.confirms.refers_to(exchange));
         }

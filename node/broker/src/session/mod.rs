@@ -79,6 +79,8 @@ pub struct Session {
     window: SharedWindow,
     reporting: reporting::Reporting,
     recorder: Option<Box<crate::stats::Recorder>>,
+    /// Replaces the number of consumers in metrics by one or zero.
+    counted_consumers: Option<bool>,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,
     next_correlation: u64,
@@ -104,6 +106,7 @@ impl Session {
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
             recorder: None,
+            counted_consumers: None,
             reporting: Default::default(),
             credit_due: Vec::new(),
             next_correlation: 1,

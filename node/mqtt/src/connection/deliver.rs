@@ -113,7 +113,7 @@ impl Connection {
         true
     }
 
-    fn shares(&self) -> &[MqttShare] {
+    pub(super) fn shares(&self) -> &[MqttShare] {
         self.record.as_ref().map_or(&[], |record| &record.shares)
     }
 

@@ -54,8 +54,7 @@ impl Connection {
         if kind == QueueKind::MqttQos0 {
             let broker = Arc::clone(&self.mqtt.broker);
             let messages = broker.links().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
-            let mut recorder = Recorder::new(broker.stats(), protocol(self.version), &self.caller.vhost, None);
-            recorder.set_consumers(1);
+            let recorder = Recorder::new(broker.stats(), protocol(self.version), &self.caller.vhost, None);
             self.mailbox = Some(Box::new(OpenMailbox { messages, recorder, broker, group: queue.group }));
         }
         Ok(queue)

@@ -174,6 +174,7 @@ impl Connection {
             Box::pin(self.commit()).await?;
             self.write_acks();
         }
+        self.session.count_as_consumer(!self.subscriptions.is_empty() || !self.shares().is_empty());
         self.session.flush();
         self.registration.report_unfinished(self.acks.count(), self.flows.in_flight());
         let throttled = !self.has_room() && !self.transport.is_muted();
