@@ -26,6 +26,8 @@ const WISHED_LEADER_LIMIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(200);
 /// A cut that was made or lifted may take so long until every probe agrees.
 const PROBES_LIMIT: Duration = Duration::from_secs(1);
+/// The same while packets, and so probes, are lost at random.
+const LOSSY_PROBES_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why a fault was not carried out.
 #[derive(Debug)]
@@ -217,14 +219,24 @@ impl Field {
     }
 
     async fn probe(&self, links: &Links) -> io::Result<Probed> {
-        let deadline = Instant::now() + PROBES_LIMIT;
+        let is_lossy = links.needs().contains(&Ability::Loss);
+        let deadline = Instant::now() + if is_lossy { LOSSY_PROBES_LIMIT } else { PROBES_LIMIT };
+        let mut probes = Probes::new();
         loop {
-            let probes = self.context.cluster.network.probe().await?;
+            merge(&mut probes, self.context.cluster.network.probe().await?, links);
             let wrong = difference(&probes, links);
             if wrong.is_none() || Instant::now() > deadline {
                 return Ok(Probed { matrix: matrix(&probes), wrong });
             }
         }
+    }
+}
+
+/// Adds a round of probes. One success proves that an open link works; a cut one is judged by the last round.
+fn merge(probes: &mut Probes, round: Probes, links: &Links) {
+    for ((from, to), passes) in round {
+        let known = probes.entry((from, to)).or_default();
+        *known = passes || (*known && links.passes(from, to));
     }
 }
 
@@ -242,4 +254,23 @@ pub(super) fn difference(probes: &Probes, links: &Links) -> Option<String> {
         })
         .collect();
     (!wrong.is_empty()).then(|| wrong.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::Cut;
+
+    #[test]
+    fn an_open_link_must_pass_once_and_a_cut_one_fail_last() {
+        let (mut links, mut probes) = (Links::default(), Probes::new());
+        links.cut(0, 3, Cut::Drop);
+        let mut after = |round: [bool; 3]| {
+            merge(&mut probes, [(0, 1), (0, 2), (0, 3)].into_iter().zip(round).collect(), &links);
+            difference(&probes, &links)
+        };
+        assert_eq!(after([true, false, false]).as_deref(), Some("1 -> 3 does not pass"));
+        assert_eq!(after([false, true, true]).as_deref(), Some("1 -> 4 passes"));
+        assert_eq!(after([false, false, false]), None);
+    }
 }
