@@ -304,6 +304,10 @@ async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_anothe
         |id: &str| lines.iter().find(|line| line["id"] == id && line["action"] == "start").unwrap()["targets"].clone();
     let nodes = ["pause", "kill", "rest"].map(targets);
     assert_eq!(nodes, [[1], [2], [0]].map(|nodes| serde_json::json!(nodes)));
+
+    ground.context.cluster.kill_all().await;
+    let effects = ground.carry_out(vec![("rolling", 4, Fault::Rolling { order: vec![0, 1, 2] })]).await;
+    assert!(matches!(effects["rolling"], Effect::Left(_)), "{effects:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

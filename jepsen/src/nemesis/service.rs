@@ -149,17 +149,21 @@ pub(super) async fn rolling(action: &mut Action, order: &[NodeIndex]) -> Result<
     let field = action.field.clone();
     let nodes = field.members(order);
     let (mut seen, mut done) = (Seen::well(), Vec::new());
-    action.started(&nodes, Seen::well())?;
-    for node in nodes {
+    for &node in &nodes {
         if action.is_over() {
             break;
         }
         let Ok(_held) = field.take_of(&[node], 1) else { continue };
+        if done.is_empty() {
+            action.started(&nodes, Seen::well())?;
+        }
         let wrong = restart(&field, node, None).await?;
         seen.expect(wrong.is_none(), || wrong.unwrap_or_default());
         done.push(node);
     }
-    seen.expect(!done.is_empty(), || "no node was restarted".to_owned());
+    if done.is_empty() {
+        return Err(Stop::Left("no node is free to be restarted".to_owned()));
+    }
     seen.found("restarted", json!(done));
     action.stopped(seen)
 }
