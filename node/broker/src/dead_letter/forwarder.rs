@@ -14,7 +14,7 @@ use super::deaths::Rewritten;
 use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
 use super::quota::{Lease, Quota};
-use super::source::{Route, Source, queued, stored};
+use super::source::{Route, Source, Unread, queued, stored};
 use super::{DeadLetters, DropCause, Handout};
 use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
@@ -28,6 +28,11 @@ struct InFlight {
     /// Whether a target refused the latest attempt.
     refused: bool,
     tried_at: Instant,
+}
+
+fn in_log(kept: &Kept) -> Unread {
+    let body = Body::InLog(kept.reference, kept.annotations.clone());
+    (Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body }, kept.size)
 }
 
 /// A body cannot be read on this node now.
@@ -102,7 +107,7 @@ impl Forwarder {
         let waiting = self.ready.len();
         while !self.session.is_blocked() {
             let Some(lease) = self.quota.lease(self.ready.values().map(|message| message.kept.size)) else { break };
-            self.publish_ready(&lease).await?;
+            self.publish_ready(lease).await?;
             self.session.flush();
         }
         Ok(self.ready.len() < waiting)
@@ -124,30 +129,23 @@ impl Forwarder {
     }
 
     /// Reads and publishes the oldest messages that are ready, as far as the lease goes.
-    async fn publish_ready(&mut self, lease: &Lease) -> Result<(), Unreadable> {
-        let (mut messages, mut deliveries) = (Vec::new(), Vec::new());
-        for (msg_id, message) in std::iter::from_fn(|| self.ready.pop_first()).take(lease.count) {
-            let body = Body::InLog(message.kept.reference, message.kept.annotations.clone());
-            deliveries.push(Delivery { msg_id, acquired_count: 0, delivery_count: message.kept.delivery_count, body });
-            messages.push(message);
-        }
-        let (mut messages, mut deliveries) = (messages.into_iter(), deliveries.into_iter());
-        while !deliveries.as_slice().is_empty() {
-            let loaded = self.source.load(&self.shared, &mut deliveries).await.ok_or(Unreadable)?;
-            for (delivery, message) in loaded.iter().zip(&mut messages) {
-                let (body, to) = stored(delivery).zip(self.to.as_ref()).ok_or(Unreadable)?;
-                match self.source.rewritten(body, message.kept.reason, to) {
-                    Some(rewritten) => self.publish(message, &rewritten, lease),
-                    // No worker will ever be able to parse it.
-                    None => self.give_up(message.kept, DropCause::Unreadable),
-                }
+    async fn publish_ready(&mut self, lease: Lease) -> Result<(), Unreadable> {
+        let next: Vec<Unread> = self.ready.values().take(lease.count).map(|message| in_log(&message.kept)).collect();
+        let (loaded, lease) = self.source.load(&self.shared, &next, lease).await.ok_or(Unreadable)?;
+        for delivery in loaded {
+            let (body, to) = stored(&delivery).zip(self.to.as_ref()).ok_or(Unreadable)?;
+            let Some(message) = self.ready.remove(&delivery.msg_id) else { continue };
+            match self.source.rewritten(body, message.kept.reason, to) {
+                Some(rewritten) => self.publish(message, &rewritten, &lease),
+                // No worker will ever be able to parse it.
+                None => self.give_up(message.kept, DropCause::Unreadable),
             }
         }
         Ok(())
     }
 
     /// Publishes a message to those of its targets that have not confirmed it.
-    fn publish(&mut self, mut message: InFlight, rewritten: &Rewritten, lease: &Lease) {
+    fn publish(&mut self, mut message: InFlight, rewritten: &Rewritten, lease: &Arc<Lease>) {
         let kept = message.kept.clone();
         match self.source.route(rewritten, kept.reason) {
             // Then no other message of the queue has a route either, and parking gains nothing.

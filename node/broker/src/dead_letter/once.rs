@@ -13,9 +13,8 @@ use warren_queues::quorum::{DeadLetter, DeadReason};
 use super::deaths::Rewritten;
 use super::pins::Pins;
 use super::quota::{Lease, Quota};
-use super::source::{Route, Source, queued, stored};
+use super::source::{Route, Source, Unread, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
-use crate::queue_rpc::protocol::Delivery;
 use crate::queue_rpc::registry::{EventReceiver, SessionEvent, Sessions};
 use crate::session::Session;
 
@@ -33,9 +32,6 @@ const CROWDED: usize = 64 * 1024;
 const CROWDED_ON_FULL_NODE: usize = 1024;
 /// While so many wait, more are dropped: they die faster than they can be published.
 const FULL: usize = 1024 * 1024;
-
-/// A dead message whose body is still in its queue's storage, and its size in bytes.
-type Unread = (Delivery, u32);
 
 /// What a queue's leader has for its task.
 struct Post {
@@ -268,23 +264,22 @@ impl Task<'_> {
     async fn publish(&mut self, post: Post, events: &mut EventReceiver) {
         let Post { reason, to, messages, published, waiting, posted_at } = post;
         let mut unread = messages.len();
-        let mut messages = messages.into_iter();
-        while !messages.as_slice().is_empty() {
-            let Some(lease) = self.wait_for_room(messages.as_slice(), events).await else { break };
-            let leased: Vec<Delivery> = messages.by_ref().take(lease.count).map(|(delivery, _)| delivery).collect();
-            let mut leased = leased.into_iter();
-            while !leased.as_slice().is_empty() {
-                for delivery in self.source.load(self.shared, &mut leased).await.unwrap_or_default() {
-                    if let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
-                    {
-                        unread -= 1;
-                        let mut outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
-                        if outcome.is_err() && self.catch_up(posted_at).await {
-                            outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
-                        }
-                        self.count(reason, outcome);
-                    }
+        let mut rest = messages.as_slice();
+        while !rest.is_empty() {
+            let Some(lease) = self.wait_for_room(rest, events).await else { break };
+            let Some((chunk, lease)) = self.source.load(self.shared, rest, lease).await else { break };
+            rest = &rest[chunk.len()..];
+            for delivery in chunk {
+                let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
+                else {
+                    continue;
+                };
+                unread -= 1;
+                let mut outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
+                if outcome.is_err() && self.catch_up(posted_at).await {
+                    outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
                 }
+                self.count(reason, outcome);
             }
             self.flush();
         }
@@ -306,7 +301,7 @@ impl Task<'_> {
         rewritten: &Rewritten,
         reason: DeadReason,
         failed: u32,
-        lease: &Lease,
+        lease: &Arc<Lease>,
     ) -> Result<(), DropCause> {
         let Route::Queues { queues, cycles } = self.source.route(rewritten, reason) else {
             return Err(DropCause::NoExchange);

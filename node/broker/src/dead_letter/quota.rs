@@ -18,12 +18,30 @@ const RESERVE: usize = 8 << 10;
 /// Bytes that a message costs beside its size: its death record and bookkeeping.
 const OVERHEAD: u32 = 512;
 
-/// Memory for a queue's next messages, until the last clone is dropped.
-#[derive(Clone)]
+/// Memory for a queue's next messages, until it is dropped.
 pub(super) struct Lease {
     /// How many messages it covers.
     pub count: usize,
-    _permit: Option<Arc<OwnedSemaphorePermit>>,
+    /// `None` for the queue's reserve.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Lease {
+    /// Follows the sizes of the messages as they were read: a quorum queue knows only those of their bodies. If the pool lacks
+    /// the difference, it covers fewer messages, but at least one.
+    pub fn resize(&mut self, sizes: impl Iterator<Item = u32> + Clone) {
+        let costs = sizes.map(|size| size.saturating_add(OVERHEAD));
+        if let Some(permit) = &mut self.permit {
+            let (needed, held) = (costs.clone().fold(0, u32::saturating_add), permit.num_permits() as u32);
+            if needed <= held {
+                drop(permit.split((held - needed) as usize));
+            } else if let Ok(more) = Arc::clone(permit.semaphore()).try_acquire_many_owned(needed - held) {
+                permit.merge(more);
+            }
+        }
+        let mut room = Room::new(self.permit.as_ref().map_or(RESERVE, OwnedSemaphorePermit::num_permits));
+        self.count = costs.take_while(|cost| room.take(*cost)).count();
+    }
 }
 
 type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
@@ -32,7 +50,7 @@ type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireE
 pub(super) struct Quota {
     pools: Pools,
     /// By confirm tag.
-    unconfirmed: FxHashMap<u64, Lease>,
+    unconfirmed: FxHashMap<u64, Arc<Lease>>,
     /// Its place in a pool's line, for one message.
     waiting: Option<Acquire>,
     granted: Option<OwnedSemaphorePermit>,
@@ -49,7 +67,7 @@ impl Quota {
         let mut costs = sizes.map(|size| size.saturating_add(OVERHEAD)).peekable();
         let (first, each) = (*costs.peek()? as usize, self.pools.each);
         if let Some(permit) = self.granted.take().filter(|permit| permit.num_permits() >= first.min(each)) {
-            return Some(Lease { count: 1, _permit: Some(Arc::new(permit)) });
+            return Some(Lease { count: 1, permit: Some(permit) });
         }
         let pool = if first > LARGE { &self.pools.large } else { &self.pools.small };
         let (scarce, busy) = (pool.available_permits() < each / 2, !self.unconfirmed.is_empty());
@@ -60,9 +78,9 @@ impl Quota {
         let fitting = costs.take_while(|cost| room.take(*cost));
         let (count, bytes) = fitting.fold((0, 0), |(count, bytes), cost| (count + 1, bytes + cost as usize));
         match Arc::clone(pool).try_acquire_many_owned(bytes.min(each) as u32) {
-            Ok(permit) => Some(Lease { count, _permit: Some(Arc::new(permit)) }),
+            Ok(permit) => Some(Lease { count, permit: Some(permit) }),
             Err(_) if busy => None,
-            Err(_) if bytes <= RESERVE => Some(Lease { count, _permit: None }),
+            Err(_) if bytes <= RESERVE => Some(Lease { count, permit: None }),
             Err(_) => {
                 self.waiting = Some(Box::pin(Arc::clone(pool).acquire_many_owned(first.min(each) as u32)));
                 None
@@ -78,8 +96,8 @@ impl Quota {
     }
 
     /// Keeps the lease until the publish with this tag is [released](Self::release).
-    pub fn hold(&mut self, tag: u64, lease: &Lease) {
-        self.unconfirmed.insert(tag, lease.clone());
+    pub fn hold(&mut self, tag: u64, lease: &Arc<Lease>) {
+        self.unconfirmed.insert(tag, Arc::clone(lease));
     }
 
     pub fn release(&mut self, tag: u64) {
@@ -89,7 +107,7 @@ impl Quota {
 
 #[cfg(test)]
 mod tests {
-    use std::iter::repeat;
+    use std::iter::{repeat, repeat_n};
     use std::time::Duration;
 
     use super::*;
@@ -100,7 +118,7 @@ mod tests {
     fn stalled(pools: &Pools, size: u32) -> Quota {
         let mut quota = Quota::new(pools.clone());
         while let Some(lease) = quota.lease(repeat(size)) {
-            quota.hold(quota.unconfirmed.len() as u64, &lease);
+            quota.hold(quota.unconfirmed.len() as u64, &Arc::new(lease));
         }
         quota
     }
@@ -132,6 +150,16 @@ mod tests {
         let pools = Pools::new(LIMIT);
         let _stalled = [100_000, u32::MAX].map(|size| stalled(&pools, size));
         assert_eq!(sent(&stalled(&pools, 100_000)), 1);
+    }
+
+    #[test]
+    fn a_lease_follows_what_was_read() {
+        let pools = Pools::new(LIMIT);
+        for (read, covered, used) in [(1, 1, 100_000), (10, 10, 1_000_000), (100, 2, LARGE)] {
+            let mut lease = Quota::new(pools.clone()).lease(repeat(0)).unwrap();
+            lease.resize(repeat_n(100_000 - OVERHEAD, read));
+            assert_eq!((lease.count, pools.used()), (covered, used));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,18 +13,21 @@ use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
 
 use super::DeadLetters;
 use super::deaths::{Rewritten, rewrite};
-use super::quota::Quota;
+use super::quota::{Lease, Quota};
 use crate::queue_rpc::protocol::{Body, Delivery, QueuedMessage, load_bodies};
 use crate::queue_rpc::router::QueueRouter;
 
-/// Log entries that are read from disk at a time.
-const CHUNK_ENTRIES: usize = 2;
+/// Bytes that are read from the log at a time.
+const CHUNK_BYTES: usize = 1 << 20;
 /// Messages that are read at a time.
 const CHUNK: usize = 256;
 /// Reads of a classic queue's store before an I/O error counts as permanent. The store pauses after each failure.
 const STORE_ATTEMPTS: usize = 60;
 /// Cycles that are remembered as told.
 const MAX_TOLD: usize = 1024;
+
+/// A dead message whose body is still in its queue's storage, and its size in bytes.
+pub(super) type Unread = (Delivery, u32);
 
 pub(super) struct Source {
     pub router: Arc<QueueRouter>,
@@ -60,25 +63,38 @@ impl Source {
         Quota::new(self.router.sessions().budget().dead_letters.clone())
     }
 
-    /// Reads the bodies of the first of `messages`, for all of which the caller has a lease. `None` if that went wrong.
+    /// The first of `messages`, as many as one read takes.
+    fn chunk(&self, messages: &[Unread]) -> Vec<Delivery> {
+        let entries = self.router.entry_reader();
+        let (mut chunk, mut bytes, mut index, mut cached) = (Vec::new(), 0, None, None);
+        for (message, _) in messages.iter().take(CHUNK) {
+            if let Some(reference) = message.body.in_log() {
+                if index.replace(reference.index()) != Some(reference.index()) {
+                    cached = entries.cached(self.group, reference.index());
+                    // The size of an entry on disk is not known before it is read.
+                    bytes += if cached.is_none() { CHUNK_BYTES / 2 } else { 0 };
+                }
+                let command = cached.as_ref().and_then(|batch| batch.get(usize::from(reference.position())));
+                bytes += command.map_or(0, |command| command.len());
+            }
+            chunk.push(message.clone());
+            if bytes >= CHUNK_BYTES {
+                break;
+            }
+        }
+        chunk
+    }
+
+    /// Reads the first of `messages`, at least one and at most what the lease covers. `None` if that went wrong.
     pub async fn load(
         &self,
         shared: &DeadLetters,
-        messages: &mut impl Iterator<Item = Delivery>,
-    ) -> Option<Vec<Delivery>> {
+        messages: &[Unread],
+        mut lease: Lease,
+    ) -> Option<(Vec<Delivery>, Arc<Lease>)> {
         let mut permit = Arc::clone(&shared.readers).acquire_owned().await.ok();
         let (entries, group) = (self.router.entry_reader(), self.group);
-        let (mut chunk, mut on_disk, mut last_entry) = (Vec::new(), 0, None);
-        while chunk.len() < CHUNK && on_disk < CHUNK_ENTRIES {
-            let Some(message) = messages.next() else { break };
-            if let Body::InLog(reference, _) = &message.body
-                && last_entry.replace(reference.index()) != Some(reference.index())
-                && entries.cached(group, reference.index()).is_none()
-            {
-                on_disk += 1;
-            }
-            chunk.push(message);
-        }
+        let mut chunk = self.chunk(&messages[..lease.count]);
         let loading = tokio::task::spawn_blocking(move || {
             for _ in 1..STORE_ATTEMPTS {
                 let mut loaded = chunk.clone();
@@ -93,7 +109,10 @@ impl Source {
             load_bodies(group, &mut chunk, &entries);
             chunk
         });
-        loading.await.ok()
+        let mut loaded = loading.await.ok()?;
+        lease.resize(loaded.iter().map(|message| message.body.len() as u32));
+        loaded.truncate(lease.count);
+        Some((loaded, Arc::new(lease)))
     }
 
     /// The dead message in its new form. `None`, and a line in the log, if it cannot be read.
