@@ -23,7 +23,7 @@ impl Broker {
         // Read anew for each check: a replica that is removed meanwhile would never catch up.
         let others = || -> Vec<NodeId> {
             let current = self.metadata.queue_of_group(target.group);
-            let members = current.as_ref().map_or(target.members(), |queue| &queue.members[..]);
+            let members = current.map_or_else(|| target.members(), |queue| queue.members.to_vec());
             members.iter().map(|member| member.node).filter(|node| *node != leaving).collect()
         };
         if target.kind != QueueKind::Stream || others().is_empty() {
