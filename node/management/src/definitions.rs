@@ -37,7 +37,12 @@ pub struct ImportSummary {
 pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mpsc::Receiver<Result<String>>> {
     actor.require_administrator()?;
     let view = broker.metadata().projections().load();
-    let find = |name: &str| view.vhost(name).cloned().ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()));
+    let find = |name: &str| {
+        view.vhosts()
+            .find(|vhost| *vhost.name == *name)
+            .cloned()
+            .ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))
+    };
     let vhost = vhost.map(find).transpose()?;
     let cipher = Arc::clone(broker.uri_cipher());
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
