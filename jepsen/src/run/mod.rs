@@ -206,7 +206,9 @@ async fn phases(
     set_failpoints(context).await?;
     let mut driver = Driver::new(plan, context.clone())?;
     let limit = context.options.time_limit() + FAULTS_LIMIT;
-    let (carried_out, ()) = tokio::join!(timeout(limit, driver.run()), sleep(context.options.time_limit()));
+    let (carried_out, ()) = tokio::join!(timeout(limit, driver.run()), sleep(context.options.faults_limit()));
+    // Lifting the last fault can take seconds, which must not shorten the calm in which availability is checked.
+    sleep(context.options.time_limit() - context.options.faults_limit()).await;
     if carried_out.is_err() {
         context.note("stuck", json!({"nemesis": true}));
     }
