@@ -43,6 +43,23 @@ fn a_consumer_is_served_when_its_node_comes_back_while_nobody_leads() {
 }
 
 #[test]
+fn a_listing_that_lacks_a_silent_node_says_so() {
+    let (cluster, runtime) = (Cluster::start(2), tokio::runtime::Runtime::new().unwrap());
+    let _client = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
+    let complaint = format!("did not reply in time: {}", cluster[1].name());
+    // Repeated, because a node that already counts as down is not asked.
+    let listing = wait_for("an incomplete listing", Duration::from_secs(60), || {
+        cluster[1].ctl_ok(&["status"]);
+        cluster[1].suspend();
+        let listing = cluster[0].ctl(&["list_connections", "user", "--timeout", "2"]);
+        cluster[1].resume();
+        String::from_utf8_lossy(&listing.stderr).contains(&complaint).then_some(listing)
+    });
+    assert_eq!(listing.status.code(), Some(75), "{listing:?}");
+    assert!(String::from_utf8_lossy(&listing.stdout).contains("guest"), "{listing:?}");
+}
+
+#[test]
 fn nodes_that_stand_still_for_a_moment_again_and_again_are_in_step_soon_after() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, "blips");
