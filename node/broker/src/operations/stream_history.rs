@@ -22,9 +22,7 @@ impl Broker {
         let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);
         // Read anew for each check: a replica that is removed meanwhile would never catch up.
         let others = || -> Vec<NodeId> {
-            let current = self.metadata.queue_of_group(target.group);
-            let members = current.map_or_else(|| target.members(), |queue| queue.members.to_vec());
-            members.iter().map(|member| member.node).filter(|node| *node != leaving).collect()
+            target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect()
         };
         if target.kind != QueueKind::Stream || others().is_empty() {
             return Ok(());
