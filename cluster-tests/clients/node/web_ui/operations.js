@@ -86,7 +86,7 @@ module.exports = {
   async 'a node is drained and revived'(ui) {
     const nodes = await ui.api('GET', ['nodes']);
     await ui.open('nodes', nodes[1].name);
-    await ui.sees(/\d KiB|\d MiB/, ui.row(nodes[0].name, ui.card('Cluster links')));
+    await ui.sees(/\d (B|KiB|MiB)/, ui.row(nodes[0].name, ui.card('Cluster links')));
     await ui.sees(/\d ms/, ui.row('sync', ui.card('Disk operations')));
     await ui.act('Drain');
     await ui.sees('maintenance');

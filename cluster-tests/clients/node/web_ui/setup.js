@@ -13,7 +13,8 @@ module.exports = {
     await ui.sees('Login failed');
     await ui.logIn('guest');
     await ui.sees('not started');
-    assert.deepEqual(await ui.page.context().cookies(), []);
+    const [{ name, path, httpOnly, sameSite }, ...others] = await ui.page.context().cookies();
+    assert.deepEqual([name, path, httpOnly, sameSite, others], ['auth', '/api', true, 'Strict', []]);
   },
 
   async 'a migration is started and followed to its end'(ui) {
