@@ -63,21 +63,24 @@ impl Source {
         Quota::new(self.router.sessions().budget().dead_letters.clone())
     }
 
-    /// The first of `messages`, as many as one read takes.
+    /// The first of `messages`, as many as one read takes, with the bodies that are in the entry cache.
     fn chunk(&self, messages: &[Unread]) -> Vec<Delivery> {
         let entries = self.router.entry_reader();
         let (mut chunk, mut bytes, mut index, mut cached) = (Vec::new(), 0, None, None);
         for (message, _) in messages.iter().take(CHUNK) {
+            let mut message = message.clone();
             if let Some(reference) = message.body.in_log() {
                 if index.replace(reference.index()) != Some(reference.index()) {
                     cached = entries.cached(self.group, reference.index());
                     // The size of an entry on disk is not known before it is read.
                     bytes += if cached.is_none() { CHUNK_BYTES / 2 } else { 0 };
                 }
-                let command = cached.as_ref().and_then(|batch| batch.get(usize::from(reference.position())));
-                bytes += command.map_or(0, |command| command.len());
+                if let Some(batch) = &cached {
+                    message.body.load_from(Some(batch));
+                }
             }
-            chunk.push(message.clone());
+            bytes += message.body.len();
+            chunk.push(message);
             if bytes >= CHUNK_BYTES {
                 break;
             }
@@ -92,9 +95,21 @@ impl Source {
         messages: &[Unread],
         mut lease: Lease,
     ) -> Option<(Vec<Delivery>, Arc<Lease>)> {
+        let mut chunk = self.chunk(&messages[..lease.count]);
+        if chunk.iter().any(|message| message.body.needs_read()) {
+            chunk = self.read(shared, chunk).await?;
+        } else if chunk.len() < messages.len() {
+            // A backlog without a route would otherwise keep the thread.
+            tokio::task::yield_now().await;
+        }
+        lease.resize(chunk.iter().map(|message| message.body.len() as u32));
+        chunk.truncate(lease.count);
+        Some((chunk, Arc::new(lease)))
+    }
+
+    async fn read(&self, shared: &DeadLetters, mut chunk: Vec<Delivery>) -> Option<Vec<Delivery>> {
         let mut permit = Arc::clone(&shared.readers).acquire_owned().await.ok();
         let (entries, group) = (self.router.entry_reader(), self.group);
-        let mut chunk = self.chunk(&messages[..lease.count]);
         let loading = tokio::task::spawn_blocking(move || {
             for _ in 1..STORE_ATTEMPTS {
                 let mut loaded = chunk.clone();
@@ -109,10 +124,7 @@ impl Source {
             load_bodies(group, &mut chunk, &entries);
             chunk
         });
-        let mut loaded = loading.await.ok()?;
-        lease.resize(loaded.iter().map(|message| message.body.len() as u32));
-        loaded.truncate(lease.count);
-        Some((loaded, Arc::new(lease)))
+        loading.await.ok()
     }
 
     /// The dead message in its new form. `None`, and a line in the log, if it cannot be read.

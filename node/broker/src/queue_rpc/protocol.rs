@@ -551,17 +551,13 @@ fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>
         }
     };
     for body in bodies {
-        let Body::InLog(reference, annotations) = &**body else { continue };
+        let Some(reference) = body.in_log() else { continue };
         let batch = indexes
             .binary_search(&reference.index())
             .ok()
             .and_then(|at| batches.get(at))
             .and_then(|batch| batch.as_ref());
-        let container = batch
-            .and_then(|batch| detached(batch, reference.position()))
-            .and_then(|command| warren_queues::quorum::stored_message(&command));
-        **body =
-            container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
+        body.load_from(batch);
     }
 }
 
@@ -580,6 +576,15 @@ impl Body {
         let Ok(message) = Message::parse(container.clone()) else { return Body::Here(container) };
         let message = message.modified(annotations.iter().map(|(name, value)| (&name[..], &value[..])));
         Body::Here([&message.head()[..], message.body()].concat().into())
+    }
+
+    /// Takes a body that is in the log from its entry's batch; without one it is gone.
+    pub(crate) fn load_from(&mut self, batch: Option<&Batch>) {
+        let Body::InLog(reference, annotations) = &*self else { return };
+        let container = batch
+            .and_then(|batch| detached(batch, reference.position()))
+            .and_then(|command| warren_queues::quorum::stored_message(&command));
+        *self = container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
     }
 
     /// Bytes that it keeps in memory.
