@@ -3,18 +3,12 @@
 //! An address holds a session's identity and a secret. A publish to it, on any node, becomes an event for that session;
 //! the secret proves that the current reply consumer issued the address. Nothing is stored: a late reply is dropped.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
-use warren_raft::transport::CallTarget;
 
 use crate::error::BrokerError;
-use crate::node::Broker;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueEvent, QueuedMessage, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 
@@ -23,22 +17,11 @@ pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// The group of events that carry direct replies. No queue has this id.
 pub const NO_QUEUE: GroupId = GroupId(0);
 const SECRET: usize = 16;
-/// Asks the node of an address whether its session exists.
-const IS_ALIVE: &str = "broker/reply-address";
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Registers [`IS_ALIVE`].
-pub(crate) fn register_calls(broker: &Arc<Broker>, calls: &PeerCalls) {
-    calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(broker), |broker, name, replies| async move {
-        let alive = ReplyAddress::decode(&name).is_some_and(|address| broker.sessions().contains(address.session));
-        reply_json(&alive, &replies).await;
-    });
-}
 
 /// Where a direct reply goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyAddress {
-    session: SessionRef,
+    pub(crate) session: SessionRef,
     secret: Bytes,
 }
 
@@ -75,22 +58,12 @@ impl ReplyAddress {
         self.secret == tag
     }
 
-    /// Whether the session exists. It is taken to if its node is up and cannot tell.
-    pub async fn is_alive(&self, broker: &Broker) -> bool {
-        let router = broker.router();
+    /// Whether the session may still exist: certain for this node, a guess for others.
+    pub(crate) fn may_be_alive(&self, router: &QueueRouter) -> bool {
         if self.session.node == router.me() {
             return router.sessions().contains(self.session);
         }
-        router.links().is_up(self.session.node) && Box::pin(self.ask_its_node(broker)).await.unwrap_or(true)
-    }
-
-    async fn ask_its_node(&self, broker: &Broker) -> Option<bool> {
-        if !broker.feature_flags().has_warren_0_2() {
-            return None;
-        }
-        let (node, name) = (CallTarget::Node(self.session.node), Bytes::from(self.encode()));
-        let reply = broker.transport().call(node, IS_ALIVE, name, CALL_TIMEOUT).await.ok()?.one().await.ok()?;
-        serde_json::from_slice(&reply).ok()
+        router.links().is_up(self.session.node)
     }
 
     /// Sends a reply, at most once.

@@ -52,7 +52,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     broker.check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
     if let Some(address) = ReplyAddress::decode(name.as_bytes())
-        && address.is_alive(broker).await
+        && broker.has_requester(&address).await
     {
         return Ok(Response::ok(describe_reply_address(caller, name)));
     }

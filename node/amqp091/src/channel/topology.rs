@@ -120,7 +120,7 @@ impl Channel {
 /// pseudo-queue itself to learn whether the server has it.
 async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
     let alive = match ReplyAddress::decode(name.as_bytes()) {
-        Some(address) => address.is_alive(&context.broker).await,
+        Some(address) => context.broker.has_requester(&address).await,
         None => &*name == REPLY_TO,
     };
     if !alive {

@@ -131,7 +131,7 @@ fn bad_address(address: &str) -> Fault {
 async fn to_queue(cx: &Context, name: &str) -> Result<Destination, Fault> {
     cx.check_exchange("")?;
     if let Some(address) = ReplyAddress::decode(name.as_bytes())
-        && address.is_alive(&cx.broker).await
+        && cx.broker.has_requester(&address).await
     {
         return Ok(Destination::Exchange { name: String::new(), key: Some(name.to_owned()) });
     }

@@ -18,6 +18,7 @@ mod parameter_limits;
 pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
+mod reply_address;
 pub mod rules;
 pub mod stream;
 mod stream_history;

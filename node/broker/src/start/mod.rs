@@ -236,7 +236,7 @@ impl Boot {
         broker.metadata.register_calls(&calls);
         broker.limits.register_calls(&calls);
         broker.register_member_calls(&calls);
-        crate::direct_reply::register_calls(&broker, &calls);
+        broker.register_reply_calls(&calls);
         #[cfg(feature = "test-service")]
         broker.transport.on_test(Arc::new(crate::test_service::TestService::new(&broker)));
         broker

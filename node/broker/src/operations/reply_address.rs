@@ -1,0 +1,36 @@
+//! Whether the requester behind a direct reply-to address is still there. Only its own node knows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_raft::transport::CallTarget;
+
+use crate::direct_reply::ReplyAddress;
+use crate::node::Broker;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+const IS_ALIVE: &str = "broker/reply-address";
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Broker {
+    /// Whether the session of an address exists. It is taken to if its node is up and cannot tell.
+    pub async fn has_requester(&self, address: &ReplyAddress) -> bool {
+        address.may_be_alive(self.router()) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
+    }
+
+    async fn ask_for_requester(&self, address: &ReplyAddress) -> Option<bool> {
+        let node = address.session.node;
+        if node == self.router().me() || !self.feature_flags().has_warren_0_2() {
+            return None;
+        }
+        let call = self.transport().call(CallTarget::Node(node), IS_ALIVE, address.encode(), CALL_TIMEOUT).await;
+        serde_json::from_slice(&call.ok()?.one().await.ok()?).ok()
+    }
+
+    pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), |broker, name, replies| async move {
+            let alive = ReplyAddress::decode(&name).is_some_and(|address| broker.sessions().contains(address.session));
+            reply_json(&alive, &replies).await;
+        });
+    }
+}
