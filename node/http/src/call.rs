@@ -55,7 +55,7 @@ impl Call {
     ) -> Result<Self> {
         let named = route.segments.iter().zip(segments).filter_map(|(own, given)| Some((parameter(own)?, given)));
         Ok(Call {
-            params: named.map(|(name, given)| Ok((name, decode(name, given)?))).collect::<Result<_>>()?,
+            params: named.map(|(name, given)| Ok((name, decode(route, name, given)?))).collect::<Result<_>>()?,
             query: url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect(),
             broker: Arc::clone(&api.broker),
             process: Arc::clone(&api.process),
@@ -210,12 +210,13 @@ impl Call {
     }
 }
 
-fn decode(name: &str, segment: &str) -> Result<String> {
+fn decode(route: &Route, name: &str, segment: &str) -> Result<String> {
     let invalid = |why| ApiError::bad_request(format!("{name} in the path {why}"));
     let text = percent_decode_str(segment).decode_utf8().map_err(|_| invalid("is not UTF-8"))?;
     match &*text {
         "" | "amq.default" if EXCHANGE_PARAMETERS.contains(&name) => Ok(String::new()),
-        "" => Err(invalid("is empty")),
+        // API v2 answers for an empty name as AMQP 1.0 does.
+        "" if name == "vhost" || !route.path.starts_with("/v2/") => Err(invalid("is empty")),
         _ if text.len() > MAX_NAME && !LONG_PARAMETERS.contains(&name) => Err(invalid("is longer than 255 bytes")),
         _ => Ok(text.into_owned()),
     }
