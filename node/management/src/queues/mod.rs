@@ -82,7 +82,7 @@ pub enum Detail {
 
 /// The outcome of asking a queue for its stats.
 enum Polled {
-    Stats(QueueStats),
+    Stats(Box<QueueStats>),
     /// Not asked, because too few of its nodes are up.
     Unavailable,
     Unresponsive,
@@ -105,7 +105,7 @@ pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail:
     };
     for (target, polled) in poll(broker, targets, timeout).await {
         match polled {
-            Polled::Stats(stats) => listing.items.push(info(broker, &target, Some(&stats))),
+            Polled::Stats(stats) => listing.items.push(info(broker, &target, Some(&*stats))),
             Polled::Unavailable => listing.items.push(info(broker, &target, None)),
             Polled::Unresponsive => listing.unresponsive.push(target.name.to_string()),
         }
@@ -181,7 +181,10 @@ async fn poll(
             if state(&broker, &target) != QueueState::Running {
                 return Polled::Unavailable;
             }
-            broker.queue_stats(&target, timeout).await.map_or(Polled::Unresponsive, Polled::Stats)
+            broker
+                .queue_stats(&target, timeout)
+                .await
+                .map_or(Polled::Unresponsive, |stats| Polled::Stats(Box::new(stats)))
         }
     })
     .await;
