@@ -32,7 +32,7 @@ def rounded(value: float) -> str:
 
 def many_queues(nodes: int, kind: str, *, compared: bool) -> list[Figure]:
     rows = [
-        ("importing them", "import.seconds", " s", 1),
+        ("the import request", "import.seconds", " s", 1),
         ("memory of a node", "memory_before.bytes", " MB", 1e-6),
         ("listing a page of 100", "page.median_ms", " ms", 1),
         ("the same, sorted by depth", "sorted_page.median_ms", " ms", 1),
@@ -53,8 +53,8 @@ THROUGHPUT = {
     "Three nodes, quorum queue, single or large messages": [
         Figure("waiting for each confirm, 1 KiB", 3, "confirm"),
         Figure("waiting for each confirm, 8 KiB", 3, "confirm-8k"),
-        Figure("ten such publishers, prefetch 1", 3, "workers"),
-        Figure("basic.get", 3, "get"),
+        Figure("ten publishers, prefetch 1, 1 KiB", 3, "workers"),
+        Figure("basic.get, 1 KiB", 3, "get"),
         Figure("100 KiB", 3, "huge"),
     ],
     "One node": [
