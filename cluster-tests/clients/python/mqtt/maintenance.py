@@ -1,5 +1,8 @@
 """Node 2 is drained, stopped and started between the cases, which therefore use the default vhost."""
 
+import os
+import signal
+
 from mqtt.case import Case, becomes, equal
 
 
@@ -24,3 +27,16 @@ def test_after_the_stop_it_is_not_repeated(case: Case) -> None:
     observer = case.paho("observer", 2, persistent=True)
     observer.publish("will/c", "end", 2)
     equal(observer.payloads(2), ["c", "end"])
+
+
+def test_after_the_stop_a_frozen_node_learns_of_a_takeover(case: Case) -> None:
+    old, pid = case.raw("c", node=2), case.nodes[2]["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        # This waits until the node counts as down, so that the next claim is not sent to it.
+        case.raw(node=0)
+        new = case.raw("c", node=0)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    old.closed(0x8E)
+    new.ping()

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
@@ -23,6 +23,11 @@ use crate::metadata::now_ms;
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which it checks whether the nodes that it waits for are still up.
 const PEER_CHECK: Duration = Duration::from_millis(100);
+/// Claims that are repeated at a time, and the pause after them. The peer handles them on the thread of its heartbeats.
+const REPEAT_BATCH: usize = 1024;
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
+/// Pause between two repeats of all claims, so that they add little to the load of a peer that flaps.
+const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 /// Bits of an epoch that count within one millisecond.
 const COUNTER_BITS: u32 = 16;
 
@@ -54,6 +59,8 @@ pub(super) struct ClientIds {
     waiting: HashMap<u64, (Vec<NodeId>, oneshot::Sender<()>)>,
     /// Peers that let a claim time out, such as one that is booting. Nobody waits for them until they reply again.
     silent: HashSet<NodeId>,
+    /// The peers that a task repeats claims to, and whether another round is due.
+    repeats: HashMap<NodeId, bool>,
 }
 
 /// A connection's hold on its client identifier. Dropping it lets a successor proceed.
@@ -112,12 +119,31 @@ impl Links {
     }
 
     /// Repeats all claims to a peer that may have missed them.
-    pub(crate) fn repeat_claims(&self, node: NodeId) {
-        for (key, holders) in &self.client_ids.lock().holders {
-            if let Some(holder) = holders.last().filter(|holder| holder.takeover.is_some()) {
-                self.send_claim(node, key, holder.epoch, false);
-            }
+    pub(crate) fn repeat_claims(self: &Arc<Self>, node: NodeId) {
+        if self.client_ids.lock().repeats.insert(node, true).is_none() {
+            tokio::spawn(Arc::clone(self).repeat_while_due(node));
         }
+    }
+
+    async fn repeat_while_due(self: Arc<Self>, node: NodeId) {
+        while let Some(claims) = self.take_due_claims(node) {
+            for batch in claims.chunks(REPEAT_BATCH) {
+                batch.iter().for_each(|(key, epoch)| self.send_claim(node, key, *epoch, false));
+                sleep(BATCH_PAUSE).await;
+            }
+            sleep(REPEAT_PAUSE).await;
+        }
+    }
+
+    /// `None` ends the peer's task.
+    fn take_due_claims(&self, node: NodeId) -> Option<Vec<(Key, u64)>> {
+        let mut ids = self.client_ids.lock();
+        ids.repeats.remove(&node).filter(|due| *due)?;
+        ids.repeats.insert(node, false);
+        let live = ids.holders.iter().filter_map(|(key, holders)| {
+            holders.last().filter(|holder| holder.takeover.is_some()).map(|holder| (key.clone(), holder.epoch))
+        });
+        Some(live.collect())
     }
 
     pub(super) fn claim_received(&self, from: NodeId, claim: MqttClaim) {
