@@ -34,6 +34,7 @@ options_of() {
     spread10) echo "--size 100 --producers 1 --consumers 1 --queues 10 --rate 5000" ;;
     spread1000) echo "--size 100 --producers 1 --consumers 1 --queues 1000 --rate 5000 --warmup 10" ;;
     confirm) echo "--size 1024 --window 1" ;;
+    confirm-ack) echo "--size 1024 --window 1 --ack-every 1" ;;
     confirm-8k) echo "--size 8192 --window 1" ;;
     workers) echo "--size 1024 --window 1 --prefetch 1 --producers 10 --consumers 10" ;;
     huge) echo "--size 102400 --window 100 --prefetch 100" ;;

@@ -36,7 +36,7 @@ bench() {
 }
 
 # The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
-bench 3 rabbit3 confirm confirm-8k get workers paced declare-classic declare-quorum small amqp10-small large tls many huge stream-large failover
+bench 3 rabbit3 confirm confirm-ack confirm-8k get workers paced declare-classic declare-quorum small amqp10-small large tls many huge stream-large failover
 bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large small large native-small native-replay native-large
 # RabbitMQ needs minutes to declare that many quorum queues.
 bench 3 "" http-quorum

@@ -52,6 +52,7 @@ THROUGHPUT = {
     ],
     "Three nodes, quorum queue, single or large messages": [
         Figure("waiting for each confirm, 1 KiB", 3, "confirm"),
+        Figure("each confirm and each ack, 1 KiB", 3, "confirm-ack"),
         Figure("waiting for each confirm, 8 KiB", 3, "confirm-8k"),
         Figure("ten publishers, prefetch 1, 1 KiB", 3, "workers"),
         Figure("basic.get, 1 KiB", 3, "get"),

@@ -16,6 +16,7 @@ use super::commit_latency::CommitLatency;
 use super::election::Election;
 use super::fault::Fault;
 use super::hibernation::Sleep;
+use super::linger::Linger;
 use super::log::GroupLog;
 use super::output::{Event, Outgoing, StopReason};
 use super::propose::CommitMark;
@@ -60,6 +61,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub uncommitted_bytes: usize,
     /// Until this time no request waits to share an entry.
     pub bulk_until_ms: u64,
+    pub linger: Linger,
     pub commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
@@ -147,6 +149,7 @@ impl<M: StateMachine> Group<M> {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             bulk_until_ms: 0,
+            linger: Linger::default(),
             commit_latency: CommitLatency::default(),
             announced: 0,
             lengthy: 0,

@@ -16,6 +16,7 @@ mod fault;
 mod figures;
 mod group;
 mod hibernation;
+mod linger;
 mod log;
 pub mod mem_store;
 mod membership;
@@ -114,6 +115,7 @@ impl<M: StateMachine> Driver<M> {
                 down: FxHashSet::default(),
                 elections: 0,
                 abstains: false,
+                lingering: FxHashSet::default(),
                 transfer_budget: 0,
                 sending: 0,
                 sending_bytes: 0,
@@ -132,7 +134,16 @@ impl<M: StateMachine> Driver<M> {
 
     /// Sets the node's time for what follows, in ms since 1970. It neither jumps nor goes back.
     pub fn set_clock(&mut self, now_ms: u64) {
-        self.shared.now_ms = now_ms;
+        if std::mem::replace(&mut self.shared.now_ms, now_ms) != now_ms {
+            for group in std::mem::take(&mut self.shared.lingering) {
+                self.with(group, |_, _| ());
+            }
+        }
+    }
+
+    /// Whether requests wait for a deadline before the next tick: set the clock and poll each millisecond.
+    pub fn lingers(&self) -> bool {
+        !self.shared.lingering.is_empty()
     }
 
     /// Says whether so much waits for the disk that responses to heartbeats should not wait behind it.
@@ -191,7 +202,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// One tick of Raft's clock, at the node's time `now_ms`.
     pub fn tick(&mut self, now_ms: u64) {
-        self.shared.now_ms = now_ms;
+        self.set_clock(now_ms);
         self.shared.tick += 1;
         let stalled = self.has_stalled(now_ms);
         if stalled != self.shared.stalled {

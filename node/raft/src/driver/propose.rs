@@ -61,18 +61,16 @@ impl<M: StateMachine> Group<M> {
 
     /// A ready leader appends what waits, as far as the limits on uncommitted entries allow.
     pub fn propose_waiting(&mut self, shared: &mut Shared) {
+        if self.commit() == self.last_index() {
+            self.linger.committed(self.queue.len(), shared.now_ms + shared.config.linger_ms);
+        }
         if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
             return;
         }
-        let now = self.now_ms(shared);
-        if !self.has_little_queued() {
-            self.bulk_until_ms = now + BULK_MS;
-        }
-        // Proposed when the last entry commits, small requests share an entry and its messages.
-        let commits_soon = self.commit() < self.last_index() && now <= self.state.last_ts + HOLD_MS;
-        if commits_soon && now >= self.bulk_until_ms {
+        if self.waits_for_more(shared) {
             return;
         }
+        let queued = self.queue.len();
         let cx = self.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
@@ -81,9 +79,29 @@ impl<M: StateMachine> Group<M> {
             }
             self.propose_batch(shared);
         }
+        self.linger.proposed(queued - self.queue.len());
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
         }
+    }
+
+    /// Whether the queued requests should wait, to share an entry with those that follow.
+    fn waits_for_more(&mut self, shared: &mut Shared) -> bool {
+        let now = self.now_ms(shared);
+        if !self.has_little_queued() {
+            self.bulk_until_ms = now + BULK_MS;
+        }
+        if now < self.bulk_until_ms {
+            return false;
+        }
+        if self.commit() < self.last_index() {
+            return now <= self.state.last_ts + HOLD_MS;
+        }
+        let lingers = self.linger.waits(self.queue.len(), shared.now_ms);
+        if lingers {
+            shared.lingering.insert(self.id);
+        }
+        lingers
     }
 
     /// Whether the requests that wait are few and small.

@@ -54,6 +54,8 @@ pub(crate) struct Shared {
     pub elections: usize,
     /// The node leaves leading to others while one of them can.
     pub abstains: bool,
+    /// Groups that linger. They run again when the clock moves.
+    pub lingering: FxHashSet<GroupId>,
     pub counters: Counters,
 }
 

@@ -167,7 +167,7 @@ pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
         let first = if core.pace.more {
             inbox.next()
         } else {
-            let until = core.pace.next_tick;
+            let until = core.wake_at();
             core.pace.sleeps_until = until;
             match MutexGuard::unlocked(&mut locked, || inbox.wait(until)) {
                 Some(first) => first,
@@ -198,9 +198,15 @@ impl<M: StateMachine> Core<M> {
         self.driver.set_clock(self.clock.now_ms());
     }
 
+    /// When the shard's thread has to wake by itself.
+    fn wake_at(&self) -> Instant {
+        let tick = self.pace.next_tick;
+        if self.driver.lingers() { tick.min(Instant::now() + Duration::from_millis(1)) } else { tick }
+    }
+
     /// Whether the shard's thread is to go on, or to wake sooner than it would.
     pub fn needs_thread(&self) -> bool {
-        self.pace.more || self.pace.next_tick < self.pace.sleeps_until || !self.verdicts.0.lock().is_empty()
+        self.pace.more || self.wake_at() < self.pace.sleeps_until || !self.verdicts.0.lock().is_empty()
     }
 
     /// Does what follows from what was delivered and became durable; on the shard's thread also what time brings.

@@ -48,3 +48,22 @@ fn small_requests_do_not_wait_beside_large_ones() {
     }
     assert_eq!(c.machine(leader).proposed.len(), 3);
 }
+
+#[test]
+fn the_leader_lingers_for_as_many_requests_as_it_has_just_committed() {
+    let mut c = Cluster::new(3, 3, 1, |config| {
+        plain(config);
+        config.linger_ms = 1000;
+    });
+    let leader = c.wait_leader();
+    c.wait_equal();
+    let mut entries_after = |asks: &[Ask], ms| {
+        c.ask(leader, asks);
+        c.run(ms);
+        c.machine(leader).proposed.len()
+    };
+    assert_eq!(entries_after(&[Ask::PushSmall(0), Ask::PushSmall(1)], 300), 1);
+    assert_eq!(entries_after(&[Ask::PushSmall(2)], 200), 1);
+    assert_eq!(entries_after(&[Ask::PushSmall(3)], 300), 2);
+    assert_eq!(entries_after(&[Ask::PushSmall(4)], 1500), 3);
+}
