@@ -54,11 +54,13 @@ pub(super) struct Quota {
     /// Its place in a pool's line, for one message.
     waiting: Option<Acquire>,
     granted: Option<OwnedSemaphorePermit>,
+    /// Its previous lease came from a scarce pool. An answer to that one shows that its target is not the cause.
+    probed: bool,
 }
 
 impl Quota {
     pub fn new(pools: Pools) -> Self {
-        Quota { pools, unconfirmed: FxHashMap::default(), waiting: None, granted: None }
+        Quota { pools, unconfirmed: FxHashMap::default(), waiting: None, granted: None, probed: false }
     }
 
     /// Takes memory for the first of the messages of these sizes. After `None`, ask again following a
@@ -70,11 +72,17 @@ impl Quota {
             return Some(Lease { count: 1, permit: Some(permit) });
         }
         let pool = if first > LARGE { &self.pools.large } else { &self.pools.small };
-        let (scarce, busy) = (pool.available_permits() < each / 2, !self.unconfirmed.is_empty());
+        let available = pool.available_permits();
+        let (scarce, busy) = (available < each / 2, !self.unconfirmed.is_empty());
         if self.waiting.is_some() || (scarce && busy) {
             return None;
         }
-        let mut room = Room::new(if scarce { RESERVE } else { LARGE });
+        let mut room = Room::new(match (scarce, self.probed) {
+            (false, _) => LARGE,
+            (true, true) => (available / 8).clamp(RESERVE, LARGE),
+            (true, false) => RESERVE,
+        });
+        self.probed = scarce;
         let fitting = costs.take_while(|cost| room.take(*cost));
         let (count, bytes) = fitting.fold((0, 0), |(count, bytes), cost| (count + 1, bytes + cost as usize));
         match Arc::clone(pool).try_acquire_many_owned(bytes.min(each) as u32) {
@@ -150,6 +158,15 @@ mod tests {
         let pools = Pools::new(LIMIT);
         let _stalled = [100_000, u32::MAX].map(|size| stalled(&pools, size));
         assert_eq!(sent(&stalled(&pools, 100_000)), 1);
+    }
+
+    #[test]
+    fn a_queue_whose_target_answers_gets_large_leases_from_a_scarce_pool() {
+        let (pools, size) = (Pools::new(LIMIT), 1024 - OVERHEAD);
+        let [_stalled, mut healthy] = [(); 2].map(|()| stalled(&pools, size));
+        assert_eq!(sent(&healthy), RESERVE / 1024);
+        healthy.release(0);
+        assert!(healthy.lease(repeat(size)).unwrap().count > LARGE / 2 / 1024);
     }
 
     #[test]
