@@ -5,9 +5,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use tokio::sync::{AcquireError, OwnedSemaphorePermit};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 use crate::budget::Pools;
 use crate::intake::LARGE;
@@ -17,6 +18,8 @@ use crate::queue_rpc::protocol::Room;
 const RESERVE: usize = 8 << 10;
 /// Bytes that a message costs beside its size: its death record and bookkeeping.
 const OVERHEAD: u32 = 512;
+/// How long a queue keeps its place in a pool's line.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Memory for a queue's next messages, until it is dropped.
 pub(super) struct Lease {
@@ -45,6 +48,15 @@ impl Lease {
 }
 
 type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
+
+/// A semaphore sets all free permits aside for its first waiter. Going to the back now and then lets smaller messages pass.
+async fn acquire(pool: Arc<Semaphore>, bytes: u32) -> Result<OwnedSemaphorePermit, AcquireError> {
+    loop {
+        if let Ok(acquired) = tokio::time::timeout(PATIENCE, Arc::clone(&pool).acquire_many_owned(bytes)).await {
+            return acquired;
+        }
+    }
+}
 
 /// One queue's use of the [`Pools`].
 pub(super) struct Quota {
@@ -90,7 +102,7 @@ impl Quota {
             Err(_) if busy => None,
             Err(_) if bytes <= RESERVE => Some(Lease { count, permit: None }),
             Err(_) => {
-                self.waiting = Some(Box::pin(Arc::clone(pool).acquire_many_owned(first.min(each) as u32)));
+                self.waiting = Some(Box::pin(acquire(Arc::clone(pool), first.min(each) as u32)));
                 None
             }
         }
@@ -116,7 +128,6 @@ impl Quota {
 #[cfg(test)]
 mod tests {
     use std::iter::{repeat, repeat_n};
-    use std::time::Duration;
 
     use super::*;
 
@@ -177,6 +188,15 @@ mod tests {
             lease.resize(repeat_n(100_000 - OVERHEAD, read));
             assert_eq!((lease.count, pools.used()), (covered, used));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_that_fits_passes_one_that_does_not() {
+        let pools = Pools::new(LIMIT);
+        let [_stalled, mut huge] = [1 << 20, u32::MAX].map(|size| stalled(&pools, size));
+        assert!(tokio::time::timeout(PATIENCE / 2, huge.turn()).await.is_err());
+        let mut smaller = stalled(&pools, 300_000);
+        assert_eq!(tokio::join!(has_turn(&mut huge), has_turn(&mut smaller)), (false, true));
     }
 
     #[tokio::test(start_paused = true)]
