@@ -119,6 +119,7 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
     let login = mqtt.login(connect, &transport.link.peer()).await?;
+    transport.link.set_logged_in();
     let permits = mqtt.admit(transport.framing())?;
     let admission = broker.admit_connection(&login.user.name, &login.vhost).await;
     let admission = admission.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;

@@ -3,10 +3,12 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use h2::RecvStream;
 use h2::ext::Protocol;
 use h2::server::{Builder, SendResponse};
@@ -20,11 +22,13 @@ use crate::settings::{Settings, WebSocketSettings};
 
 /// Streams of one connection, the least that RFC 9113 recommends.
 const MAX_STREAMS: u32 = 100;
+/// Those of them that have not logged in. Each counts against the node's connection limit.
+const MAX_ANONYMOUS: usize = 8;
 /// Unread bytes of a stream. The connection's window has room for all, so a blocked publisher holds up no other stream.
 const STREAM_WINDOW: u32 = 128 << 10;
 
 /// Runs `serve_stream` in a task for each WebSocket that the client opens while `is_listening`. Ends once the connection
-/// has had none for the login timeout.
+/// has had none that logged in for the login timeout.
 pub async fn serve<F>(
     socket: Socket,
     settings: &Settings,
@@ -45,31 +49,48 @@ where
         .handshake::<_, Bytes>(socket);
     let mut connection = timeout_at(deadline, handshake).await?.map_err(io::Error::other)?;
     let mut tasks = FuturesUnordered::new();
+    // For each task, whether its client has logged in.
+    let mut logins: Vec<Arc<AtomicBool>> = Vec::new();
     loop {
         let accepted = tokio::select! {
             accepted = connection.accept() => accepted,
-            Some(_) = tasks.next() => {
-                deadline = Instant::now() + settings.login_timeout;
+            Some(ended) = tasks.next() => {
+                let ended: Arc<AtomicBool> = ended;
+                logins.retain(|other| !Arc::ptr_eq(other, &ended));
+                if ended.load(Relaxed) {
+                    deadline = Instant::now() + settings.login_timeout;
+                }
                 continue;
             }
             () = sleep_until(deadline), if tasks.is_empty() => break,
         };
         let Some((request, mut respond)) = accepted.transpose().map_err(io::Error::other)? else { return Ok(()) };
         // A task can outlive its stream, and costs as much as that of a socket.
-        let has_room = tasks.len() < MAX_STREAMS as usize && is_listening();
-        let Some(permit) = ConnectionLimit::clients().try_acquire().filter(|_| has_room) else {
+        let admitted = has_room(&logins, Instant::now() >= deadline) && is_listening();
+        let Some(permit) = ConnectionLimit::clients().try_acquire().filter(|_| admitted) else {
             respond.send_reset(h2::Reason::REFUSED_STREAM);
             continue;
         };
-        if let Some(serving) = open(request, respond, &peer, &settings.websocket).map(&serve_stream).map(Box::pin) {
-            tasks.push(tokio::spawn(async move {
+        let logged_in = Arc::new(AtomicBool::new(false));
+        if let Some(serving) =
+            open(request, respond, &peer, &logged_in, &settings.websocket).map(&serve_stream).map(Box::pin)
+        {
+            let task = tokio::spawn(async move {
                 serving.await;
                 drop(permit);
-            }));
+            });
+            logins.push(Arc::clone(&logged_in));
+            tasks.push(task.map(move |_| logged_in));
         }
     }
     connection.abrupt_shutdown(h2::Reason::NO_ERROR);
     timeout(CLOSE_TIMEOUT, poll_fn(|cx| connection.poll_closed(cx))).await?.map_err(io::Error::other)
+}
+
+/// An `overdue` connection needs a stream that has logged in, or overlapping anonymous ones would keep it open.
+fn has_room(logins: &[Arc<AtomicBool>], overdue: bool) -> bool {
+    let anonymous = logins.iter().filter(|logged_in| !logged_in.load(Relaxed)).count();
+    logins.len() < MAX_STREAMS as usize && anonymous < MAX_ANONYMOUS && (!overdue || anonymous < logins.len())
 }
 
 /// Replies to a request. `None` if it is refused, or the client has reset it.
@@ -77,6 +98,7 @@ fn open(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Arc<Peer>,
+    logged_in: &Arc<AtomicBool>,
     settings: &WebSocketSettings,
 ) -> Option<Transport> {
     let (head, incoming) = request.into_parts();
@@ -85,7 +107,12 @@ fn open(
         && head.headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
     match upgrade::accept(&Request::from_parts(head, ()), is_handshake.then(Response::default), settings) {
         Ok((response, websocket)) => {
-            let stream = Http2Stream::new(Arc::clone(peer), incoming, respond.send_response(response, false).ok()?);
+            let stream = Http2Stream::new(
+                Arc::clone(peer),
+                Arc::clone(logged_in),
+                incoming,
+                respond.send_response(response, false).ok()?,
+            );
             Some(Transport::over(Link::Http2(Box::new(stream)), Instant::now(), Some(websocket)))
         }
         Err(status) => {
@@ -100,4 +127,21 @@ fn refusal(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn anonymous_streams_are_limited_in_number_and_time() {
+        let streams = |count, logged_in| {
+            vec![logged_in; count].into_iter().map(AtomicBool::new).map(Arc::new).collect::<Vec<_>>()
+        };
+        assert!(has_room(&streams(MAX_ANONYMOUS - 1, false), false));
+        assert!(!has_room(&streams(MAX_ANONYMOUS, false), false));
+        assert!(!has_room(&streams(1, false), true));
+        assert!(has_room(&streams(MAX_ANONYMOUS, true), true));
+        assert!(!has_room(&streams(MAX_STREAMS as usize, true), false));
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -16,6 +17,7 @@ pub const SEND_BUFFER: usize = 64 << 10;
 /// The locks are never contended. They let one task wait for both directions.
 pub struct Http2Stream {
     pub peer: Arc<Peer>,
+    pub logged_in: Arc<AtomicBool>,
     incoming: Mutex<Incoming>,
     outgoing: Mutex<SendStream<Bytes>>,
 }
@@ -38,9 +40,10 @@ impl Incoming {
 }
 
 impl Http2Stream {
-    pub fn new(peer: Arc<Peer>, stream: RecvStream, outgoing: SendStream<Bytes>) -> Self {
+    pub fn new(peer: Arc<Peer>, logged_in: Arc<AtomicBool>, stream: RecvStream, outgoing: SendStream<Bytes>) -> Self {
         Http2Stream {
             peer,
+            logged_in,
             incoming: Mutex::new(Incoming { stream, chunk: Bytes::new() }),
             outgoing: Mutex::new(outgoing),
         }

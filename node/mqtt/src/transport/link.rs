@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf, BufMut};
 use tokio::io::AsyncWriteExt;
@@ -54,6 +55,13 @@ impl Link {
         match self {
             Link::Socket(socket) => socket.peer_addr(),
             Link::Http2(stream) => stream.peer.address,
+        }
+    }
+
+    /// Lifts the limits that an HTTP/2 connection puts on anonymous streams.
+    pub fn set_logged_in(&self) {
+        if let Link::Http2(stream) = self {
+            stream.logged_in.store(true, Relaxed);
         }
     }
 
