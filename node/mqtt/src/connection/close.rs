@@ -31,7 +31,12 @@ impl Connection {
         {
             tracing::warn!(client_id = &*self.client_id, reason = fault.text, "will not published");
         }
-        self.release().await.close(reason).await;
+        // Normally a client that sees the close finds its session saved. If that takes long, the claim alone orders its return.
+        if self.mqtt.closing.is_busy() {
+            self.release_while(move |transport| transport.close(reason)).await;
+        } else {
+            self.release().await.close(reason).await;
+        }
     }
 
     fn announce(&mut self, end: End) -> Reason {
@@ -63,6 +68,9 @@ impl Connection {
         }
         let message = {
             let retained = message.mqtt_attributes().retain;
+            if retained && self.mqtt.closing.is_busy() {
+                self.cancel_consumers();
+            }
             let _turn = if retained { take_turn(&self.mqtt, &mut self.claim).await } else { None };
             self.mqtt.release_will(&self.caller.vhost, &message).await
         };
@@ -70,24 +78,39 @@ impl Connection {
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
     }
 
+    /// Stops deliveries, so that shared subscriptions go to their other members. The session stays open for the will.
+    fn cancel_consumers(&mut self) {
+        let tags: Vec<Vec<u8>> = self.session.consumed().map(|(tag, _)| tag.to_vec()).collect();
+        for tag in tags {
+            self.session.cancel(&tag);
+        }
+        self.session.flush();
+    }
+
     /// Saves or deletes the session, and only then lets go of the client identifier.
-    pub(super) async fn release(mut self: Box<Self>) -> Transport {
+    pub(super) async fn release(self: Box<Self>) -> Transport {
+        self.release_while(std::future::ready).await
+    }
+
+    async fn release_while<F: Future>(mut self: Box<Self>, meanwhile: impl FnOnce(Transport) -> F) -> F::Output {
         let writes = self.last_writes();
         let Connection { mqtt, session, transport, record, client_id, mut claim, registration, .. } = *self;
         let closed = session.close();
-        // Sweeps find what a session without a record leaves behind.
-        if record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority()) {
-            let _turn = take_turn(&mqtt, &mut claim).await;
-            match mqtt.write(writes).await {
-                Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
-                Err(fault) => {
-                    tracing::warn!(client_id = &*client_id, reason = fault.text, "failed to release MQTT session")
+        let releasing = async move {
+            // Sweeps find what a session without a record leaves behind.
+            if record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority()) {
+                let _turn = take_turn(&mqtt, &mut claim).await;
+                match mqtt.write(writes).await {
+                    Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
+                    Err(fault) => {
+                        tracing::warn!(client_id = &*client_id, reason = fault.text, "failed to release MQTT session")
+                    }
                 }
             }
-        }
-        let _ = timeout(TEARDOWN_TIMEOUT, closed).await;
-        drop((registration, claim));
-        transport
+            let _ = timeout(TEARDOWN_TIMEOUT, closed).await;
+            drop((registration, claim));
+        };
+        tokio::join!(releasing, meanwhile(transport)).1
     }
 
     fn last_writes(&mut self) -> Vec<Write> {
