@@ -1,7 +1,7 @@
 //! An HTTP/2 connection, with the limits that HTTP/1.1 gets from having one request at a time.
 
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tower::ServiceExt;
 
 use super::{Io, MAX_HEAD, Peer};
@@ -26,11 +27,38 @@ const STREAM_WINDOW: u32 = 128 << 10;
 /// Bytes of a response that are queued at a time.
 const CHUNK: usize = 64 << 10;
 
+/// When a response last advanced. It is live while its body or a queued chunk holds this.
+type Advanced = Arc<Mutex<Instant>>;
+
+#[derive(Default)]
+struct Responses(Mutex<Vec<Weak<Mutex<Instant>>>>);
+
+impl Responses {
+    fn add(&self) -> Advanced {
+        let (advanced, mut live) = (Arc::new(Mutex::new(Instant::now())), self.0.lock());
+        live.retain(|response| response.strong_count() > 0);
+        live.push(Arc::downgrade(&advanced));
+        advanced
+    }
+
+    fn oldest(&self) -> Option<Instant> {
+        self.0.lock().iter().filter_map(Weak::upgrade).map(|advanced| *advanced.lock()).min()
+    }
+
+    /// Waits until a live response has not advanced for `period`, whatever the others do.
+    async fn stalled_for(&self, period: Duration) {
+        while self.oldest().is_none_or(|oldest| oldest.elapsed() < period) {
+            sleep_until(self.oldest().unwrap_or_else(Instant::now) + period).await;
+        }
+    }
+}
+
 struct Activity {
     /// Limits running handlers. The limit on streams does not, since a handler outlives a stream that the client resets.
     slots: Arc<Semaphore>,
     /// A response is ready, or the client has taken more of one. Pings do not count.
     progress: Notify,
+    responses: Responses,
 }
 
 impl Activity {
@@ -43,8 +71,11 @@ impl Activity {
 }
 
 pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -> hyper::Result<()> {
-    let activity =
-        Arc::new(Activity { slots: Arc::new(Semaphore::new(MAX_STREAMS as usize)), progress: Notify::new() });
+    let activity = Arc::new(Activity {
+        slots: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
+        progress: Notify::new(),
+        responses: Responses::default(),
+    });
     let shared = Arc::clone(&activity);
     let service = service_fn(move |mut request: Request<Incoming>| {
         let (router, activity) = (router.clone(), Arc::clone(&shared));
@@ -55,7 +86,8 @@ pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -
             request.extensions_mut().insert(peer);
             let response = router.oneshot(request).await;
             activity.progress.notify_one();
-            response.map(|response| response.map(|body| Chunked { body, rest: Bytes::new(), activity }))
+            let advanced = activity.responses.add();
+            response.map(|response| response.map(|body| Chunked { body, rest: Bytes::new(), activity, advanced }))
         }
     });
     let connection = http2::Builder::new(TokioExecutor::new())
@@ -68,10 +100,11 @@ pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -
         .serve_connection(io, service);
     let mut connection = pin!(connection);
     // The first idle period ends in GOAWAY, which lets a request that is on its way finish. The second closes the socket.
-    for _ in 0..2 {
+    for periods in 1..=2 {
         tokio::select! {
             result = connection.as_mut() => return result,
             () = activity.idle_for(idle_timeout) => connection.as_mut().graceful_shutdown(),
+            () = activity.responses.stalled_for(idle_timeout * periods) => connection.as_mut().graceful_shutdown(),
         }
     }
     Ok(())
@@ -82,6 +115,19 @@ struct Chunked {
     body: Body,
     rest: Bytes,
     activity: Arc<Activity>,
+    advanced: Advanced,
+}
+
+/// The last one outlives its body, and holds the memory of all that it was split from.
+struct Chunk {
+    bytes: Bytes,
+    _response: Advanced,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl hyper::body::Body for Chunked {
@@ -89,7 +135,7 @@ impl hyper::body::Body for Chunked {
     type Error = axum::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Chunked { body, rest, activity } = self.get_mut();
+        let Chunked { body, rest, activity, advanced } = self.get_mut();
         if rest.is_empty() {
             match ready!(Pin::new(body).poll_frame(cx)) {
                 Some(Ok(frame)) if frame.is_data() => *rest = frame.into_data().unwrap_or_default(),
@@ -97,10 +143,28 @@ impl hyper::body::Body for Chunked {
             }
         }
         activity.progress.notify_one();
-        Poll::Ready(Some(Ok(Frame::data(rest.split_to(rest.len().min(CHUNK))))))
+        *advanced.lock() = Instant::now();
+        let chunk = Chunk { bytes: rest.split_to(rest.len().min(CHUNK)), _response: Arc::clone(advanced) };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(chunk)))))
     }
 
     fn is_end_stream(&self) -> bool {
         self.rest.is_empty() && self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_responses_do_not_hide_a_stalled_one() {
+        let responses = Responses::default();
+        let (stalled, advancing) = (responses.add(), responses.add());
+        let (since, later) = (*stalled.lock(), Instant::now() + Duration::from_secs(1));
+        *advancing.lock() = later;
+        assert_eq!(responses.oldest(), Some(since));
+        drop(stalled);
+        assert_eq!(responses.oldest(), Some(later));
     }
 }
