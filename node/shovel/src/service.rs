@@ -1,14 +1,14 @@
 //! Keeps a node's workers in line with the jobs that are placed on it.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
@@ -91,13 +91,36 @@ impl Service {
         self.supervisor.shutdown().await;
         let mut workers = std::mem::take(&mut *self.workers.lock());
         let leased = workers.values().any(|worker| worker.lease.is_some());
+        let lease = workers.values().filter_map(|worker| worker.lease.clone()).find(|lease| lease.is_valid());
+        let held = workers.iter().filter(|(_, worker)| worker.lease.as_deref().is_some_and(Lease::is_valid));
+        let held: Vec<_> = held.map(|(id, worker)| (*id, worker.task.abort_handle())).collect();
         let kinds = [Kind::Dynamic, Kind::Static, Kind::Exchange, Kind::Queue].map(|kind| {
             let of_kind = workers.extract_if(.., |_, worker| worker.job.key.kind == kind);
             self.settings.shutdown(kind).run(of_kind.map(|(_, worker)| worker.finish()).collect())
         });
-        futures_util::future::join_all(kinds).await;
+        let mut stopping = futures_util::future::join_all(kinds);
+        tokio::select! {
+            _ = &mut stopping => {}
+            () = self.keep_lease(lease, &held) => drop(stopping.await),
+        }
         if leased {
             self.claimant.release().await;
+        }
+    }
+
+    /// Renews the lease for workers that await their batch, and frees the jobs of those that have stopped. Ends if one is lost.
+    async fn keep_lease(&self, lease: Option<Arc<Lease>>, workers: &[(JobId, AbortHandle)]) {
+        let Some(lease) = lease else { return };
+        tokio::time::sleep(ROUND).await;
+        while lease.is_valid() {
+            let jobs: HashSet<JobId> =
+                workers.iter().filter(|(_, task)| !task.is_finished()).map(|(id, _)| *id).collect();
+            let claim = Claim { wants: jobs.clone(), ..Claim::default() };
+            let grant = Grant { jobs: jobs.clone(), lease: Arc::clone(&lease) };
+            if self.claimant.renew(Some(grant), claim).await.is_none_or(|grant| grant.jobs != jobs) {
+                return;
+            }
+            tokio::time::sleep(ROUND).await;
         }
     }
 
