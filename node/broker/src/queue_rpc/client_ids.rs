@@ -26,8 +26,9 @@ const PEER_CHECK: Duration = Duration::from_millis(100);
 /// Claims that are repeated at a time, and the pause after them. The peer handles them on the thread of its heartbeats.
 const REPEAT_BATCH: usize = 1024;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
-/// Pause between two repeats of all claims, so that they add little to the load of a peer that flaps.
-const REPEAT_PAUSE: Duration = Duration::from_secs(5);
+/// Pause between two repeats of all claims, per batch and at most, so that they add little to the load of a peer that flaps.
+const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(5);
 /// Bits of an epoch that count within one millisecond.
 const COUNTER_BITS: u32 = 16;
 
@@ -131,7 +132,8 @@ impl Links {
                 batch.iter().for_each(|(key, epoch)| self.send_claim(node, key, *epoch, false));
                 sleep(BATCH_PAUSE).await;
             }
-            sleep(REPEAT_PAUSE).await;
+            let batches = claims.len().div_ceil(REPEAT_BATCH) as u32;
+            sleep((REPEAT_PAUSE * batches).min(MAX_REPEAT_PAUSE)).await;
         }
     }
 
