@@ -1,23 +1,36 @@
-//! WebSocket frames give the same payload however they are split into reads.
+//! WebSocket frames, compressed or not, give the same payload however they are split into reads.
 
 #![no_main]
 
+#[allow(dead_code)]
+#[path = "../../mqtt/src/transport/deflate.rs"]
+mod deflate;
 #[allow(dead_code)]
 #[path = "../../mqtt/src/transport/websocket.rs"]
 mod websocket;
 
 use bytes::BytesMut;
+use deflate::Deflate;
 
-fn decode(data: &[u8], read_size: usize) -> (bool, BytesMut) {
-    let (mut socket, mut payload) = (websocket::WebSocket::new(1 << 20), BytesMut::new());
-    let is_open = data.chunks(read_size).all(|read| {
+// `websocket` imports these two from its parent. Decoding uses neither.
+type Link = warren_net::Socket;
+fn release_if_empty(_: &mut BytesMut) {}
+
+fn decode(data: &[u8], read_size: usize) -> Option<BytesMut> {
+    let mut socket = websocket::WebSocket::new(1 << 17, Deflate::accept("permessage-deflate"));
+    let mut payload = BytesMut::new();
+    for read in data.chunks(read_size) {
         socket.input.extend_from_slice(read);
-        socket.decode(&mut payload).is_ok()
-    });
-    (is_open, payload)
+        socket.decode(&mut payload).ok()?;
+        while socket.has_backlog() {
+            socket.decode(&mut payload).ok()?;
+        }
+    }
+    Some(payload)
 }
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let _ = str::from_utf8(data).map(Deflate::accept);
     let [read_size, frames @ ..] = data else { return };
     assert_eq!(decode(frames, usize::from(*read_size) + 1), decode(frames, usize::MAX));
 });
