@@ -26,6 +26,8 @@ pub(crate) const SOURCE: &str = include_str!("../../faults/clock.c");
 const TOLERANCE_MS: i64 = 200;
 /// A node reads the file again within this time.
 const NOTICED: Duration = Duration::from_millis(200);
+/// How often the library is looked for in a process.
+const LIBRARY_CHECKS: usize = 10;
 
 fn library(context: &Context) -> PathBuf {
     context.folder.join("libwrongclock.so")
@@ -129,9 +131,7 @@ async fn set(field: &Field, nodes: &[NodeIndex], step: &ClockStep, library: &Pat
     let mut shows = Vec::new();
     for (node, since) in nodes.iter().zip(since) {
         let node = field.node(*node);
-        let has = node.pid().is_none_or(|pid| {
-            fs::read_to_string(format!("/proc/{pid}/maps")).is_ok_and(|maps| maps.contains("libwrongclock"))
-        });
+        let has = has_library(node).await;
         seen.expect(has, || format!("{} runs without the library for clocks", node.name()));
         let ahead = shown(node, library).await?;
         let wanted = step.ahead_ms + ((now_ms() - since) as f64 * (step.rate - 1.0)) as i64;
@@ -141,6 +141,18 @@ async fn set(field: &Field, nodes: &[NodeIndex], step: &ClockStep, library: &Pat
     }
     seen.found("ahead_ms", json!(shows));
     Ok(seen)
+}
+
+/// Whether a node has loaded the library, if it runs. Another fault may be killing or starting it, so this looks repeatedly.
+async fn has_library(node: &Node) -> bool {
+    for _ in 0..LIBRARY_CHECKS {
+        let Some(pid) = node.pid() else { return true };
+        if fs::read_to_string(format!("/proc/{pid}/maps")).is_ok_and(|maps| maps.contains("libwrongclock")) {
+            return true;
+        }
+        tokio::time::sleep(NOTICED).await;
+    }
+    false
 }
 
 /// How many ms a node's clock is ahead of the host's, as a program sees it that begins now.
