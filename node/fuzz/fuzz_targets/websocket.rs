@@ -13,8 +13,14 @@ use bytes::BytesMut;
 use deflate::Deflate;
 
 // `websocket` imports these two from its parent. Decoding uses neither.
-type Link = warren_net::Socket;
 fn release_if_empty(_: &mut BytesMut) {}
+pub enum Link {}
+
+impl Link {
+    fn try_write_buf(&mut self, _: &mut impl bytes::Buf) -> std::io::Result<usize> {
+        match *self {}
+    }
+}
 
 fn decode(data: &[u8], read_size: usize) -> Option<BytesMut> {
     let mut socket = websocket::WebSocket::new(1 << 17, Deflate::accept("permessage-deflate"));
