@@ -301,8 +301,9 @@ fn figures_of_sockets_and_memory_are_those_of_what_clients_did() {
         let queues = node.ctl_rows(&["list_queues", "name,messages_ram,message_bytes_ram,memory"]).unwrap();
         let held = queues.iter().find(|queue| queue["name"] == "held").unwrap();
         assert!(held["messages_ram"] == 1 && held["memory"].as_u64() >= Some(1000), "{held}");
-        let logged = json!({"name": "logged", "messages_ram": 0, "message_bytes_ram": 0, "memory": 0});
-        assert!(queues.contains(&logged), "{queues:?}");
+        let logged = queues.iter().find(|queue| queue["name"] == "logged").unwrap();
+        assert!(logged["messages_ram"] == 0 && logged["message_bytes_ram"] == 0, "{logged}");
+        assert!((1..1000).contains(&logged["memory"].as_u64().unwrap()), "the state without the body: {logged}");
     });
     node.ctl_ok(&["reclaim_quorum_memory", "logged"]);
     fails(node, &["reclaim_quorum_memory", "nowhere"], 65);
