@@ -21,7 +21,9 @@ pub enum Unsendable {
     /// A binding routed it, but its filter does not match by the rules of MQTT.
     Unmatched,
     Expired,
-    /// It is too large for the client, has no valid topic, or is corrupt.
+    /// Its packet has this many bytes, more than the client takes.
+    TooLarge(usize),
+    /// It has no valid topic, or is corrupt.
     Unfit,
 }
 

@@ -153,3 +153,29 @@ def test_members_of_a_shared_subscription_split_its_messages(case: Case) -> None
     equal(returned.message().payload, b"kept")
     returned.disconnect(SessionExpiryInterval=0)
     becomes(lambda: "mqtt-shared-g/t" in case.queues(), False)
+
+
+def test_a_shared_message_skips_members_that_it_is_too_large_for(case: Case) -> None:
+    publisher = case.paho()
+    small, large = case.raw(node=0, MaximumPacketSize=100), case.raw(node=2, MaximumPacketSize=1000, ReceiveMaximum=1)
+    small.subscribe("$share/g/t")
+    sent = [bytes([number]) * 500 for number in range(3)]
+    for published, granted in [(1, 1), (0, 1), (1, 0)]:
+        large.subscribe("$share/g/t", options=granted)
+        for payload in [bytes(2000), *sent]:
+            publisher.publish("t", payload, published)
+        received = []
+        for _ in sent:
+            message = large.message()
+            received.append(message.payload)
+            if message.qos:
+                large.ack(PUBACK, message.id)
+        equal(sorted(received), sent)
+    large.disconnect()
+    for payload in [sent[0], b"fits"]:
+        publisher.publish("t", payload)
+    message = small.message()
+    equal(message.payload, b"fits")
+    small.ack(PUBACK, message.id)
+    becomes(lambda: case.queues("messages"), {"mqtt-shared-g/t": 0})
+    small.disconnect()

@@ -105,7 +105,11 @@ impl Connection {
                     }
                     Settlement::Ack
                 }
-                Some(Err(Unsendable::Unfit)) => Settlement::Discard { failed: true },
+                Some(Err(Unsendable::TooLarge(size))) if own.is_none() => {
+                    self.hold_oversized(delivery, size);
+                    return true;
+                }
+                Some(Err(Unsendable::TooLarge(_) | Unsendable::Unfit)) => Settlement::Discard { failed: true },
                 // The client has left that shared subscription.
                 None => Settlement::Requeue { failed: false },
             };
@@ -139,11 +143,15 @@ impl Connection {
             };
         let mut publish = prepared.template.publish(payload);
         if !self.encoder.fits(&publish) {
-            return Err(Unsendable::Unfit);
+            return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
         }
         let (outcome, wanted) = match (publish.qos, delivery) {
             (_, None) => (Outcome::Done, true),
-            (Qos::Zero, Some(delivery)) => (Outcome::Done, !delivery.redelivered),
+            (Qos::Zero, Some(delivery)) => {
+                // Another member may have returned it unsent, and only its publisher's QoS 0 rules out a duplicate.
+                let may_repeat = matches!(source, Source::Shared(_)) && prepared.template.attributes.qos != Qos::Zero;
+                (Outcome::Done, may_repeat || !delivery.redelivered)
+            }
             _ if self.is_window_full() => (Outcome::Blocked, false),
             (_, Some(delivery)) => match self.begin_delivery(&mut publish, &prepared, delivery) {
                 true => (Outcome::InFlight, true),

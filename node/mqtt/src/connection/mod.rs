@@ -5,6 +5,7 @@ mod close;
 mod commit;
 mod deliver;
 mod open;
+mod oversized;
 mod publish;
 mod queues;
 mod replay;
@@ -78,6 +79,7 @@ struct Connection {
     mailbox: Option<Box<queues::OpenMailbox>>,
     /// Deliveries that wait for the window, the socket or retained messages.
     backlog: VecDeque<Delivered>,
+    oversized: Vec<oversized::Oversized>,
     last_delivery: Option<Box<deliver::Prepared>>,
     replay: Option<Box<replay::Replay>>,
 }

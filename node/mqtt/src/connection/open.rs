@@ -243,6 +243,7 @@ impl Connection {
             window,
             mailbox: None,
             backlog: VecDeque::new(),
+            oversized: Vec::new(),
             last_delivery: None,
             replay: None,
             mqtt,

@@ -107,7 +107,7 @@ impl Connection {
             exclusive: false,
             prefetch: if own == Some(SessionQueue::Qos0) { QOS0_PREFETCH } else { self.window },
             priority: 0,
-            arguments: Bytes::new(),
+            arguments: if own.is_some() { Bytes::new() } else { self.member_arguments() },
             user: self.caller.user.name.to_string(),
             timeout_ms: None,
         };

@@ -69,6 +69,9 @@ impl Connection {
             }
             match wake {
                 Wake::Tick if !self.is_silent() => {
+                    if !self.oversized.is_empty() {
+                        Box::pin(self.settle_oversized()).await;
+                    }
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
