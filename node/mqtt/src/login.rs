@@ -13,7 +13,7 @@ use warren_proto::mqtt::{Connect, Reason, Version};
 
 use crate::fault::Fault;
 use crate::service::Mqtt;
-use crate::transport::Peer;
+use crate::transport::{Framing, Peer};
 
 /// Bytes of a client identifier, at most. It is repeated in the metadata for every subscription.
 const MAX_CLIENT_ID: usize = 1024;
@@ -37,12 +37,13 @@ pub fn protocol(version: Version) -> Protocol {
 
 impl Mqtt {
     /// A client whose credentials fail is kept waiting, and is not told why.
-    pub(crate) async fn login(&self, connect: &Connect<'_>, peer: &Peer) -> Result<Login, Fault> {
+    pub(crate) async fn login(&self, connect: &Connect<'_>, peer: &Peer, framing: Framing) -> Result<Login, Fault> {
         if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
             return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
         }
         let certificate = peer.certificate();
         let client_id = self.client_id(connect, certificate)?;
+        self.check_capacity(framing)?;
         let login = self.authenticate(connect, client_id, peer, certificate).await;
         let user = login.as_ref().map_or(connect.user_name.unwrap_or_default(), |login| &*login.user.name);
         self.broker.stats().login(protocol(connect.version), peer.address.ip(), user, login.is_ok());

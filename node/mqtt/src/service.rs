@@ -75,15 +75,22 @@ impl Mqtt {
         }
     }
 
+    /// Reserves nothing, so clients that have not logged in cannot crowd out others.
+    pub(crate) fn check_capacity(&self, framing: Framing) -> Result<(), Fault> {
+        let full = self.connections.available_permits() == 0
+            || (framing == Framing::WebSocket && self.websockets.available_permits() == 0);
+        if full { Err(limit_reached()) } else { Ok(()) }
+    }
+
     pub(crate) fn admit(&self, framing: Framing) -> Result<Permits, Fault> {
-        let acquire = |limit: &Arc<Semaphore>| {
-            Arc::clone(limit)
-                .try_acquire_owned()
-                .map_err(|_| Fault::new(Reason::QUOTA_EXCEEDED, "node connection limit is reached"))
-        };
+        let acquire = |limit: &Arc<Semaphore>| Arc::clone(limit).try_acquire_owned().map_err(|_| limit_reached());
         Ok((
             acquire(&self.connections)?,
             (framing == Framing::WebSocket).then(|| acquire(&self.websockets)).transpose()?,
         ))
     }
+}
+
+fn limit_reached() -> Fault {
+    Fault::new(Reason::QUOTA_EXCEEDED, "node connection limit is reached")
 }

@@ -84,3 +84,4 @@ def test_the_node_limits_count_all_transports(case: Case) -> None:
     for reason in [0] * 8 + [0x97]:
         case.raw(reason=reason)
     case.raw(version=4, reason=5)
+    case.raw(user="unknown", reason=0x97)

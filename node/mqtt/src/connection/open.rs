@@ -118,7 +118,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
 async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
-    let login = mqtt.login(connect, &transport.link.peer()).await?;
+    let login = mqtt.login(connect, &transport.link.peer(), transport.framing()).await?;
     transport.link.set_logged_in();
     let permits = mqtt.admit(transport.framing())?;
     let admission = broker.admit_connection(&login.user.name, &login.vhost).await;
