@@ -19,4 +19,4 @@ mod transport;
 mod turns;
 
 pub use service::Mqtt;
-pub use settings::{Settings, WebSocketSettings};
+pub use settings::{RequestLimits, Settings, WebSocketSettings};

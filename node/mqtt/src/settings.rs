@@ -87,6 +87,31 @@ pub struct WebSocketSettings {
     pub max_frame_size: usize,
     /// WebSocket connections.
     pub max_connections: usize,
+    /// Limits on the upgrade request.
+    pub request: RequestLimits,
+}
+
+/// Limits on the parts of a WebSocket upgrade request. A part without one is bounded by the size of the whole.
+#[derive(Debug, Clone, Default)]
+pub struct RequestLimits {
+    /// Header fields.
+    pub headers: Option<usize>,
+    /// Bytes of a field's name.
+    pub header_name: Option<usize>,
+    /// Bytes of a field's value.
+    pub header_value: Option<usize>,
+    /// Bytes of the request line, as HTTP/1.1 has it.
+    pub request_line: Option<usize>,
+}
+
+impl RequestLimits {
+    /// Bytes of a request: room for a browser's cookies, and for one part of each configured length.
+    pub(crate) fn max_size(&self) -> usize {
+        [self.header_name, self.header_value, self.request_line]
+            .into_iter()
+            .flatten()
+            .fold(32 << 10, usize::saturating_add)
+    }
 }
 
 impl Default for Settings {
@@ -128,6 +153,7 @@ impl Default for Settings {
                 compress: true,
                 max_frame_size: usize::MAX,
                 max_connections: usize::MAX,
+                request: RequestLimits::default(),
             },
         }
     }

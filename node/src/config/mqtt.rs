@@ -18,6 +18,8 @@ const WEB_PORT: u16 = 15675;
 const WEB_TLS_PORT: u16 = 15676;
 /// Devices reconnect all at once after an outage.
 const BACKLOG: u32 = 1024;
+/// The most that the parser of upgrade requests takes.
+const MAX_HEADERS: usize = 124;
 
 /// The listeners of MQTT, or of MQTT over WebSocket.
 #[derive(Clone, Debug)]
@@ -230,6 +232,22 @@ pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Str
         "max_frame_size" => websocket.max_frame_size = byte_limit(text)?,
         "idle_timeout" => websocket.idle_timeout = timeout(text)?,
         "proxy_protocol" => draft.settings.mqtt.web.proxy_protocol = value::boolean(text)?,
+        _ => return unknown(),
+    }
+    Ok(())
+}
+
+pub(super) fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+    let limits = &mut draft.settings.mqtt.frontend.websocket.request;
+    let limit = Some(value::integer(text, 1..=u32::MAX.into())? as usize);
+    match key[0] {
+        "max_headers" if limit > Some(MAX_HEADERS) => {
+            draft.no_effect = Some("an HTTP/1.1 request has 124 headers at most")
+        }
+        "max_headers" => limits.headers = limit,
+        "max_header_name_length" => limits.header_name = limit,
+        "max_header_value_length" => limits.header_value = limit,
+        "max_request_line_length" => limits.request_line = limit,
         _ => return unknown(),
     }
     Ok(())

@@ -72,6 +72,14 @@ def test_websockets_are_checked_and_pinged(case: Case) -> None:
     silent.closed()
 
 
+def test_upgrade_requests_are_limited(case: Case) -> None:
+    offer = "Sec-WebSocket-Protocol: mqtt\r\n"
+    for excess in [0, 1]:
+        equal(case.upgrade("/ws?" + "q" * (33 + excess))[0], 414 if excess else 101)
+        for headers in ["A: b\r\n" * (4 + excess), f"{'A' * (30 + excess)}: b\r\n", f"A: {'b' * (200_000 + excess)}\r\n"]:
+            equal(case.upgrade(headers=offer + headers)[0], 431 if excess else 101)
+
+
 def test_compression_can_be_turned_off(case: Case) -> None:
     _, raw = case.upgrade(headers=OFFER)
     closes(raw, frame(0xC2, deflate(raw.connect_packet("", "guest"))), 1002)

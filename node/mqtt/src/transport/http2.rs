@@ -42,7 +42,7 @@ where
     let handshake = Builder::new()
         .enable_connect_protocol()
         .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(upgrade::MAX_REQUEST as u32)
+        .max_header_list_size(settings.websocket.request.max_size().try_into().unwrap_or(u32::MAX))
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS)

@@ -11,10 +11,8 @@ use warren_proto::amqp091::FrameSink;
 use super::Transport;
 use super::deflate::Deflate;
 use super::websocket::WebSocket;
-use crate::settings::WebSocketSettings;
+use crate::settings::{RequestLimits, WebSocketSettings};
 
-/// Bytes of the request at which it is refused. Browsers send cookies.
-pub(super) const MAX_REQUEST: usize = 32 << 10;
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
 impl Transport {
@@ -27,7 +25,7 @@ impl Transport {
                     self.input.advance(len);
                     break accept(&request, create_response(&request).ok(), settings);
                 }
-                Ok(None) if self.input.len() < MAX_REQUEST => {}
+                Ok(None) if self.input.len() < settings.request.max_size() => {}
                 Ok(None) | Err(_) => break Err(StatusCode::BAD_REQUEST),
             }
         };
@@ -50,6 +48,7 @@ pub(super) fn accept(
     response: Option<Response>,
     settings: &WebSocketSettings,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
+    check_limits(request, &settings.request)?;
     if request.uri().path() != settings.path {
         return Err(StatusCode::NOT_FOUND);
     }
@@ -73,6 +72,21 @@ pub(super) fn accept(
         response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, value);
     }
     Ok((response, Box::new(WebSocket::new(settings.max_frame_size, deflate))))
+}
+
+fn check_limits(request: &Request, limits: &RequestLimits) -> Result<(), StatusCode> {
+    let exceeds = |size: usize, limit: Option<usize>| limit.is_some_and(|limit| size > limit);
+    let target = request.uri().path_and_query().map_or("", |target| target.as_str());
+    if exceeds("GET ".len() + target.len() + " HTTP/1.1".len(), limits.request_line) {
+        return Err(StatusCode::URI_TOO_LONG);
+    }
+    let too_long = |(name, value): (&HeaderName, &HeaderValue)| {
+        exceeds(name.as_str().len(), limits.header_name) || exceeds(value.len(), limits.header_value)
+    };
+    if exceeds(request.headers().len(), limits.headers) || request.headers().iter().any(too_long) {
+        return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
+    }
+    Ok(())
 }
 
 /// The elements of a header that is a list.

@@ -26,6 +26,8 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("web_mqtt.ssl.*.*", mqtt::web_tls),
     ("web_mqtt.ws_path|max_connections|proxy_protocol", mqtt::web),
     ("web_mqtt.ws_opts.compress|max_frame_size|idle_timeout", mqtt::web),
+    ("web_mqtt.cowboy_opts.max_headers|max_request_line_length", mqtt::web_request),
+    ("web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length", mqtt::web_request),
     ("web_mqtt.allow_origins.*", |d, _, v| mqtt::web(d, &["allow_origins"], v)),
     ("web_mqtt.hsts.policy", |d, _, v| mqtt::web(d, &["hsts"], v)),
 ];
