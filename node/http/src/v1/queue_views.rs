@@ -125,9 +125,7 @@ fn add_constants(view: &mut Value, kind: QueueKind, online: &[String], detail: D
     }
     if detail == Detail::Full {
         view["reductions"] = 0.into();
-        view["garbage_collection"] = json!({
-            "fullsweep_after": 0, "max_heap_size": 0, "min_bin_vheap_size": 0, "min_heap_size": 0, "minor_gcs": 0,
-        });
+        // No `garbage_collection`: clients take its absence, but not zeroes.
         if kind == QueueKind::Classic {
             view["backing_queue_status"] = json!({"mode": "default", "version": STORAGE_VERSION});
         }
