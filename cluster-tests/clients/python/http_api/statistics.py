@@ -73,6 +73,7 @@ def test_lists_have_owners_and_the_detailed_one_has_consumers(case: Case) -> Non
     becomes(lambda: case.get("vhosts/$/channels")[0]["global_prefetch_count"], 7)
     equal([case.get("queues/$")[0]["owner_pid_details"]["name"]], case.names("vhosts/$/connections"))
     own, quorum = [queue for queue in case.get("queues/detailed") if queue["vhost"] == case.vhost]
+    assert "garbage_collection" not in own, own
     equal([consumer["consumer_tag"] for consumer in own["consumer_details"]], ["tag"])
     has(quorum, consumer_details=[], head_message_timestamp=77, delayed_retry={"type": "all", "min": 10, "max": 20})
     assert quorum["memory"] > 0 and quorum["message_bytes_ram"] == 0, quorum
