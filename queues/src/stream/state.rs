@@ -20,6 +20,8 @@ use super::tracking::Tracking;
 use crate::DecodeError;
 
 const SNAPSHOT_FORMAT: u8 = 1;
+/// Bytes or chunks in a snapshot's segments, at most. No stream reaches it, and counting on from it cannot overflow.
+const MAX_TOTAL: u128 = 1 << 63;
 
 /// What follows from a log entry. Every member changes its files; the leader tells the sessions.
 #[derive(Debug)]
@@ -214,6 +216,10 @@ impl Stream {
     pub fn decode(state: &[u8]) -> Result<Self, DecodeError> {
         let [SNAPSHOT_FORMAT, state @ ..] = state else { return Err(DecodeError::Value("snapshot format")) };
         let snapshot = StreamSnapshot::decode(state).map_err(|_| DecodeError::Value("stream snapshot"))?;
+        let total: u128 = snapshot.segments.iter().map(|segment| u128::from(segment.bytes.max(segment.chunks))).sum();
+        if total > MAX_TOTAL {
+            return Err(DecodeError::Value("segment sizes"));
+        }
         Ok(Stream {
             config: snapshot.config.ok_or(DecodeError::Truncated)?,
             segments: Segments { extent: StreamSegment::spanning(&snapshot.segments), list: snapshot.segments.into() },

@@ -1,7 +1,8 @@
 use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
-use warren_proto::peer::{StreamActivity, StreamCommand, StreamConfig, StreamConsumer};
+use warren_proto::peer::{StreamActivity, StreamCommand, StreamConfig, StreamConsumer, StreamSegment, StreamSnapshot};
 
 use super::tracking::{MAX_REFERENCES, Tracking};
 use super::*;
@@ -96,4 +97,14 @@ fn a_discarded_segment_keeps_its_offsets_and_takes_no_more_chunks() {
     assert_eq!(stream.segments().iter().map(|segment| segment.chunks).collect::<Vec<_>>(), [2, 0, 1]);
     apply(stream, 4, |out| encode_control(&discard(0), out));
     assert_eq!(stream.extent().first_offset, 3);
+}
+
+#[test]
+fn a_snapshot_whose_segment_sizes_overflow_is_refused() {
+    for (bytes, chunks) in [(u64::MAX, 1), (1, u64::MAX)] {
+        let segments = vec![StreamSegment { bytes, chunks, ..Default::default() }; 2];
+        let snapshot = StreamSnapshot { config: Some(StreamConfig::default()), segments, ..Default::default() };
+        let state = [vec![1], snapshot.encode_to_vec()].concat();
+        assert_eq!(Stream::decode(&state), Err(crate::DecodeError::Value("segment sizes")));
+    }
 }
