@@ -5,10 +5,11 @@
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use warren_proto::message::{Message, Record};
-use warren_proto::stream::{Chunk, ChunkBuilder, PublishedEntries, Request};
+use warren_proto::stream::{Chunk, ChunkBuilder, PublishedEntries, Request, split_frame};
 
 fuzz_target!(|data: &[u8]| {
     let _ = Chunk::split_from(&mut Bytes::copy_from_slice(data));
+    let _ = split_frame(&mut BytesMut::from(data), 1 << 10);
     let _ = Request::decode(Bytes::copy_from_slice(data));
     let mut builder = ChunkBuilder::default();
     for published in (PublishedEntries { rest: data, filtered: true }).take(1000) {
