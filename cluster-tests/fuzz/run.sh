@@ -30,6 +30,8 @@ seed() {
 # fuzz TARGET
 fuzz() {
   local binary=$build/debug/examples/$1 work=$build/fuzz/$1 TIMEFORMAT='cpu: %U %S'
+  # The targets of the stores write and sync files for every input.
+  [[ -w /dev/shm ]] && export TMPDIR=/dev/shm
   if { time "$binary" -max_total_time="$seconds" -timeout=60 -max_len=16384 -artifact_prefix="$work/" "$work/corpus"; } &>"$work/log"; then
     awk -v target="$1" '$2 == "DONE" { runs = substr($1, 2); edges = $4 }
       $1 == "cpu:" { printf "ok      %-22s %11s executions %5.0f CPU seconds %6d edges\n", target, runs, $2 + $3, edges }' "$work/log"

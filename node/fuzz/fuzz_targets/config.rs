@@ -1,7 +1,13 @@
-//! Configuration files in any encoding, with each value read as every type.
+//! Configuration files in any encoding, with each value read as every type, and the files of Erlang terms.
 
 #![no_main]
 
+// `enabled_plugins` imports `plugins` from the broker.
+extern crate self as warren_broker;
+
+#[allow(dead_code)]
+#[path = "../../src/config/plugins.rs"]
+mod enabled_plugins;
 #[allow(dead_code)]
 #[path = "../../src/encoding.rs"]
 mod encoding;
@@ -18,20 +24,47 @@ mod log_rotation;
 #[path = "../../src/config/node_name.rs"]
 mod node_name;
 #[allow(dead_code)]
+#[path = "../../broker/src/plugins.rs"]
+mod plugins;
+#[allow(dead_code)]
 #[path = "../../src/config/problem.rs"]
 mod problem;
 #[allow(dead_code)]
 #[path = "../../src/config/syntax.rs"]
 mod syntax;
+#[path = "../../src/config/unread_files.rs"]
+mod unread_files;
 #[allow(dead_code)]
 #[path = "../../src/config/value.rs"]
 mod value;
 
+use files::Files;
 use problem::{Origin, Problem};
 
-/// Replaces the file system for `env_file`: a file's content is its path.
+/// Replaces the file system: a file's content is its path.
 mod files {
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
+
+    pub use self::read as read_terms;
+    use crate::Problem;
+    use crate::environment::Environment;
+    use crate::syntax::Assignment;
+
+    #[derive(Default)]
+    pub struct Files {
+        pub directories: Vec<PathBuf>,
+        pub assignments: Vec<Assignment>,
+    }
+
+    impl Files {
+        pub fn load(_: &Path, _: &(), _: &Environment<'_>, _: &mut Vec<Problem>) -> Self {
+            Files::default()
+        }
+    }
+
+    pub fn locate(_: &Path, _: &(), _: &Environment<'_>) -> (Option<PathBuf>, Option<PathBuf>) {
+        (None, None)
+    }
 
     pub fn may_exist(_: &Path) -> bool {
         true
@@ -45,8 +78,15 @@ mod files {
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let Ok(bytes) = encoding::to_utf8(data.to_vec()) else { return };
     let text = String::from_utf8_lossy(&bytes);
-    let variable = |name: &str| (name == "WARREN_CONF_ENV_FILE").then(|| text.to_string());
-    env_file::EnvFile::load(None, &environment::Environment::new(&variable), &mut Vec::new(), &mut Vec::new());
+    let names = ["WARREN_CONF_ENV_FILE", "WARREN_ADVANCED_CONFIG_FILE", "WARREN_ENABLED_PLUGINS"];
+    let variable = |name: &str| names.contains(&name).then(|| text.to_string());
+    let environment = environment::Environment::new(&variable);
+    env_file::EnvFile::load(None, &environment, &mut Vec::new(), &mut Vec::new());
+    unread_files::check(None, &environment, &mut Vec::new());
+    let mut source = enabled_plugins::PluginSource::new(&[], &environment, &[]);
+    let _ = source.read();
+    (source.variable, source.file) = (None, text.to_string().into());
+    source.load(true, &mut Vec::new(), &mut Vec::new());
     for line in text.lines() {
         let Ok(syntax::Line::Setting(_, text)) = syntax::parse_line(line, &|name| Ok(name.repeat(2))) else { continue };
         let _ = (value::bytes(&text), value::limit(&text), value::number(&text, 1.0), value::listener(&text));
