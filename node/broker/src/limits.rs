@@ -112,6 +112,14 @@ impl ConnectionLimits {
         Ok(admission)
     }
 
+    /// Whether the virtual host has all the connections that it may have.
+    pub async fn is_vhost_full(&self, vhost: &str) -> bool {
+        match limit(self.metadata.vhost(vhost).and_then(|record| record.max_connections)) {
+            None => false,
+            Some(limit) => limit == 0 || self.used("", vhost).await.vhost_connections >= limit,
+        }
+    }
+
     /// Whether the user's number of channels is limited, so that [`admit_channel`](Self::admit_channel) has to be asked.
     pub fn limits_channels_of(&self, user: &str) -> bool {
         limit(self.metadata.user(user).and_then(|record| record.max_channels)).is_some()

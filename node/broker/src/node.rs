@@ -265,6 +265,11 @@ impl Broker {
         self.limits.admit_connection(user, vhost).await
     }
 
+    /// Whether the virtual host is at its connection limit. It reserves nothing, so it can precede a login.
+    pub async fn is_vhost_full(&self, vhost: &str) -> bool {
+        self.limits.is_vhost_full(vhost).await
+    }
+
     /// Whether the user's number of channels is limited, so that [`admit_channel`](Self::admit_channel) has to be asked.
     pub fn limits_channels_of(&self, user: &str) -> bool {
         self.limits.limits_channels_of(user)

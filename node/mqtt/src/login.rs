@@ -44,7 +44,11 @@ impl Mqtt {
         let certificate = peer.certificate();
         let client_id = self.client_id(connect, certificate)?;
         self.check_capacity(framing)?;
-        let login = self.authenticate(connect, client_id, peer, certificate).await;
+        let (vhost, name) = self.vhost(connect.user_name, peer.local.port(), certificate);
+        if self.broker.is_vhost_full(&vhost).await {
+            return Err(Fault::new(Reason::QUOTA_EXCEEDED, "vhost connection limit is reached"));
+        }
+        let login = self.authenticate(vhost, (name, connect.password), client_id, peer).await;
         let user = login.as_ref().map_or(connect.user_name.unwrap_or_default(), |login| &*login.user.name);
         self.broker.stats().login(protocol(connect.version), peer.address.ip(), user, login.is_ok());
         let Err(fault) = login else { return login };
@@ -75,13 +79,12 @@ impl Mqtt {
 
     async fn authenticate(
         &self,
-        connect: &Connect<'_>,
+        vhost: Arc<str>,
+        (name, password): (Option<&str>, Option<&[u8]>),
         client_id: Arc<str>,
         peer: &Peer,
-        certificate: Option<&Certificate>,
     ) -> Result<Login, Fault> {
         let bad = |text: String| Fault::new(Reason::BAD_USER_NAME_OR_PASSWORD, text);
-        let (vhost, name) = self.vhost(connect.user_name, peer.local.port(), certificate);
         if self.broker.metadata().vhost(&vhost).is_none() {
             return Err(bad(format!("vhost '{vhost}' not found")));
         }
@@ -90,9 +93,9 @@ impl Mqtt {
             vhost: Some(vhost.to_string()),
             ..Client::new(peer.address.ip(), peer.loopback)
         };
-        let external = certificate.zip(self.settings.certificate_login);
+        let external = peer.certificate().zip(self.settings.certificate_login);
         let certificate_name = external.and_then(|(certificate, from)| certificate.login_name(from));
-        let (mechanism, user) = match (name, connect.password, external, &self.settings.anonymous) {
+        let (mechanism, user) = match (name, password, external, &self.settings.anonymous) {
             (Some(name), Some(password @ [_, ..]), ..) => {
                 ("PLAIN", self.broker.authenticate(name, password, client).await)
             }

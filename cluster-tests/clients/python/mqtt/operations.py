@@ -15,6 +15,7 @@ def test_connection_limits_count_all_transports(case: Case) -> None:
     raw = case.raw(node=0)
     case.raw(reason=0x97)
     case.raw(version=4, reason=5)
+    case.raw(user=f"{case.vhost}:unknown", reason=0x97)
     equal(case.rows("list_web_mqtt_connections", "client_id"), [{"client_id": "browser"}])
     case.ctl("close_all_connections", "-p", case.vhost, "bye")
     raw.closed(0x98)
