@@ -43,6 +43,7 @@ const FEATURE_FLAGS: &str = "feature_flags";
 const SERIAL: &str = "serial";
 const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
+const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
 
 /// Components of runtime parameters that are records of their own.
@@ -154,6 +155,10 @@ pub(crate) fn mqtt_shares(vhost: &str) -> Path {
 
 pub(crate) fn mqtt_share(vhost: &str, queue: &str) -> Path {
     mqtt_shares(vhost).child(Component::name(queue))
+}
+
+pub(crate) fn mqtt_assignments(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(MQTT_ASSIGNMENTS))
 }
 
 pub(crate) fn mqtt_retained(vhost: &str) -> Path {

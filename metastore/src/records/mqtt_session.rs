@@ -131,6 +131,9 @@ impl MqttSession {
 }
 
 impl MqttShare {
+    /// How the names of shared subscriptions' queues begin.
+    pub const QUEUE_PREFIX: &str = "mqtt-shared-";
+
     /// The number of shared subscriptions in a vhost.
     pub fn count(tree: &Tree, vhost: &str) -> usize {
         tree.node(&layout::mqtt_shares(vhost)).map_or(0, |all| all.children().count())
@@ -142,14 +145,15 @@ impl MqttShare {
         put_in_vhost(vhost, member, Payload { kind: MEMBER_KIND, schema: 1, bytes: Vec::new().into() })
     }
 
-    /// Removes a member, and the queue with the last one.
+    /// Removes a member, and with the last one the queue and its assignments.
     pub fn leave(&self, vhost: &str, client_id: &str) -> Write {
         let members = layout::mqtt_share(vhost, &self.queue);
+        let assignments = layout::mqtt_assignments(vhost).child(Component::name(&self.queue));
         Write::new(vec![
             Op::Delete(members.child(Component::name(client_id)).into()),
             Op::If(
                 Guard::Absent(members.into()),
-                vec![Op::Delete(layout::queue(vhost, &self.queue).into())],
+                vec![Op::Delete(layout::queue(vhost, &self.queue).into()), Op::Delete(assignments.into())],
                 Vec::new(),
             ),
         ])

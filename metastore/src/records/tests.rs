@@ -577,3 +577,38 @@ fn every_record_of_the_older_store_has_its_table_and_key() {
     assert_eq!(parts[4], LegacyKey::Arguments(std::sync::Arc::default()));
     assert_eq!(binding("x", "q", "k").legacy(false).0.name(), "rabbit_route");
 }
+
+fn write_all(log: &mut Log, writes: impl IntoIterator<Item = Write>) {
+    done(log.write(&writes.into_iter().reduce(Write::and).unwrap()));
+}
+
+#[test]
+fn the_first_mqtt_assignment_stands_until_newer_ones_of_its_publisher_are_settled() {
+    let (mut log, of) = (broker(), |origin, sequence| MqttAssignment::new("/", "q", origin, sequence));
+    write_all(&mut log, (0..300).map(|sequence| of(1, sequence).assign("first")).chain([of(2, 0).assign("other")]));
+    write_all(&mut log, [of(1, 0).assign("second")]);
+    let settled = (1..300).map(|sequence| of(1, sequence)).chain([of(2, 0)]).collect();
+    let writes = MqttAssignment::settle(&log.machine.tree(), settled);
+    write_all(&mut log, writes);
+    let tree = log.machine.tree();
+    let members = [of(1, 0), of(1, 171), of(1, 172), of(2, 0)].map(|assignment| assignment.member(&tree));
+    assert_eq!(members, [Some("first"), None, Some("first"), Some("other")]);
+    write_all(&mut log, [MqttShare { queue: "q".into(), ..MqttShare::default() }.leave("/", "first")]);
+    assert_eq!(of(1, 0).member(&log.machine.tree()), None);
+}
+
+#[test]
+fn excess_mqtt_assignments_are_evicted_settled_ones_first() {
+    let (mut log, of) = (broker(), |origin| MqttAssignment::new("/", "q", origin, 0));
+    for thousands in 0..16 {
+        write_all(&mut log, (0..1024).map(|origin| of(thousands * 1024 + origin).assign("member")));
+    }
+    assert!(MqttAssignment::evict(&log.machine.tree(), "/").is_empty());
+    write_all(&mut log, [20_000, 20_001].map(|origin| of(origin).assign("member")));
+    let writes = MqttAssignment::settle(&log.machine.tree(), vec![of(5_000)]);
+    write_all(&mut log, writes);
+    let writes = MqttAssignment::evict(&log.machine.tree(), "/");
+    write_all(&mut log, writes);
+    let evicted: Vec<u64> = (0..16_384).filter(|origin| of(*origin).member(&log.machine.tree()).is_none()).collect();
+    assert!(matches!(evicted[..], [0..1024, 5_000]), "{evicted:?}");
+}
