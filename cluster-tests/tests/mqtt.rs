@@ -50,7 +50,7 @@ impl Nodes {
 #[test]
 fn clients_work_on_any_node() {
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
-    nodes.pass("connections,sessions,messages,retained,interop,operations", &Value::Null);
+    nodes.pass("connections,sessions,messages,shares,retained,interop,operations", &Value::Null);
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
 
     nodes.pass("maintenance:before_the_stop", &Value::Null);
@@ -71,7 +71,7 @@ fn costs_stay_bounded_at_scale() {
 #[test]
 fn quorum_sessions_survive_the_loss_of_nodes() {
     let mut nodes = Nodes::start(3, "mqtt.durable_queue_type = quorum\nmetadata_store.default_timeout = 6s");
-    nodes.pass("messages:skips_members,faults:before_restart", &Value::Null);
+    nodes.pass("shares:skips_members,shares:qos_2,shares:stores_nothing,faults:before_restart", &Value::Null);
     nodes.cluster.kill_all();
     nodes.cluster.start_all();
     nodes.pass("faults:after_restart", &Value::Null);

@@ -22,6 +22,11 @@ const MAX_FLOWS: usize = 30_000;
 /// Rejections that a session remembers, for the same reason. Beyond them a resend goes to all its queues.
 const MAX_REJECTIONS: usize = 4096;
 
+/// Suspended flows of shared subscriptions, at most. Nothing tells when their messages have expired or were purged.
+pub const MAX_RESERVED: usize = 4096;
+/// Marks such a flow in the stored form, beside the awaited packet type.
+const SHARED_BIT: u8 = 1;
+
 /// Names a QoS 2 message in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Identity {
@@ -64,6 +69,18 @@ struct Outbound {
     /// Recognises the message when its queue redelivers it; `None` if it will not.
     fingerprint: Option<u64>,
     delivery_tag: Option<u64>,
+    /// Its message belongs to a shared subscription, so it can come back at any time.
+    shared: bool,
+    /// The client may have had the PUBLISH.
+    sent: bool,
+}
+
+/// A flow that goes on with a new delivery of its message.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resumed {
+    pub packet_id: u16,
+    pub qos: Qos,
+    pub dup: bool,
 }
 
 /// The messages of one origin that were sent. One that its queue first rejected can arrive behind later ones.
@@ -97,7 +114,7 @@ pub struct Flows {
     last_packet_id: u16,
     /// Begun or resumed on this connection, oldest first.
     outbound: VecDeque<Outbound>,
-    /// Begun on an earlier connection, and waiting for their messages to be redelivered.
+    /// Reserved, or begun on an earlier connection, and waiting for their messages.
     suspended: VecDeque<Outbound>,
     /// Least recent origin first.
     seen: VecDeque<Seen>,
@@ -178,33 +195,72 @@ impl Flows {
 
     /// Begins a delivery and returns its packet identifier.
     pub fn begin(&mut self, qos: Qos, fingerprint: Option<u64>, delivery_tag: Option<u64>) -> u16 {
+        let packet_id = self.next_packet_id();
+        self.unsaved |= qos == Qos::Two;
+        let awaits = if qos == Qos::Two { Ack::Pubrec } else { Ack::Puback };
+        self.outbound.push_back(Outbound { packet_id, awaits, fingerprint, delivery_tag, shared: false, sent: true });
+        packet_id
+    }
+
+    fn next_packet_id(&mut self) -> u16 {
         let mut packet_id = self.last_packet_id.wrapping_add(1);
         while packet_id == 0 || self.outbound.iter().chain(&self.suspended).any(|flow| flow.packet_id == packet_id) {
             packet_id = packet_id.wrapping_add(1);
         }
         self.last_packet_id = packet_id;
-        self.unsaved |= qos == Qos::Two;
-        let awaits = if qos == Qos::Two { Ack::Pubrec } else { Ack::Puback };
-        self.outbound.push_back(Outbound { packet_id, awaits, fingerprint, delivery_tag });
         packet_id
     }
 
-    /// Continues the delivery that an earlier connection began for this message. Returns its identifier and QoS.
-    pub fn resume(&mut self, fingerprint: u64, delivery_tag: Option<u64>) -> Option<(u16, Qos)> {
-        let at = self.suspended.iter().position(|flow| flow.fingerprint == Some(fingerprint))?;
-        let flow = self.suspended.remove(at)?;
-        self.outbound.push_back(Outbound { delivery_tag, ..flow });
-        Some((flow.packet_id, if flow.awaits == Ack::Puback { Qos::One } else { Qos::Two }))
+    /// Prepares the QoS 2 flow of a shared subscription's message, to be [resumed](Self::resume) once that is assigned.
+    /// Returns the packet identifier of a flow that was abandoned to make room; the client needs its PUBREL.
+    pub fn reserve(&mut self, fingerprint: u64) -> Option<u16> {
+        if self.suspended.iter().any(|flow| flow.fingerprint == Some(fingerprint)) {
+            return None;
+        }
+        let (packet_id, awaits, fingerprint) = (self.next_packet_id(), Ack::Pubrec, Some(fingerprint));
+        let flow = Outbound { packet_id, awaits, fingerprint, delivery_tag: None, shared: true, sent: false };
+        self.suspended.push_back(flow);
+        self.unsaved = true;
+        let mut reserved = self.suspended.iter().enumerate().filter(|(_, flow)| flow.shared);
+        let (oldest, _) = reserved.next().filter(|_| reserved.count() >= MAX_RESERVED)?;
+        let flow = self.suspended.remove(oldest)?;
+        self.outbound.push_back(Outbound { awaits: Ack::Pubcomp, ..flow });
+        Some(flow.packet_id)
     }
 
-    /// Gives up on messages that were not redelivered, because they expired or were purged. The client may hold those
-    /// with QoS 2, so `pubrel` is called for each.
+    /// Drops the reservation of a message that another member got.
+    pub fn cancel_reservation(&mut self, fingerprint: u64) {
+        self.suspended.retain(|flow| flow.fingerprint != Some(fingerprint));
+    }
+
+    /// Continues the flow that was reserved for this message, or that an earlier connection began.
+    pub fn resume(&mut self, fingerprint: u64, delivery_tag: Option<u64>) -> Option<Resumed> {
+        let at = self.suspended.iter().position(|flow| flow.fingerprint == Some(fingerprint))?;
+        let flow = self.suspended.remove(at)?;
+        self.outbound.push_back(Outbound { delivery_tag, sent: true, ..flow });
+        let qos = if flow.awaits == Ack::Puback { Qos::One } else { Qos::Two };
+        Some(Resumed { packet_id: flow.packet_id, qos, dup: flow.sent })
+    }
+
+    /// Takes a second delivery of a QoS 2 message, and returns the delivery tag to acknowledge now. While PUBREC is
+    /// awaited the flow keeps the newer delivery, since the queue may have taken the older one back.
+    pub fn supersede(&mut self, fingerprint: u64, delivery_tag: u64) -> u64 {
+        let flow = self.outbound.iter_mut().find(|flow| flow.fingerprint == Some(fingerprint));
+        let held = flow.and_then(|flow| flow.delivery_tag.as_mut());
+        held.map_or(delivery_tag, |held| std::mem::replace(held, delivery_tag))
+    }
+
+    /// Gives up on messages of the session's own queue that were not redelivered, because they expired or were purged.
+    /// The client may hold those with QoS 2, so `pubrel` is called for each.
     pub fn abandon_suspended(&mut self, mut pubrel: impl FnMut(u16)) {
-        for flow in self.suspended.drain(..).filter(|flow| flow.awaits == Ack::Pubrec) {
-            self.outbound.push_back(Outbound { awaits: Ack::Pubcomp, ..flow });
-            self.unsaved = true;
-            pubrel(flow.packet_id);
-        }
+        self.suspended.retain(|flow| {
+            if !flow.shared && flow.awaits == Ack::Pubrec {
+                self.outbound.push_back(Outbound { awaits: Ack::Pubcomp, ..*flow });
+                self.unsaved = true;
+                pubrel(flow.packet_id);
+            }
+            flow.shared
+        });
     }
 
     /// Notes that a QoS 2 message is being sent. Returns whether it was sent before.
@@ -267,7 +323,7 @@ impl Flows {
         out.put_u16(resumable.clone().count() as u16);
         for (flow, fingerprint) in resumable {
             out.put_u16(flow.packet_id);
-            out.put_u8(flow.awaits as u8);
+            out.put_u8(flow.awaits as u8 | if flow.shared { SHARED_BIT } else { 0 });
             out.put_u64(fingerprint);
         }
         out.put_u16(self.seen.len() as u16);
@@ -294,7 +350,8 @@ impl Flows {
             flows.inbound.insert(packet_id, (identity, stage));
         }
         for _ in 0..bytes.try_get_u16().ok()? {
-            let (packet_id, awaits) = (bytes.try_get_u16().ok()?, bytes.try_get_u8().ok()?);
+            let (packet_id, byte) = (bytes.try_get_u16().ok()?, bytes.try_get_u8().ok()?);
+            let (awaits, shared) = (byte & !SHARED_BIT, byte & SHARED_BIT != 0);
             let awaits = [Ack::Puback, Ack::Pubrec, Ack::Pubcomp].into_iter().find(|kind| *kind as u8 == awaits)?;
             let list = if awaits == Ack::Pubcomp { &mut flows.outbound } else { &mut flows.suspended };
             list.push_back(Outbound {
@@ -302,6 +359,8 @@ impl Flows {
                 awaits,
                 fingerprint: Some(bytes.try_get_u64().ok()?),
                 delivery_tag: None,
+                shared,
+                sent: true,
             });
         }
         for _ in 0..bytes.try_get_u16().ok()? {
@@ -372,6 +431,35 @@ mod tests {
             assert!(packet_id != 0 && packet_id != held);
             assert_eq!(flows.acknowledge(Ack::Puback, packet_id, Reason::SUCCESS), Ok(Some(Some(5))));
         }
-        assert_eq!(flows.resume(7, None), Some((held, Qos::One)));
+        assert_eq!(flows.resume(7, None), Some(Resumed { packet_id: held, qos: Qos::One, dup: true }));
+    }
+
+    #[test]
+    fn a_shared_message_keeps_its_flow_while_those_of_the_own_queue_are_abandoned() {
+        let mut flows = Flows::default();
+        assert_eq!(flows.reserve(7), None);
+        assert_eq!(flows.resume(7, Some(1)), Some(Resumed { packet_id: 1, qos: Qos::Two, dup: false }));
+        let own = flows.begin(Qos::Two, Some(8), Some(2));
+        let (mut flows, mut released) = (reconnected(&flows), Vec::new());
+        flows.abandon_suspended(|packet_id| released.push(packet_id));
+        assert_eq!(released, [own]);
+        assert_eq!(flows.resume(7, Some(1)), Some(Resumed { packet_id: 1, qos: Qos::Two, dup: true }));
+    }
+
+    #[test]
+    fn reservations_whose_messages_never_come_are_released_in_the_end() {
+        let mut flows = Flows::default();
+        let released: Vec<_> = (0..MAX_RESERVED as u64 + 2).filter_map(|message| flows.reserve(message)).collect();
+        assert_eq!(released, [1, 2]);
+        assert_eq!(flows.released().collect::<Vec<_>>(), released);
+    }
+
+    #[test]
+    fn a_second_delivery_is_held_until_pubrec() {
+        let mut flows = Flows::default();
+        let packet_id = flows.begin(Qos::Two, Some(7), Some(1));
+        assert_eq!(flows.supersede(7, 2), 1);
+        assert_eq!(flows.acknowledge(Ack::Pubrec, packet_id, Reason::SUCCESS), Ok(Some(Some(2))));
+        assert_eq!(flows.supersede(7, 3), 3);
     }
 }

@@ -10,7 +10,6 @@ use warren_proto::table::{FieldTable, FieldValue};
 const OPTIONS: &str = "x-mqtt-subscription-opts";
 /// The binding argument for a pattern with a literal `*`, which its binding key cannot tell from `+`.
 const PATTERN: &str = "x-mqtt-pattern";
-const SHARED_QUEUE: &str = "mqtt-shared-";
 
 /// One of the two queues of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +100,7 @@ impl Subscription {
 /// The queue of the shared subscription `$share/NAME/FILTER`, if that is valid.
 pub fn shared_queue(filter: &str) -> Option<String> {
     let (name, filter) = filter.strip_prefix(topic::SHARE)?.split_once('/')?;
-    (topic::is_name(name) && topic::is_filter(filter)).then(|| format!("{SHARED_QUEUE}{name}/{filter}"))
+    (topic::is_name(name) && topic::is_filter(filter)).then(|| format!("{}{name}/{filter}", MqttShare::QUEUE_PREFIX))
 }
 
 /// The unshared subscriptions of a session, each with the stored arguments of its binding.

@@ -12,7 +12,7 @@ use warren_broker::metadata::now_ms;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{Publisher, Session};
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Invalid, MqttRetained, MqttSession, Stored};
+use warren_metastore::records::{Invalid, MqttAssignment, MqttRetained, MqttSession, Stored};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::NodeId;
 use warren_proto::message::Message;
@@ -76,6 +76,9 @@ pub async fn run(mqtt: Weak<Mqtt>) {
                 .buffer_unordered(CONCURRENCY)
                 .count()
                 .await;
+            if leads {
+                mqtt.tidy_assignments(MqttAssignment::evict(&tree, &vhost)).await;
+            }
         }
     }
 }

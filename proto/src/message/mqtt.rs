@@ -21,6 +21,8 @@ use crate::table::{FieldTable, FieldValue};
 const ATTRIBUTES: &str = "mqtt";
 /// The annotation with the properties that subscribers get unchanged.
 const PROPERTIES: &str = "mqtt-properties";
+/// The annotation with the queue of the shared subscription that a message was handed over from.
+const SHARE: &str = "mqtt-share";
 /// The header for the response topic, as a routing key.
 pub(super) const REPLY_TO_TOPIC: &str = "x-reply-to-topic";
 /// The header for correlation data that is no short string.
@@ -114,6 +116,16 @@ impl Message {
         self.with_annotation(ATTRIBUTES, attributes.encode())
     }
 
+    /// The same message, on its way from the queue of a shared subscription to the member that it is assigned to.
+    pub fn with_mqtt_share(&self, queue: &str) -> Self {
+        self.with_annotation(SHARE, FieldValue::text(queue))
+    }
+
+    /// The queue that was given to [`with_mqtt_share`](Self::with_mqtt_share).
+    pub fn mqtt_share(&self) -> Option<&str> {
+        std::str::from_utf8(self.annotations().get(SHARE)?.as_long_str()?).ok()
+    }
+
     /// A message that is published again must not pass for a duplicate of the original.
     pub(super) fn without_mqtt_attributes(self) -> Self {
         if self.annotations().get(ATTRIBUTES).is_none() {
@@ -121,6 +133,7 @@ impl Message {
         }
         let mut annotations = self.annotations().to_table().unwrap_or_default();
         annotations.remove(ATTRIBUTES);
+        annotations.remove(SHARE);
         self.with_annotations(&annotations)
     }
 

@@ -11,6 +11,12 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
     case.vhost = "/"
     subscriber, publisher = (case.paho(name, 0, 4, persistent=True) for name in ["s", "p"])
     subscriber.subscribe("t/+", 2)
+    members = [case.paho(f"m{node}", node, 4, persistent=True) for node in range(2)]
+    for member in members:
+        member.subscribe("$share/g/t/2", 2)
+    case.raw(node=0).subscribe("$share/g/unstored", options=0)
+    stranded = case.raw()
+    stranded.subscribe("$share/g/unstored", options=0)
     retainer = case.paho(node=0)
     for topic, seconds in [("retained", 3600), ("expired", 1)]:
         equal(retainer.publish(topic, "kept", retain=True, MessageExpiryInterval=seconds), 0x10)
@@ -18,7 +24,7 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
     time.sleep(1)
     for name in ["returns", "vanishes"]:
         case.raw(name, 0).subscribe("old", options=0)
-    for client in [subscriber, publisher]:
+    for client in [subscriber, publisher, *members]:
         # As a load balancer would; paho's own setter refuses while connected.
         client.client._port = case.mqtt_port(1)
     sent = [str(number) for number in range(200)]
@@ -32,6 +38,15 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
         if sum(map(len, received.values())) == 30:
             os.kill(case.nodes[0]["pid"], signal.SIGKILL)
     equal(received["t/2"], sent)
+    becomes(lambda: sum(member.messages.qsize() for member in members), len(sent))
+    shared = [payload for member in members for payload in member.payloads(member.messages.qsize())]
+    equal(sorted(shared, key=int), sent)
+    stranded.closed(0x83)
+    unstored = case.raw()
+    equal(unstored.subscribe("$share/g/unstored", options=0), [0])
+    unstored.publish("unstored")
+    unstored.message()
+    unstored.disconnect()
 
     returned = case.raw("returns")
     returned.subscribe("new", "retained", options=0)
@@ -39,7 +54,7 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
     returned.publish("old")
     returned.publish("new")
     equal(returned.message().topic, "new")
-    for client in [subscriber, publisher]:
+    for client in [subscriber, publisher, *members]:
         client.close()
     with_will = case.session("w", 2, will={"WillDelayInterval": 3})
     with_will.send(b"\xe0\1\4")
@@ -54,7 +69,8 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
 
 def test_after_restart_sessions_wills_and_retained_messages_remain(case: Case) -> None:
     case.vhost = "/"
-    becomes(case.queues, {"mqtt-subscription-sqos1": "quorum"})
+    names = ["mqtt-shared-g/t/2", *(f"mqtt-subscription-{name}qos1" for name in ["s", "m0", "m1"])]
+    becomes(case.queues, dict.fromkeys(names, "quorum"))
     equal(case.session("s", 0).present, True)
     client = case.paho(node=0)
     for name in ["expired", "retained", "will/w"]:

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use warren_metastore::records::MqttShare;
 use warren_proto::ids::NodeId;
 
 use super::hosts::QueueHosts;
@@ -13,9 +14,10 @@ impl Host for Arc<QueueHosts> {
     /// Whether a deprecated feature is in use, where that can be told.
     fn uses(&self, feature: &str) -> bool {
         match feature {
-            features::TRANSIENT_NONEXCL_QUEUES => {
-                self.metadata.queues().iter().any(|queue| !queue.durable && queue.exclusive_owner.is_none())
-            }
+            // The broker itself declares the queues of shared subscriptions.
+            features::TRANSIENT_NONEXCL_QUEUES => self.metadata.queues().iter().any(|queue| {
+                !queue.durable && queue.exclusive_owner.is_none() && !queue.name.starts_with(MqttShare::QUEUE_PREFIX)
+            }),
             _ => false,
         }
     }

@@ -12,7 +12,7 @@ use warren_proto::ids::GroupId;
 use warren_raft::meter::{Charge, Meter};
 
 /// Bytes beyond which a mailbox drops its oldest messages even though its subscriber reads.
-const MAX_BYTES: usize = 32 << 20;
+pub const MAX_BYTES: usize = 32 << 20;
 /// The same while its subscriber does not read.
 const MAX_STALLED_BYTES: usize = 8 << 20;
 /// The same while the node's budget for deliveries is spent too.

@@ -24,6 +24,17 @@ impl Session {
         Barrier { group, correlation: self.next_correlation }
     }
 
+    /// A point behind all settlements so far, for [`has_settled`](Self::has_settled).
+    pub fn checkpoint(&mut self) -> u64 {
+        self.flush();
+        self.next_correlation
+    }
+
+    /// Whether all queues that still exist have applied the settlements before a checkpoint.
+    pub fn has_settled(&self, checkpoint: u64) -> bool {
+        self.clients.values().all(|client| client.gone || client.commands_up_to(checkpoint).next().is_none())
+    }
+
     /// Whether the queue has applied what came before the barrier, was deleted, or has lost its only node.
     ///
     /// Acknowledgements are not awaited: they make no message ready, and a loop of get and ack would take two commits

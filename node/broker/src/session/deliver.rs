@@ -54,7 +54,7 @@ pub enum Output {
 }
 
 /// A message for the client.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Delivered {
     /// The consumer's tag; empty for `basic.get`.
     pub tag: Bytes,

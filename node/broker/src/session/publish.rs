@@ -88,6 +88,11 @@ impl Session {
         token
     }
 
+    /// The same with a token of the caller's.
+    pub fn publish_as(&mut self, token: Token, target: &Arc<QueueTarget>, message: QueuedMessage) {
+        self.enqueue(std::slice::from_ref(target), message, Some(token), None);
+    }
+
     fn enqueue(
         &mut self,
         targets: &[Arc<QueueTarget>],

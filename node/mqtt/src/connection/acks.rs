@@ -77,7 +77,8 @@ impl Acks {
 
 impl Connection {
     pub(super) fn write_acks(&mut self) {
-        if let Some(resolved) = self.session.take_confirms() {
+        if let Some(mut resolved) = self.session.take_confirms() {
+            self.resolve_handovers(&mut resolved);
             for failure in resolved.failures.iter().filter(|failure| failure.cause != Cause::Deleted) {
                 self.acks.rejections.entry(failure.token).or_default().push(*failure);
             }

@@ -94,7 +94,8 @@ impl Connection {
 
     async fn release_while<F: Future>(mut self: Box<Self>, meanwhile: impl FnOnce(Transport) -> F) -> F::Output {
         let writes = self.last_writes();
-        let Connection { mqtt, session, transport, record, client_id, mut claim, registration, .. } = *self;
+        let Connection { mqtt, session, transport, record, client_id, mut claim, registration, assignments, .. } =
+            *self;
         let closed = session.close();
         let releasing = async move {
             // Sweeps find what a session without a record leaves behind.
@@ -107,7 +108,9 @@ impl Connection {
                     }
                 }
             }
-            let _ = timeout(TEARDOWN_TIMEOUT, closed).await;
+            if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
+                mqtt.mark_settled(assignments.into_settled());
+            }
             drop((registration, claim));
         };
         tokio::join!(releasing, meanwhile(transport)).1

@@ -34,7 +34,8 @@ impl Connection {
     }
 
     fn has_unsaved_flows(&self) -> bool {
-        self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0)
+        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0))
+            || self.assignments.as_ref().is_some_and(|assignments| assignments.has_requests())
     }
 
     #[inline]
@@ -55,6 +56,7 @@ impl Connection {
         if self.needs_commit() {
             self.staged.settlements.push((delivery_tag, settlement));
         } else {
+            self.assignments.iter_mut().for_each(|assignments| assignments.settle(delivery_tag, settlement));
             let settled = self.session.settle(delivery_tag, false, settlement);
             debug_assert!(settled.is_ok());
         }
@@ -63,7 +65,9 @@ impl Connection {
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
         let mut staged = std::mem::take(&mut self.staged);
         if self.has_unsaved_flows() {
-            let writes = self.save_record().into_iter().collect();
+            let assignments = self.take_requests();
+            let writes = self.save_record().map(|record| assignments.into_iter().fold(record, Write::and));
+            let writes = writes.into_iter().collect();
             if let Err(fault) = self.mqtt.write(writes).await {
                 // To the client and the queues, this node has crashed before the batch.
                 self.transport.mute();

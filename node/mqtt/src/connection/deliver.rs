@@ -1,14 +1,15 @@
 //! Sends messages to the client and settles them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use twox_hash::XxHash64;
 use warren_broker::dead_letter::Treatment;
 use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
-use warren_metastore::records::MqttShare;
 use warren_proto::amqp091::FrameSink;
 use warren_proto::message::{Content, Message};
-use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, write};
+use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, topic, write};
 use warren_queues::quorum::DeadReason;
 
 use super::Connection;
@@ -34,12 +35,14 @@ pub struct Prepared {
     /// `None` if the template fits no other message.
     head: Option<Box<[u8]>>,
     template: Template,
+    /// For a message that was published with QoS 2, the queue of the shared subscription that it belongs to.
+    share: Option<Arc<str>>,
 }
 
-enum Outcome {
+pub enum Outcome {
     /// The window is full.
     Blocked,
-    /// The client's acknowledgement settles it.
+    /// It is settled later, normally by the client's acknowledgement.
     InFlight,
     Done,
 }
@@ -117,10 +120,6 @@ impl Connection {
         true
     }
 
-    pub(super) fn shares(&self) -> &[MqttShare] {
-        self.record.as_ref().map_or(&[], |record| &record.shares)
-    }
-
     /// `container` is a slice of `buffer`.
     #[inline]
     fn send(
@@ -145,7 +144,10 @@ impl Connection {
         if !self.encoder.fits(&publish) {
             return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
         }
-        let (outcome, wanted) = match (publish.qos, delivery) {
+        let assigned = prepared.share.as_ref().zip(delivery).and_then(|(queue, delivery)| {
+            self.deliver_assigned(&mut publish, (queue, prepared.template.attributes), delivery)
+        });
+        let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
             (_, None) => (Outcome::Done, true),
             (Qos::Zero, Some(delivery)) => {
                 // Another member may have returned it unsent, and only its publisher's QoS 0 rules out a duplicate.
@@ -157,7 +159,7 @@ impl Connection {
                 true => (Outcome::InFlight, true),
                 false => (Outcome::Done, false),
             },
-        };
+        });
         if wanted {
             self.encoder.write(&publish, buffer, &mut self.transport.output);
         }
@@ -173,22 +175,25 @@ impl Connection {
         })?;
         let reusable = matches!(message.content(), Content::Amqp091(_)) && message.received_at_ms().is_none();
         let (message, settings) = (message.into_amqp091(), &self.mqtt.settings);
-        let template = match source {
-            Source::Own(queue) => {
+        let of_share = |share| {
+            let share = Subscription::of_share(share, settings.translation);
+            let routes = topic::routes(&share.pattern, message.routing_key());
+            Template::new(&message, routes.then_some(&share).into_iter(), share.options.qos, self.version, settings)
+        };
+        let (template, share) = match (source, message.mqtt_share()) {
+            (Source::Shared(at), _) => (of_share(&self.shares()[at])?, Some(self.shares()[at].queue.as_str())),
+            (Source::Own(_), Some(queue)) => match self.shares().iter().find(|share| share.queue == queue) {
+                Some(share) => (of_share(share)?, Some(queue)),
+                None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings)?, Some(queue)),
+            },
+            (Source::Own(queue), None) => {
                 let routing = self.subscriptions.routing(message.routing_key(), queue);
-                Template::new(&message, routing, queue.default_qos(), self.version, settings)?
-            }
-            Source::Shared(at) => {
-                let share = Subscription::of_share(&self.shares()[at], settings.translation);
-                let routing = Some(&share)
-                    .filter(|share| warren_proto::mqtt::topic::routes(&share.pattern, message.routing_key()));
-                Template::new(&message, routing.into_iter(), share.options.qos, self.version, settings)?
+                (Template::new(&message, routing, queue.default_qos(), self.version, settings)?, None)
             }
         };
-        Ok((
-            Box::new(Prepared { source, head: reusable.then(|| message.head()[..].into()), template }),
-            message.body().clone(),
-        ))
+        let share = share.filter(|_| template.attributes.qos == Qos::Two).map(Arc::from);
+        let head = reusable.then(|| message.head()[..].into());
+        Ok((Box::new(Prepared { source, head, template, share }), message.body().clone()))
     }
 
     /// Gives a delivery its packet identifier. False for a QoS 2 message that the client has had.
@@ -200,7 +205,7 @@ impl Connection {
             XxHash64::oneshot(seed, &publish.payload[..publish.payload.len().min(FINGERPRINTED_BYTES)])
         });
         if let Some(resumed) = fingerprint.and_then(|fingerprint| self.flows.resume(fingerprint, tag)) {
-            ((publish.packet_id, publish.qos), publish.dup) = (resumed, true);
+            (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
             return true;
         }
         if own && !delivery.redelivered {

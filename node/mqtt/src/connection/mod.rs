@@ -1,6 +1,7 @@
 //! One connection: a task that reads, handles and writes in batches.
 
 mod acks;
+mod assignments;
 mod close;
 mod commit;
 mod deliver;
@@ -11,6 +12,7 @@ mod queues;
 mod replay;
 mod resume;
 mod run;
+mod shares;
 mod subscribe;
 mod timer;
 
@@ -80,6 +82,9 @@ struct Connection {
     /// Deliveries that wait for the window, the socket or retained messages.
     backlog: VecDeque<Delivered>,
     oversized: Vec<oversized::Oversized>,
+    assignments: Option<Box<assignments::Assignments>>,
+    /// The queue of a shared subscription has cancelled its consumer.
+    detached: bool,
     last_delivery: Option<Box<deliver::Prepared>>,
     replay: Option<Box<replay::Replay>>,
 }

@@ -244,6 +244,8 @@ impl Connection {
             mailbox: None,
             backlog: VecDeque::new(),
             oversized: Vec::new(),
+            assignments: None,
+            detached: false,
             last_delivery: None,
             replay: None,
             mqtt,

@@ -21,8 +21,21 @@ use crate::login::protocol;
 use crate::sessions;
 use crate::subscriptions::SessionQueue;
 
-/// The prefetch for the stored QoS 0 messages of a persistent session, which are settled when they are sent.
+/// The prefetch for queues that hold only QoS 0 deliveries, which are settled when they are sent.
 const QOS0_PREFETCH: u16 = 256;
+
+/// How long a queue and its messages last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lifetime {
+    /// As long as a session with this expiry interval. With 0 the queue is exclusive.
+    Session(u32),
+    /// Transient, and the oldest messages are dropped beyond these limits.
+    Buffer { messages: i64, bytes: i64 },
+}
+
+pub fn queue_deleted() -> Fault {
+    Fault::new(Reason::ADMINISTRATIVE_ACTION, "the queue of a subscription was deleted")
+}
 
 /// The mailbox of a connection's QoS 0 queue.
 pub struct OpenMailbox {
@@ -50,7 +63,7 @@ impl Connection {
             (SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
             (SessionQueue::Qos0, 1..) | (SessionQueue::Qos1, 0) => QueueKind::Classic,
         };
-        let queue = self.plan_queue(which.name(&self.client_id), kind, self.expiry)?;
+        let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry))?;
         if kind == QueueKind::MqttQos0 {
             let broker = Arc::clone(&self.mqtt.broker);
             let messages = broker.links().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
@@ -60,8 +73,8 @@ impl Connection {
         Ok(queue)
     }
 
-    /// The same for any queue. With an `expiry` of 0 it is exclusive.
-    pub(super) fn plan_queue(&self, name: String, kind: QueueKind, expiry: u32) -> Result<Queue, Fault> {
+    /// The same for any queue.
+    pub(super) fn plan_queue(&self, name: String, kind: QueueKind, lifetime: Lifetime) -> Result<Queue, Fault> {
         let broker = &self.mqtt.broker;
         self.check_queue(Permission::Configure, &name)?;
         self.check_queue(Permission::Read, &name)?;
@@ -74,12 +87,19 @@ impl Connection {
         if kind == QueueKind::Quorum {
             arguments.push("x-queue-type", kind.name());
         }
-        sessions::set_expiry(&mut arguments, expiry);
+        match lifetime {
+            Lifetime::Session(expiry) => sessions::set_expiry(&mut arguments, expiry),
+            Lifetime::Buffer { messages, bytes } => {
+                arguments.push("x-max-length", messages);
+                arguments.push("x-max-length-bytes", bytes);
+                arguments.push("x-overflow", "drop-head");
+            }
+        }
         let spec = QueueSpec {
             name,
             passive: false,
-            durable: expiry > 0,
-            exclusive: expiry == 0,
+            durable: matches!(lifetime, Lifetime::Session(1..)),
+            exclusive: lifetime == Lifetime::Session(0),
             auto_delete: false,
             nowait: true,
             arguments,
@@ -101,11 +121,12 @@ impl Connection {
     /// The consumer tag of a shared subscription is the name of its queue.
     pub(super) async fn consume(&mut self, queue: &Arc<QueueTarget>) -> Result<(), BrokerError> {
         let own = self.session_queue(&queue.name);
+        let only_qos0 = own.map_or(!queue.durable, |own| own == SessionQueue::Qos0);
         let spec = ConsumerSpec {
             tag: own.map_or_else(|| queue.name.to_string().into(), |own| Bytes::from(own.consumer_tag())),
             no_ack: false,
             exclusive: false,
-            prefetch: if own == Some(SessionQueue::Qos0) { QOS0_PREFETCH } else { self.window },
+            prefetch: if only_qos0 { QOS0_PREFETCH } else { self.window },
             priority: 0,
             arguments: if own.is_some() { Bytes::new() } else { self.member_arguments() },
             user: self.caller.user.name.to_string(),

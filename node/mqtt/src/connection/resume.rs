@@ -103,8 +103,8 @@ impl Connection {
     fn inherit(&self, previous: &MqttSession, record: &mut MqttSession, writes: &mut Vec<Write>) -> bool {
         for share in &previous.shares {
             match self.mqtt.broker.metadata().queue_target(&record.vhost, &share.queue) {
-                Some(_) => record.shares.push(share.clone()),
-                None => writes.push(share.leave(&record.vhost, &record.client_id)),
+                Some(queue) if queue.durable => record.shares.push(share.clone()),
+                _ => writes.push(share.leave(&record.vhost, &record.client_id)),
             }
         }
         let intact = record.queues >= previous.queues && record.shares == previous.shares;

@@ -14,6 +14,7 @@ use warren_proto::amqp091::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
 
 use super::Connection;
+use super::queues::queue_deleted;
 use crate::fault::{End, Fault};
 
 /// Queue events in one batch, at most, so that reading is not starved.
@@ -155,6 +156,9 @@ impl Connection {
         for output in outputs {
             match output {
                 Output::Deliver(delivery) => self.backlog.push_back(delivery),
+                Output::Cancelled { tag } if self.shares().iter().any(|share| tag == share.queue) => {
+                    self.detached = true
+                }
                 Output::Cancelled { .. } | Output::Failed { .. } => return Err(queue_deleted()),
                 Output::TimedOut { .. } => {
                     return Err(Fault::new(
@@ -171,11 +175,15 @@ impl Connection {
     /// Ends a batch. Returns whether deliveries stopped for lack of room in the output.
     async fn flush(&mut self) -> Result<bool, Fault> {
         self.check_access()?;
+        if std::mem::take(&mut self.detached) {
+            Box::pin(self.reattach_shares()).await?;
+        }
         self.write_acks();
         self.deliver();
         while self.needs_commit() {
             Box::pin(self.commit()).await?;
             self.write_acks();
+            self.deliver();
         }
         self.session.count_as_consumer(!self.subscriptions.is_empty() || !self.shares().is_empty());
         self.session.flush();
@@ -207,10 +215,6 @@ impl Connection {
             Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),
         }
     }
-}
-
-fn queue_deleted() -> Fault {
-    Fault::new(Reason::ADMINISTRATIVE_ACTION, "the queue of a subscription was deleted")
 }
 
 fn forced(broker: &warren_broker::Broker, reason: CloseReason) -> Fault {

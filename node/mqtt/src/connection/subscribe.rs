@@ -5,26 +5,24 @@ use std::sync::Arc;
 use warren_broker::error::no_exchange;
 use warren_broker::operations::BindingSpec;
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Binding, DestinationKind, MqttShare};
+use warren_metastore::records::{Binding, DestinationKind};
 use warren_proto::amqp091::FrameSink;
-use warren_proto::mqtt::{Qos, Reason, RetainHandling, SubscriptionOptions, Violation, topic, write};
+use warren_proto::mqtt::{Reason, RetainHandling, SubscriptionOptions, Violation, topic, write};
 use warren_proto::table::FieldTable;
 
 use super::Connection;
 use crate::fault::Fault;
 use crate::retained::STORE_TIMEOUT;
-use crate::subscriptions::{Subscription, shared_queue};
+use crate::subscriptions::{SessionQueue, Subscription, shared_queue};
 
 /// These keep a command within the metadata store's size limit.
 const FILTERS_PER_COMMAND: usize = 64;
 const MAX_FILTER_BYTES: usize = 4096;
-/// Shared subscriptions of one session, which are all in its record.
-const MAX_SHARES: usize = 256;
 
 #[derive(Default)]
-struct Changes {
-    writes: Vec<Write>,
-    /// Queues to consume once they are written.
+pub struct Changes {
+    pub writes: Vec<Write>,
+    /// The session's own queues to consume once they are written.
     queues: Vec<Arc<str>>,
 }
 
@@ -98,11 +96,7 @@ impl Connection {
         let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
         if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
             let replaced = self.stored_binding(&new.pattern)?.filter(|old| *old != binding);
-            if self.queues[new.queue() as usize].is_none() && !changes.queues.contains(&binding.destination) {
-                changes.writes.push(self.plan_session_queue(new.queue())?.create_or_get());
-                changes.queues.push(Arc::clone(&binding.destination));
-                self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
-            }
+            self.require_session_queue(new.queue(), changes)?;
             changes.writes.push(binding.put());
             changes.writes.extend(replaced.map(|old| old.delete()));
             self.subscriptions.insert(new.clone(), binding.arguments);
@@ -115,38 +109,14 @@ impl Connection {
         Ok(Reason(options.qos as u8))
     }
 
-    fn join_share(
-        &mut self,
-        filter: &str,
-        options: SubscriptionOptions,
-        id: Option<u32>,
-        changes: &mut Changes,
-    ) -> Result<Reason, Fault> {
-        let settings = &self.mqtt.settings;
-        if !settings.shared_subscriptions {
-            return Ok(Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
+    pub(super) fn require_session_queue(&mut self, which: SessionQueue, changes: &mut Changes) -> Result<(), Fault> {
+        let name: Arc<str> = which.name(&self.client_id).into();
+        if self.queues[which as usize].is_none() && !changes.queues.contains(&name) {
+            changes.writes.push(self.plan_session_queue(which)?.create_or_get());
+            changes.queues.push(name);
+            self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
         }
-        let Some(queue) = shared_queue(filter) else { return Ok(Reason::TOPIC_FILTER_INVALID) };
-        // What a member leaves unacknowledged goes to another, which QoS 2 forbids.
-        let options = SubscriptionOptions { qos: options.qos.min(Qos::One), ..options };
-        let share = MqttShare { queue, options: options.to_byte().into(), id };
-        let binding =
-            self.binding(&Subscription::of_share(&share, settings.translation), share.queue.clone(), Arc::default())?;
-        let queue = self.plan_queue(share.queue.clone(), settings.durable_queue_type, u32::MAX)?;
-        let writes = [queue.create_if_absent(), binding.put(), share.join(&self.caller.vhost, &self.client_id)];
-        let Some(shares) = self.record.as_mut().map(|stored| &mut stored.record.shares) else {
-            return Ok(Reason::UNSPECIFIED_ERROR);
-        };
-        match shares.iter().position(|joined| joined.queue == share.queue) {
-            Some(at) => shares[at] = share,
-            None if shares.len() >= MAX_SHARES => return Ok(Reason::QUOTA_EXCEEDED),
-            None => {
-                shares.push(share);
-                changes.queues.push(queue.name);
-            }
-        }
-        changes.writes.extend(writes);
-        Ok(Reason(options.qos as u8))
+        Ok(())
     }
 
     pub(super) async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<&str>) -> Result<(), Fault> {
@@ -173,13 +143,7 @@ impl Connection {
 
     fn remove_filter(&mut self, filter: &str) -> Result<Option<Write>, Fault> {
         if let Some(queue) = shared_queue(filter) {
-            self.session.cancel(queue.as_bytes());
-            self.session.cancelled(queue.as_bytes());
-            let share = self
-                .record
-                .as_mut()
-                .and_then(|stored| stored.record.shares.extract_if(.., |share| share.queue == queue).next());
-            return Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)));
+            return Ok(self.leave_share(&queue));
         }
         let pattern = self.mqtt.settings.translation.key(filter);
         let binding = self.stored_binding(&pattern)?;
@@ -198,7 +162,7 @@ impl Connection {
         for name in queues {
             self.attach(&name).await?;
         }
-        Ok(())
+        self.attach_shares().await
     }
 
     fn stored_binding(&self, pattern: &str) -> Result<Option<Binding>, Fault> {
@@ -209,7 +173,12 @@ impl Connection {
     }
 
     /// The binding of a subscription, if the user may add and remove it.
-    fn binding(&self, subscription: &Subscription, queue: String, arguments: Arc<[u8]>) -> Result<Binding, Fault> {
+    pub(super) fn binding(
+        &self,
+        subscription: &Subscription,
+        queue: String,
+        arguments: Arc<[u8]>,
+    ) -> Result<Binding, Fault> {
         let (broker, vhost) = (&self.mqtt.broker, &self.caller.vhost);
         let spec = BindingSpec {
             source: self.mqtt.settings.exchange.clone(),

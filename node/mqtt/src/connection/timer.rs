@@ -61,6 +61,7 @@ impl Connection {
         self.session.tick(&mut outputs);
         self.take_outputs(outputs)?;
         self.check_session()?;
+        self.tick_assignments();
         self.registration.report_qos2_flows(self.flows.unfinished_qos2() as u64);
         if self.pause.is_zero() || self.session.is_waiting() {
             self.pause = TICK;

@@ -1,0 +1,248 @@
+//! QoS 2 in shared subscriptions (section 4.8.2): once sent, a message belongs to one session.
+//!
+//! Before a member sends a message, one metadata command assigns it and saves the member's flow. The message stays in the
+//! shared queue until PUBREC, so after a lost connection any member can get it again. That member *hands it over* to the
+//! assigned session's own queue, or drops it if the session has ended.
+
+use std::sync::Arc;
+
+use twox_hash::XxHash64;
+use warren_broker::session::confirms::{Resolved, Token, UNREPORTED};
+use warren_broker::{Delivered, Settlement};
+use warren_metastore::machine::Write;
+use warren_metastore::records::MqttAssignment;
+use warren_proto::amqp091::FrameSink;
+use warren_proto::message::{Message, MqttAttributes};
+use warren_proto::mqtt::{Ack, Publish, Qos, Reason, write};
+
+use super::deliver::Outcome;
+use super::{Connection, queued};
+use crate::flows::MAX_RESERVED;
+use crate::service::Mqtt;
+use crate::subscriptions::SessionQueue;
+
+/// Changes in one metadata command, at most. Each repeats the name of its queue.
+const PER_COMMAND: usize = 128;
+
+/// A connection's unfinished work. The prefetch of its consumers bounds each list.
+#[derive(Default)]
+pub struct Assignments {
+    /// Deliveries that wait for the next commit to assign them.
+    requested: Vec<(Delivered, MqttAssignment)>,
+    /// Unsettled deliveries of assigned messages, by delivery tag.
+    held: Vec<(u64, MqttAssignment)>,
+    handovers: Vec<Handover>,
+    /// Those whose deliveries were settled since the last tick.
+    settled: Vec<MqttAssignment>,
+    /// Those of earlier ticks, with the checkpoint that their queues have yet to pass.
+    settling: Vec<(u64, Vec<MqttAssignment>)>,
+}
+
+struct Handover {
+    delivery_tag: u64,
+    /// The shared queue.
+    queue: Arc<str>,
+    message: Message,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    ToMember,
+    /// The member's queue is full or down. At the next tick the message goes to the back of the shared queue, since at
+    /// the front it would block the group.
+    Refused,
+    ToBack,
+    /// The shared queue is full too. At the next tick the message is requeued.
+    Stuck,
+}
+
+impl Assignments {
+    pub fn has_requests(&self) -> bool {
+        !self.requested.is_empty()
+    }
+
+    /// Notes that a delivery is being settled.
+    pub fn settle(&mut self, delivery_tag: u64, settlement: Settlement) {
+        let ended = self.held.extract_if(.., |(tag, _)| *tag == delivery_tag).map(|(_, assignment)| assignment);
+        self.settled.extend(ended.filter(|_| !matches!(settlement, Settlement::Requeue { .. })));
+    }
+
+    /// All that are settled once the session has closed.
+    pub fn into_settled(self) -> Vec<MqttAssignment> {
+        self.settling.into_iter().flat_map(|(_, settled)| settled).chain(self.settled).collect()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.requested.is_empty()
+            && self.held.is_empty()
+            && self.handovers.is_empty()
+            && self.settled.is_empty()
+            && self.settling.is_empty()
+    }
+}
+
+/// The token of a handover's publish. No publish of the client has one like it.
+fn token(delivery_tag: u64) -> Token {
+    UNREPORTED | delivery_tag
+}
+
+impl Connection {
+    /// Decides on a QoS 2 message from the shared queue `queue`, or handed over from it. `None` if it is unassigned and
+    /// goes out with a lower QoS.
+    pub(super) fn deliver_assigned(
+        &mut self,
+        publish: &mut Publish<'_>,
+        (queue, attributes): (&Arc<str>, MqttAttributes),
+        delivery: &Delivered,
+    ) -> Option<(Outcome, bool)> {
+        let MqttAttributes { origin, sequence, .. } = attributes;
+        let fingerprint = XxHash64::oneshot(origin.wrapping_add(sequence), queue.as_bytes());
+        if delivery.tag != **queue {
+            return Some(self.continue_flow(publish, fingerprint, delivery));
+        }
+        let assignment = MqttAssignment::new(&self.caller.vhost, queue, origin, sequence);
+        let tree = self.mqtt.broker.metadata().tree();
+        let outcome = match assignment.member(&tree) {
+            None if publish.qos != Qos::Two => return None,
+            None => return Some((self.request_assignment(assignment, fingerprint, delivery), false)),
+            Some(member) if member == &*self.client_id => self.continue_flow(publish, fingerprint, delivery),
+            Some(member) => {
+                self.flows.cancel_reservation(fingerprint);
+                (self.hand_over(member, queue, delivery), false)
+            }
+        };
+        if !matches!(outcome.0, Outcome::Blocked) {
+            self.assignments.get_or_insert_default().held.push((delivery.delivery_tag, assignment));
+        }
+        Some(outcome)
+    }
+
+    fn request_assignment(&mut self, assignment: MqttAssignment, fingerprint: u64, delivery: &Delivered) -> Outcome {
+        let requested = &mut self.assignments.get_or_insert_default().requested;
+        // A lost connection suspends all of them, which must not crowd out those of the one before.
+        let window = usize::from(self.window).min(MAX_RESERVED / 4);
+        if requested.len() >= PER_COMMAND || self.flows.in_flight() + requested.len() >= window {
+            return Outcome::Blocked;
+        }
+        requested.push((delivery.clone(), assignment));
+        if let Some(abandoned) = self.flows.reserve(fingerprint) {
+            write::ack(self.transport.output.buffer(), self.version, Ack::Pubrel, abandoned, Reason::SUCCESS);
+        }
+        Outcome::InFlight
+    }
+
+    /// The writes for the requested assignments. Their deliveries go back to the backlog, to be decided by the outcome.
+    pub(super) fn take_requests(&mut self) -> Vec<Write> {
+        let requested = self.assignments.iter_mut().flat_map(|assignments| assignments.requested.drain(..).rev());
+        let assign = |(delivery, assignment): (Delivered, MqttAssignment)| {
+            self.backlog.push_front(delivery);
+            assignment.assign(&self.client_id)
+        };
+        requested.map(assign).collect()
+    }
+
+    /// Sends a message that is assigned to this client. Without a flow that waits for it, the client has had it, or it
+    /// belonged to an earlier session.
+    fn continue_flow(&mut self, publish: &mut Publish<'_>, fingerprint: u64, delivery: &Delivered) -> (Outcome, bool) {
+        if self.is_window_full() {
+            return (Outcome::Blocked, false);
+        }
+        if let Some(resumed) = self.flows.resume(fingerprint, Some(delivery.delivery_tag)) {
+            (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
+            return (Outcome::InFlight, true);
+        }
+        match self.flows.supersede(fingerprint, delivery.delivery_tag) {
+            tag if tag == delivery.delivery_tag => (Outcome::Done, false),
+            older => {
+                self.settle(older, Settlement::Ack);
+                (Outcome::InFlight, false)
+            }
+        }
+    }
+
+    fn hand_over(&mut self, member: &str, queue: &Arc<str>, delivery: &Delivered) -> Outcome {
+        let target = self.mqtt.broker.metadata().queue_target(&self.caller.vhost, &SessionQueue::Qos1.name(member));
+        let (Some(target), Ok(message)) =
+            (target.filter(|target| target.durable), Message::parse(delivery.container.clone()))
+        else {
+            return Outcome::Done;
+        };
+        let (delivery_tag, stage) = (delivery.delivery_tag, Stage::ToMember);
+        self.session.publish_as(token(delivery_tag), &target, queued(&message.with_mqtt_share(queue)));
+        let handover = Handover { delivery_tag, queue: Arc::clone(queue), message, stage };
+        self.assignments.get_or_insert_default().handovers.push(handover);
+        Outcome::InFlight
+    }
+
+    /// Takes the outcomes of handovers out of `resolved`.
+    pub(super) fn resolve_handovers(&mut self, resolved: &mut Resolved) {
+        let Some(assignments) = self.assignments.as_mut().filter(|own| !own.handovers.is_empty()) else { return };
+        let mut done = Vec::new();
+        assignments.handovers.retain_mut(|handover| {
+            let token = token(handover.delivery_tag);
+            if resolved.nacks.binary_search(&token).is_ok() {
+                handover.stage = if handover.stage == Stage::ToMember { Stage::Refused } else { Stage::Stuck };
+            }
+            let confirmed = resolved.acks.binary_search(&token).is_ok();
+            if confirmed && handover.stage == Stage::ToBack {
+                // The shared queue still has the message.
+                assignments.held.retain(|(tag, _)| *tag != handover.delivery_tag);
+            }
+            done.extend(confirmed.then_some(handover.delivery_tag));
+            !confirmed
+        });
+        done.into_iter().for_each(|tag| self.settle(tag, Settlement::Ack));
+        resolved.acks.retain(|token| *token < UNREPORTED);
+        resolved.nacks.retain(|token| *token < UNREPORTED);
+        resolved.failures.retain(|failure| failure.token < UNREPORTED);
+    }
+
+    /// Continues handovers that were refused, and marks assignments as settled once their queues have applied that.
+    pub(super) fn tick_assignments(&mut self) {
+        let Some(mut assignments) = self.assignments.take() else { return };
+        let mut stuck = Vec::new();
+        assignments.handovers.retain_mut(|handover| {
+            let shared = self.session.consumed().find(|(tag, _)| **tag == *handover.queue);
+            match (handover.stage, shared.map(|(_, queue)| Arc::clone(queue))) {
+                (Stage::ToMember | Stage::ToBack, _) => {}
+                (Stage::Refused, Some(queue)) => {
+                    self.session.publish_as(token(handover.delivery_tag), &queue, queued(&handover.message));
+                    handover.stage = Stage::ToBack;
+                }
+                (Stage::Refused | Stage::Stuck, _) => {
+                    stuck.push(handover.delivery_tag);
+                    return false;
+                }
+            }
+            true
+        });
+        if !assignments.settled.is_empty() {
+            assignments.settling.push((self.session.checkpoint(), std::mem::take(&mut assignments.settled)));
+        }
+        let applied = assignments.settling.extract_if(.., |(checkpoint, _)| self.session.has_settled(*checkpoint));
+        self.mqtt.mark_settled(applied.flat_map(|(_, settled)| settled).collect());
+        self.assignments = Some(assignments).filter(|assignments| !assignments.is_empty());
+        stuck.into_iter().for_each(|tag| self.settle(tag, Settlement::Requeue { failed: false }));
+    }
+}
+
+impl Mqtt {
+    /// Writes in the background. New assignments wait for the same metadata, so these cannot pile up.
+    pub(super) fn mark_settled(self: &Arc<Self>, assignments: Vec<MqttAssignment>) {
+        if assignments.is_empty() {
+            return;
+        }
+        let (mqtt, writes) = (Arc::clone(self), MqttAssignment::settle(&self.broker.metadata().tree(), assignments));
+        tokio::spawn(async move { mqtt.tidy_assignments(writes).await });
+    }
+
+    /// What fails is evicted in the end.
+    pub(crate) async fn tidy_assignments(&self, mut writes: Vec<Write>) {
+        while !writes.is_empty() {
+            if let Err(fault) = self.write(writes.split_off(writes.len().saturating_sub(PER_COMMAND))).await {
+                return tracing::debug!(reason = fault.text, "failed to update MQTT assignments");
+            }
+        }
+    }
+}
