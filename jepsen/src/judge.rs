@@ -210,7 +210,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
             outcome.tell("refused-for-missing-nodes", flags::refused(records));
             vec![("flags", outcome)]
         }
-        "mqtt" => vec![("delivery", warren_check::mqtt::check(records))],
+        "mqtt" | "mqtt-shared" => vec![("delivery", warren_check::mqtt::check(records))],
         "migrate" => vec![("migration", migration::check(records))],
         "members" => vec![("membership", membership::check(records))],
         _ => vec![("checker", unjudged(workload))],

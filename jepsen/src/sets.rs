@@ -192,6 +192,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("queue,meta-set,members", "partition-random-node", ""),
     ("queue,amqp10,mqtt,log,shovel", "kill,partition-random-node", "--concurrency 4"),
     ("crash-all", "kill-all,power-loss-all", "--concurrency 5"),
+    ("mqtt-shared", "kill,partition-leader", ""),
 ];
 /// Of each pause and of each cut some seconds are late enough to be judged.
 const NIGHTLY_TIMES: &str = "--time-limit 180 --time-before-partition 14";

@@ -118,7 +118,8 @@ const ALL: &[(&str, &str, Make)] = &[
     ("classic-fsync", "the same with classic_queue.fsync = true, for power loss", |options| {
         Arc::new(classic::Classic::fsync(options))
     }),
-    ("mqtt", "MQTT sessions with QoS 1 and 2 that move between nodes", |_| Arc::new(mqtt::Mqtt::default())),
+    ("mqtt", "MQTT sessions with QoS 1 and 2 that move between nodes", |_| Arc::new(mqtt::Mqtt::plain())),
+    ("mqtt-shared", "the same with three members of a shared subscription", |_| Arc::new(mqtt::Mqtt::shared())),
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {
         Arc::new(dead_letter::DeadLetter::at_least_once(options))
     }),

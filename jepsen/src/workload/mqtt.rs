@@ -1,4 +1,4 @@
-//! MQTT publishers with QoS 1 and 2, and one subscriber on a quorum queue. All resume their sessions on other nodes.
+//! MQTT publishers with QoS 1 and 2, and subscribers on quorum queues. All resume their sessions on other nodes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,20 +17,21 @@ use super::{Broken, Workload};
 use crate::client::mqtt::{Connection, MQTT_PORT, unexpected};
 use crate::context::Context;
 
-const NAME: &str = "mqtt";
-const SUBSCRIBER: &str = "subscriber";
 const RETRY: Duration = Duration::from_millis(100);
+const GROUP_MEMBERS: usize = 3;
 
-/// The workload, with the subscriber's side of its session.
-#[derive(Default)]
+/// The workload, with the subscribers' side of their sessions.
 pub struct Mqtt {
-    /// The identifiers of QoS 2 messages that are received and not released.
-    unreleased: Mutex<BTreeSet<u16>>,
+    /// Also the topic.
+    name: &'static str,
+    filter: String,
+    /// For each subscriber, the identifiers of QoS 2 messages that are received and not released.
+    unreleased: Vec<Mutex<BTreeSet<u16>>>,
 }
 
 /// A publisher's side of its session.
-#[derive(Default)]
 struct Publisher {
+    topic: &'static str,
     count: u64,
     /// The PUBLISH or PUBREL to send until it is acknowledged.
     pending: Option<Packet>,
@@ -39,7 +40,7 @@ struct Publisher {
 #[async_trait]
 impl Workload for Mqtt {
     fn name(&self) -> &'static str {
-        NAME
+        self.name
     }
 
     fn settings(&self) -> Vec<String> {
@@ -47,48 +48,51 @@ impl Workload for Mqtt {
     }
 
     async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let subscribe = Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(NAME, QoS::ExactlyOnce) });
-        let reply = async { open(context, 0, SUBSCRIBER).await?.call(subscribe).await };
-        reply.await.map(drop).map_err(|error| Broken(format!("cannot subscribe over MQTT: {error}")))
+        for slot in 0..self.unreleased.len() {
+            let subscribe = Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&self.filter, QoS::ExactlyOnce) });
+            let reply = async { open(context, 0, &self.client_id(slot)).await?.call(subscribe).await };
+            reply.await.map_err(|error| Broken(format!("cannot subscribe over MQTT: {error}")))?;
+        }
+        Ok(())
     }
 
     fn processes(&self, asked: usize) -> usize {
-        asked.max(2)
+        asked.max(self.unreleased.len() + 1)
     }
 
     async fn process(&self, context: Arc<Context>, slot: usize) {
-        let (mut random, mut publisher) = (context.streams.stream(&format!("{NAME}/{slot}")), Publisher::default());
-        let client_id = if slot == 0 { SUBSCRIBER.to_owned() } else { format!("publisher-{slot}") };
+        let mut random = context.streams.stream(&format!("{}/{slot}", self.name));
+        let (client_id, mut publisher) = (self.client_id(slot), Publisher::new(self.name));
         while context.rest(RETRY).await {
             let node = random.random_range(0..context.options.nodes);
             let Ok(mut connection) = open(&context, node, &client_id).await else { continue };
             let (scribe, stay) =
-                (Scribe::new(&context, NAME, node), Duration::from_millis(random.random_range(1_000..6_000)));
+                (Scribe::new(&context, self.name, node), Duration::from_millis(random.random_range(1_000..6_000)));
             // The socket is dropped wherever the flows happen to be.
-            let _ = match slot {
-                0 => timeout(stay, self.receive(&scribe, &mut connection)).await,
-                _ => timeout(stay, publisher.run(&context, &scribe, &mut connection, &mut random)).await,
+            let _ = match self.unreleased.get(slot) {
+                Some(unreleased) => timeout(stay, receive(unreleased, &scribe, &mut connection)).await,
+                None => timeout(stay, publisher.run(&context, &scribe, &mut connection, &mut random)).await,
             };
         }
     }
 
     async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
-        let (scribe, mut publisher) = (Scribe::new(context, NAME, node), Publisher::default());
-        let published =
-            async { publisher.step(&scribe, &mut open(context, node, &format!("probe-{node}")).await?).await };
+        let (scribe, mut publisher) = (Scribe::new(context, self.name, node), Publisher::new(self.name));
+        let published = async {
+            publisher.step(&scribe, &mut open(context, node, &format!("{}-probe-{node}", self.name)).await?).await
+        };
         published.await.map_err(|error| error.to_string())
     }
 
     async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        for node in 0..context.options.nodes {
-            let scribe = Scribe::new(context, NAME, node);
-            let Ok(mut connection) = open(context, node, SUBSCRIBER).await else { continue };
-            if self.receive(&scribe, &mut connection).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
-            {
-                scribe.ok("drained", json!({}));
-                break;
+        // The second round takes what other members have handed over in the first.
+        let rounds = self.unreleased.len().min(2);
+        for slot in (0..rounds).flat_map(|_| 0..self.unreleased.len()) {
+            if !self.drain(context, slot).await {
+                return Ok(());
             }
         }
+        Scribe::new(context, self.name, 0).ok("drained", json!({}));
         Ok(())
     }
 }
@@ -102,33 +106,64 @@ fn describe(publish: &Publish) -> Value {
 }
 
 impl Mqtt {
-    /// Runs until the connection fails or falls silent.
-    async fn receive(&self, scribe: &Scribe, connection: &mut Connection) -> io::Result<()> {
-        let mut unreleased = self.unreleased.lock().await;
-        loop {
-            let reply = match connection.receive().await? {
-                Packet::Publish(publish) if publish.qos == QoS::ExactlyOnce => {
-                    if unreleased.insert(publish.pkid) {
-                        scribe.ok("receive", describe(&publish));
-                    }
-                    Packet::PubRec(PubRec::new(publish.pkid))
-                }
-                Packet::Publish(publish) => {
-                    scribe.ok("receive", describe(&publish));
-                    Packet::PubAck(PubAck::new(publish.pkid))
-                }
-                Packet::PubRel(release) => {
-                    unreleased.remove(&release.pkid);
-                    Packet::PubComp(PubComp::new(release.pkid))
-                }
-                other => return Err(unexpected(&other)),
-            };
-            connection.send(reply).await?;
+    /// With one subscriber.
+    pub fn plain() -> Self {
+        Mqtt { name: "mqtt", filter: "mqtt".to_owned(), unreleased: vec![Mutex::default()] }
+    }
+
+    /// With the members of a shared subscription.
+    pub fn shared() -> Self {
+        let (name, unreleased) = ("mqtt-shared", (0..GROUP_MEMBERS).map(|_| Mutex::default()).collect());
+        Mqtt { name, filter: format!("$share/group/{name}"), unreleased }
+    }
+
+    fn client_id(&self, slot: usize) -> String {
+        format!("{}-{}-{slot}", self.name, if slot < self.unreleased.len() { "subscriber" } else { "publisher" })
+    }
+
+    /// Returns whether a subscriber got all that it has, through any node.
+    async fn drain(&self, context: &Arc<Context>, slot: usize) -> bool {
+        for node in 0..context.options.nodes {
+            let Ok(mut connection) = open(context, node, &self.client_id(slot)).await else { continue };
+            let ended = receive(&self.unreleased[slot], &Scribe::new(context, self.name, node), &mut connection).await;
+            if ended.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                return true;
+            }
         }
+        false
+    }
+}
+
+/// Runs until the connection fails or falls silent.
+async fn receive(unreleased: &Mutex<BTreeSet<u16>>, scribe: &Scribe, connection: &mut Connection) -> io::Result<()> {
+    let mut unreleased = unreleased.lock().await;
+    loop {
+        let reply = match connection.receive().await? {
+            Packet::Publish(publish) if publish.qos == QoS::ExactlyOnce => {
+                if unreleased.insert(publish.pkid) {
+                    scribe.ok("receive", describe(&publish));
+                }
+                Packet::PubRec(PubRec::new(publish.pkid))
+            }
+            Packet::Publish(publish) => {
+                scribe.ok("receive", describe(&publish));
+                Packet::PubAck(PubAck::new(publish.pkid))
+            }
+            Packet::PubRel(release) => {
+                unreleased.remove(&release.pkid);
+                Packet::PubComp(PubComp::new(release.pkid))
+            }
+            other => return Err(unexpected(&other)),
+        };
+        connection.send(reply).await?;
     }
 }
 
 impl Publisher {
+    fn new(topic: &'static str) -> Self {
+        Publisher { topic, count: 0, pending: None }
+    }
+
     async fn run(
         &mut self,
         context: &Context,
@@ -146,7 +181,8 @@ impl Publisher {
     async fn step(&mut self, scribe: &Scribe, connection: &mut Connection) -> io::Result<()> {
         let packet = self.pending.clone().unwrap_or_else(|| {
             let qos = if self.count.is_multiple_of(4) { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-            let publish = Publish { pkid: 1, ..Publish::new(NAME, qos, format!("{}-{}", scribe.process, self.count)) };
+            let publish =
+                Publish { pkid: 1, ..Publish::new(self.topic, qos, format!("{}-{}", scribe.process, self.count)) };
             scribe.ok("publish", describe(&publish));
             self.count += 1;
             self.pending = Some(Packet::Publish(Publish { dup: true, ..publish.clone() }));
