@@ -190,8 +190,7 @@ pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
     match kind {
         // Raft trusts these shapes; what comes from outside is checked here.
         MessageType::MsgAppend => {
-            let first = m.index.saturating_add(1);
-            let consecutive = entries.iter().zip(first..).all(|(e, i)| e.index == i);
+            let consecutive = entries.iter().zip(1..).all(|(e, n)| m.index.checked_add(n) == Some(e.index));
             if !consecutive {
                 return None;
             }
@@ -201,4 +200,25 @@ pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
     }
     out.set_entries(entries.into());
     Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_append_whose_indexes_overflow_is_dropped() {
+        let append = |index| {
+            let entries = vec![entry_to_wire(Entry {
+                index: u64::MAX,
+                term: 1,
+                kind: EntryKind::Commands,
+                data: Default::default(),
+            })];
+            let kind = RaftMessageKind::RaftAppend.into();
+            message_from_wire(RaftMessage { kind, term: 1, from_uid: 1, index, entries, ..RaftMessage::default() })
+        };
+        assert!(append(u64::MAX - 1).is_some());
+        assert!(append(u64::MAX).is_none());
+    }
 }
