@@ -268,7 +268,7 @@ impl Flows {
         let at = self.seen.iter().rposition(|seen| seen.newest.origin == identity.origin);
         let mut seen = at.and_then(|at| self.seen.remove(at)).unwrap_or(Seen { newest: identity, window: 0 });
         let repeated = seen.insert(identity.sequence);
-        if self.seen.len() == REMEMBERED_ORIGINS {
+        if self.seen.len() >= REMEMBERED_ORIGINS {
             self.seen.pop_front();
         }
         self.seen.push_back(seen);
