@@ -55,11 +55,16 @@ pub(super) struct Caller {
 impl Caller {
     /// The client with that number among those of a workload. The first ones are spread over the nodes.
     pub fn new(context: &Arc<Context>, workload: &'static str, slot: usize) -> Self {
-        let members = context.cluster.members();
-        let node = members.get(slot % members.len().max(1)).copied().unwrap_or_default();
+        let node = Self::home(context, slot);
         let stream = |what| context.streams.stream(&format!("{workload}/{slot}/{what}"));
         let (random, course, process) = (stream("operations"), stream("course"), context.new_process());
         Caller { context: context.clone(), random, course, node, workload, process }
+    }
+
+    /// The node that the client with that number starts on.
+    pub fn home(context: &Context, slot: usize) -> NodeIndex {
+        let members = context.cluster.members();
+        members.get(slot % members.len().max(1)).copied().unwrap_or_default()
     }
 
     /// Its number in the history, until an operation ends of which nobody knows what became of it.

@@ -92,6 +92,16 @@ impl Session {
         }
     }
 
+    /// Moves back to the node that it started on, if that takes a connection.
+    pub async fn return_home(&mut self, slot: usize) {
+        let home = Caller::home(&self.caller.context, slot);
+        if self.caller.node != home
+            && let Ok(connection) = connect(&self.caller.context, home).await
+        {
+            (self.caller.node, self.connection) = (home, Some(connection));
+        }
+    }
+
     /// One operation, recorded with how it ended.
     pub async fn call<A, F>(&mut self, f: &str, value: Value, call: impl FnOnce(Channel) -> F) -> Result<A, Failure>
     where

@@ -135,6 +135,8 @@ impl Workload for UniqueCreate {
     async fn process(&self, context: Arc<Context>, slot: usize) {
         let mut session = Session::new(&context, self.name(), slot);
         loop {
+            // After their first timeouts, all clients would otherwise be on one side of a partition.
+            session.return_home(slot).await;
             session.open().await;
             self.barrier.wait().await;
             let round = self.round(|round| round.clone());
