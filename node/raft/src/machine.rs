@@ -172,6 +172,11 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Whether no client waits for the outcome of a request, so that it can wait for another to share its sync.
+    fn is_deferrable(&self, _request: &Self::Request) -> bool {
+        false
+    }
+
     /// The role or the known leader changed. Called after the entries applied so far.
     fn role_changed(&mut self, cx: &GroupCx<'_>);
 

@@ -112,6 +112,11 @@ impl Queue {
         }
     }
 
+    /// Whether a consumer could get another message at once by settling one.
+    pub fn has_more_for(&self, key: crate::ConsumerKey) -> bool {
+        self.messages.ready() > 0 && self.consumers.get(key).is_some_and(|consumer| consumer.attached())
+    }
+
     /// All messages that the queue holds, dead letters included.
     pub fn message_count(&self) -> u64 {
         self.messages.waiting() + self.messages.totals().held + self.dlx.len()

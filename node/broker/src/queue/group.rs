@@ -251,6 +251,10 @@ impl StateMachine for QuorumMachine {
         self.apply_entry(entry, cx);
     }
 
+    fn is_deferrable(&self, request: &GroupRequest) -> bool {
+        matches!(request, GroupRequest::Session(to) if to.items.iter().all(|item| self.is_idle_ack(item)))
+    }
+
     fn is_brief(&self, batch: &Bytes) -> bool {
         batch.len() <= SMALL_BYTES
             && self.queue.message_count() <= BRIEF_BACKLOG

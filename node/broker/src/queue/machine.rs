@@ -92,6 +92,10 @@ impl StateMachine for GroupMachine {
         matches!(request, GroupRequest::Session(to) if to.is_small())
     }
 
+    fn is_deferrable(&self, request: &GroupRequest) -> bool {
+        forward!(self.is_deferrable(request))
+    }
+
     fn is_brief(&self, batch: &bytes::Bytes) -> bool {
         forward!(self.is_brief(batch))
     }

@@ -16,7 +16,6 @@ use super::commit_latency::CommitLatency;
 use super::election::Election;
 use super::fault::Fault;
 use super::hibernation::Sleep;
-use super::linger::Linger;
 use super::log::GroupLog;
 use super::output::{Event, Outgoing, StopReason};
 use super::propose::CommitMark;
@@ -61,7 +60,10 @@ pub(crate) struct Group<M: StateMachine> {
     pub uncommitted_bytes: usize,
     /// Until this time no request waits to share an entry.
     pub bulk_until_ms: u64,
-    pub linger: Linger,
+    /// Since when only deferrable requests have been queued.
+    pub deferred_since_ms: Option<u64>,
+    /// The requests that were proposed last, together.
+    pub last_proposed: usize,
     pub commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
@@ -149,7 +151,8 @@ impl<M: StateMachine> Group<M> {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             bulk_until_ms: 0,
-            linger: Linger::default(),
+            deferred_since_ms: None,
+            last_proposed: 0,
             commit_latency: CommitLatency::default(),
             announced: 0,
             lengthy: 0,

@@ -16,7 +16,6 @@ mod fault;
 mod figures;
 mod group;
 mod hibernation;
-mod linger;
 mod log;
 pub mod mem_store;
 mod membership;

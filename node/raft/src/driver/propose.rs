@@ -61,9 +61,6 @@ impl<M: StateMachine> Group<M> {
 
     /// A ready leader appends what waits, as far as the limits on uncommitted entries allow.
     pub fn propose_waiting(&mut self, shared: &mut Shared) {
-        if self.commit() == self.last_index() {
-            self.linger.committed(self.queue.len(), shared.now_ms + shared.config.linger_ms);
-        }
         if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
             return;
         }
@@ -79,7 +76,7 @@ impl<M: StateMachine> Group<M> {
             }
             self.propose_batch(shared);
         }
-        self.linger.proposed(queued - self.queue.len());
+        (self.last_proposed, self.deferred_since_ms) = (queued - self.queue.len(), None);
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
         }
@@ -94,10 +91,14 @@ impl<M: StateMachine> Group<M> {
         if now < self.bulk_until_ms {
             return false;
         }
+        let awaited = !self.queue.iter().all(|request| self.state.machine.is_deferrable(request));
         if self.commit() < self.last_index() {
-            return now <= self.state.last_ts + HOLD_MS;
+            let few_clients = self.last_proposed < shared.config.pipeline_below;
+            let pipelines = awaited && few_clients && self.commit() + 1 == self.last_index();
+            return !pipelines && now <= self.state.last_ts + HOLD_MS;
         }
-        let lingers = self.linger.waits(self.queue.len(), shared.now_ms);
+        let lingers =
+            !awaited && shared.now_ms < *self.deferred_since_ms.get_or_insert(shared.now_ms) + shared.config.linger_ms;
         if lingers {
             shared.lingering.insert(self.id);
         }

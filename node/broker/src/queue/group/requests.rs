@@ -46,6 +46,14 @@ impl QuorumMachine {
         }
     }
 
+    /// Whether it is an acknowledgement that leads to no delivery.
+    pub(super) fn is_idle_ack(&self, item: &QueueItem) -> bool {
+        let QueueItem::Command { request: QueueRequest::Settle { key, settlement, .. }, .. } = item else {
+            return false;
+        };
+        *settlement == Settlement::Ack && !self.queue.has_more_for(ConsumerKey(key.0))
+    }
+
     /// Only such a queue pays a log entry for each declare.
     fn may_expire(&self) -> bool {
         self.appended_config.iter().chain([self.queue.config()]).any(|config| config.expires_ms.is_some())

@@ -7,13 +7,14 @@ use warren_raft::transport::{Suspicion, Transport, TransportConfig};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_proto::batch::Batch;
+use warren_proto::ids::Reference;
 use warren_queues::Origin;
 use warren_queues::quorum::{Decoder, Encoder, SUPPORTED};
 
 use super::requests::command;
 use super::timers::{CONFIGURE_MS, RECHECK_MS};
 use super::*;
-use crate::queue::protocol::{DELIVERY_BYTES, QueueItem, QueueRequest, QueuedMessage};
+use crate::queue::protocol::{DELIVERY_BYTES, QueueItem, QueueRequest, QueuedMessage, Settlement};
 use crate::session::registry::{EventReceiver, NoLog, SessionEvent};
 
 const GROUP: GroupId = GroupId(7);
@@ -87,13 +88,17 @@ impl Fixture {
     }
 
     fn attach(&mut self, session: SessionRef) {
+        self.attach_with(session, 0);
+    }
+
+    fn attach_with(&mut self, session: SessionRef, prefetch: u32) {
         let mut batch = BatchBuilder::new(VERSION);
         let attach = QueueRequest::Attach {
             credited: false,
             tag: Bytes::from_static(b"t"),
             no_ack: false,
             exclusive: false,
-            prefetch: 0,
+            prefetch,
             priority: 0,
             arguments: Bytes::new(),
             user: "guest".into(),
@@ -302,4 +307,26 @@ async fn a_leader_has_sessions_of_nodes_that_left_the_cluster_purged() {
     f.apply(&mut batch);
     assert_eq!(f.prepare(GroupRequest::NodesLeft(vec![left])), []);
     assert_eq!(f.member.queue.sessions().map(|(session, _)| session).collect::<Vec<_>>(), [f.session]);
+}
+
+#[tokio::test]
+async fn only_an_acknowledgement_that_frees_no_waiting_message_is_deferrable() {
+    let mut f = Fixture::new(Role::Leader).await;
+    f.attach_with(f.session, 1);
+    let subscription = Reference::new(f.index, 0);
+    let is_deferrable = |f: &Fixture, key, settlement| {
+        let request = QueueRequest::Settle { key, settlement, ids: Default::default() };
+        let items = vec![QueueItem::Command { correlation: 1, request }];
+        f.member.is_deferrable(&GroupRequest::Session(ToQueue { group: GROUP, from: f.session, items }))
+    };
+    assert!(is_deferrable(&f, subscription, Settlement::Ack));
+    assert!(!is_deferrable(&f, subscription, Settlement::Requeue { failed: false }));
+
+    f.publish(3, 1);
+    assert!(!is_deferrable(&f, subscription, Settlement::Ack));
+    let mut batch = BatchBuilder::new(VERSION);
+    let get = QueueRequest::Dequeue { tag: Bytes::from_static(b"get"), default_timeout_ms: None };
+    Encoder::for_group(VERSION).encode(&command(f.session, get), &mut batch).unwrap();
+    f.apply(&mut batch);
+    assert!(is_deferrable(&f, Reference::new(f.index, 0), Settlement::Ack));
 }

@@ -50,7 +50,7 @@ fn small_requests_do_not_wait_beside_large_ones() {
 }
 
 #[test]
-fn the_leader_lingers_for_as_many_requests_as_it_has_just_committed() {
+fn deferrable_requests_wait_for_another_or_for_the_deadline() {
     let mut c = Cluster::new(3, 3, 1, |config| {
         plain(config);
         config.linger_ms = 1000;
@@ -62,8 +62,24 @@ fn the_leader_lingers_for_as_many_requests_as_it_has_just_committed() {
         c.run(ms);
         c.machine(leader).proposed.len()
     };
-    assert_eq!(entries_after(&[Ask::PushSmall(0), Ask::PushSmall(1)], 300), 1);
+    assert_eq!(entries_after(&[Ask::PushDeferrable(0)], 300), 0);
+    assert_eq!(entries_after(&[Ask::PushDeferrable(1)], 200), 0);
     assert_eq!(entries_after(&[Ask::PushSmall(2)], 200), 1);
-    assert_eq!(entries_after(&[Ask::PushSmall(3)], 300), 2);
-    assert_eq!(entries_after(&[Ask::PushSmall(4)], 1500), 3);
+    assert_eq!(entries_after(&[Ask::PushDeferrable(3)], 700), 1);
+    assert_eq!(entries_after(&[], 500), 2);
+}
+
+#[test]
+fn a_second_entry_follows_at_once_only_behind_few_requests() {
+    for (first, entries) in [(2, 2), (3, 1)] {
+        let mut c = Cluster::new(3, 3, 1, |config| {
+            plain(config);
+            config.pipeline_below = 3;
+        });
+        let leader = c.wait_leader();
+        c.wait_equal();
+        c.ask(leader, &vec![Ask::PushSmall(0); first]);
+        (1..4).for_each(|n| c.ask(leader, &[Ask::PushSmall(n)]));
+        assert_eq!(c.machine(leader).proposed.len(), entries);
+    }
 }

@@ -17,6 +17,8 @@ pub enum Ask {
     Push(u64),
     /// The same, as a request that the machine calls small.
     PushSmall(u64),
+    /// The same, and deferrable.
+    PushDeferrable(u64),
     /// Removes the oldest.
     Pop,
     /// Needs this machine version.
@@ -77,7 +79,7 @@ impl StateMachine for TestMachine {
     fn prepare(&mut self, request: Ask, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         assert_eq!(cx.role, Role::Leader);
         let (needs, tag, value) = match request {
-            Ask::Push(v) | Ask::PushSmall(v) => (1, 0, v),
+            Ask::Push(v) | Ask::PushSmall(v) | Ask::PushDeferrable(v) => (1, 0, v),
             Ask::Pop => (1, 1, 0),
             Ask::Needs(version) => (version, 2, 0),
             Ask::Notify(node) => (1, 4, node.0),
@@ -126,7 +128,11 @@ impl StateMachine for TestMachine {
     }
 
     fn is_small(request: &Ask) -> bool {
-        matches!(request, Ask::PushSmall(_))
+        matches!(request, Ask::PushSmall(_) | Ask::PushDeferrable(_))
+    }
+
+    fn is_deferrable(&self, request: &Ask) -> bool {
+        matches!(request, Ask::PushDeferrable(_))
     }
 
     fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
