@@ -307,3 +307,16 @@ fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_answers_them() 
         wait_for("both to be done with", SOON, || (counts(1)? == (0, 0)).then_some(()));
     });
 }
+
+#[test]
+fn a_node_without_a_replica_lists_the_leader() {
+    let cluster = Cluster::start(3);
+    runtime().block_on(async {
+        let (_connection, far) = channel(&cluster[2]).await;
+        declare(&far, "single", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;
+    });
+    wait_for("the leader's name", SOON, || {
+        let rows = cluster[0].ctl_rows(&["list_queues", "name", "leader"])?;
+        (rows.first()?["leader"] == cluster[2].name()).then_some(())
+    });
+}

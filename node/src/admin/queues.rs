@@ -20,7 +20,11 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
     let filters: Vec<Filter> = flags.iter().filter(|(flag, _)| request.flag(flag)).map(|(_, filter)| *filter).collect();
     let live = request.wants("state") || request.columns.iter().any(|column| QueueCounts::has_column(column));
     let detail = if live { Detail::Counts(item_timeout(request)) } else { Detail::Metadata };
-    listing(queues::list(broker, &request.vhost, &filters, detail).await?, "queues")
+    let mut found = queues::list(broker, &request.vhost, &filters, detail).await?;
+    if request.wants("leader") || request.wants("pid") {
+        queues::find_leaders(broker, &request.vhost, &mut found.items, item_timeout(request)).await;
+    }
+    listing(found, "queues")
 }
 
 pub async fn purge(broker: &Broker, request: &Request) -> Outcome {

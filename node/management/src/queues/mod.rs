@@ -113,6 +113,28 @@ pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail:
     Ok(listing)
 }
 
+/// Asks the running queues without a replica on this node who leads them, since only members know.
+pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [QueueInfo], timeout: Duration) {
+    let remote = |queue: &QueueInfo| {
+        let target = broker.metadata().queue_target(vhost, &queue.name)?;
+        (queue.state == QueueState::Running && is_replicated(&target) && !hosts(&target).contains(&broker.me()))
+            .then_some(target)
+    };
+    let (targets, queues): (Vec<_>, Vec<_>) =
+        queues.iter_mut().filter_map(|queue| Some((remote(queue)?, queue))).unzip();
+    let leaders = concurrently(CONCURRENT_QUEUES, targets, &Progress::default(), |target| {
+        let broker = Arc::clone(broker);
+        async move { Some((broker.router().answering_leader(&target, timeout).await?, target.group)) }
+    })
+    .await;
+    for (queue, found) in queues.into_iter().zip(leaders) {
+        if let Some((leader, group)) = found.flatten() {
+            queue.pid = Pid::new(peers::name(broker, leader), 0, group.0);
+            queue.leader = Some(peers::name(broker, leader));
+        }
+    }
+}
+
 /// The queues that have enough nodes up and still do not reply within `timeout`.
 pub async fn unresponsive(broker: &Arc<Broker>, vhost: &str, timeout: Duration) -> Result<Vec<QueueInfo>> {
     let polled = poll(broker, targets(broker, vhost)?, timeout).await;
