@@ -106,7 +106,7 @@ impl Cluster<'_> {
         self.runtime.block_on(target.call(command, &request, *timeout)).map_err(|failure| {
             Unavailable(match failure {
                 Failure::Unreachable(why) => format!("node {node} is unreachable: {why}"),
-                Failure::Authentication(why) => format!("node {node} refused the cluster secret: {why}"),
+                Failure::Authentication(why) => format!("authentication failed for node '{node}': {why}"),
                 Failure::Timeout => format!("node {node} did not reply within {timeout:?}"),
             })
         })

@@ -412,10 +412,9 @@ impl Call {
             Failure::Unreachable(why) => {
                 (format!("unable to perform an operation on node '{node}': {why}"), Exit::Unavailable)
             }
-            Failure::Authentication(why) => (
-                format!("authentication failed for node '{node}': the cluster's secret does not match ({why})"),
-                Exit::Unavailable,
-            ),
+            Failure::Authentication(why) => {
+                (format!("authentication failed for node '{node}': {why}"), Exit::Unavailable)
+            }
             Failure::Timeout => (
                 format!(
                     "operation {} on node {node} timed out. Timeout value used: {}",
