@@ -14,7 +14,8 @@ fn is_built_in(exchange: &str) -> bool {
 }
 
 /// Whether every export is of one moment. An auto-delete exchange is bound once, so that without a binding it should be
-/// gone; one that was just declared is not bound yet, so it counts from the answer to its binding on.
+/// gone; one that was just declared is not bound yet, so it counts from the answer to its binding on. An export is a
+/// local read, so that holds only on the node that gave the answer.
 pub fn check(records: &[&Record]) -> Outcome {
     let mut outcome = Outcome::new();
     let (mut auto_delete, mut bound) = (BTreeSet::new(), BTreeSet::new());
@@ -26,7 +27,7 @@ pub fn check(records: &[&Record]) -> Outcome {
                     auto_delete.insert(name);
                 }
                 if let (true, Some((source, _))) = (kind == "binding", name.split_once("->")) {
-                    bound.insert((source, record.index));
+                    bound.insert((source, record.node, record.index));
                 }
             }
             "export" => export(record, records, &auto_delete, &bound, &mut outcome),
@@ -45,7 +46,7 @@ fn export(
     record: &Record,
     records: &[&Record],
     auto_delete: &BTreeSet<&str>,
-    bound: &BTreeSet<(&str, u64)>,
+    bound: &BTreeSet<(&str, Option<usize>, u64)>,
     outcome: &mut Outcome,
 ) {
     outcome.add("exports", 1);
@@ -66,7 +67,7 @@ fn export(
     }
     let asked = asked(record, records);
     for exchange in exchanges.intersection(auto_delete).filter(|exchange| !sources.contains(*exchange)) {
-        if bound.iter().any(|(source, at)| source == exchange && *at < asked) {
+        if bound.iter().any(|(source, node, at)| source == exchange && *node == record.node && *at < asked) {
             outcome
                 .wrong(format!("an export shows {exchange}, which should be gone with its last binding"), record.index);
         }
@@ -82,4 +83,31 @@ fn asked(export: &Record, records: &[&Record]) -> u64 {
             && record.index < export.index
     };
     records.iter().rev().find(begin).map_or(export.index, |record| record.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::outcome::Validity;
+    use crate::record::Actor;
+
+    #[test]
+    fn only_another_node_may_export_an_exchange_from_before_its_binding() {
+        for (exporter, expected) in [(0, Validity::Invalid), (1, Validity::Valid)] {
+            let steps = [
+                (0, "declare", json!({"kind": "exchange", "name": "x", "auto_delete": true})),
+                (0, "declare", json!({"kind": "binding", "name": "x->q"})),
+                (exporter, "export", json!({"exchanges": ["x"], "queues": ["q"], "bindings": [["amq.direct", "q"]]})),
+            ];
+            let record = |(index, (node, f, value))| Record {
+                index,
+                node: Some(node),
+                ..Record::new(Actor::Process(0), Kind::Ok, f, value)
+            };
+            let records: Vec<_> = (0..).zip(steps).map(record).collect();
+            assert_eq!(check(&records.iter().collect::<Vec<_>>()).valid, expected);
+        }
+    }
 }

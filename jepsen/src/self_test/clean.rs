@@ -314,7 +314,7 @@ fn exports(book: &mut Book, random: &mut ChaCha8Rng) {
         book.done(1, "declare", auto.clone(), auto);
         let bound = json!({"kind": "binding", "name": "x0->q0"});
         book.done(1, "declare", bound.clone(), bound);
-        book.done(2, "export", json!({}), json!({"exchanges": exchanges, "queues": queues, "bindings": bindings}));
+        book.done(1, "export", json!({}), json!({"exchanges": exchanges, "queues": queues, "bindings": bindings}));
     }
     book.healed();
 }
