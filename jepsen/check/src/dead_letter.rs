@@ -10,6 +10,9 @@ use super::spans::{number, text};
 use super::{Value, total_queue::Loss};
 use crate::record::{Kind, Record};
 
+/// How often a message may be given back to the queue that it was published to.
+pub const DELIVERY_LIMIT: usize = 3;
+
 /// What became of a message.
 #[derive(Debug, Default)]
 struct Fate {
@@ -43,9 +46,14 @@ pub fn check(records: &[&Record], strategy: Strategy) -> Outcome {
         .filter_map(|record| number(&record.value, "queue"))
         .collect();
     let mut fates: BTreeMap<Value, Fate> = BTreeMap::new();
+    // When consumers of the sources ended.
+    let mut ends = Vec::new();
     for record in records.iter().filter(|record| record.is_client()) {
-        let Some(value) = parse(text(&record.value, "value")) else { continue };
         let queue = number(&record.value, "queue").unwrap_or(0);
+        if record.f == "end" && sources.contains(&queue) {
+            ends.push(record.index);
+        }
+        let Some(value) = parse(text(&record.value, "value")) else { continue };
         let known = fates.contains_key(&value);
         if !known && record.f == "dequeue" {
             outcome.add("unexpected", 1);
@@ -55,7 +63,8 @@ pub fn check(records: &[&Record], strategy: Strategy) -> Outcome {
         let fate = fates.entry(value).or_default();
         take(record, sources.contains(&queue), fate);
         if record.f == "dequeue" && record.kind == Kind::Ok && !sources.contains(&queue) {
-            death(record, value, fate, &mut outcome);
+            let ended = ends.len() - ends.partition_point(|end| *end < fate.asked_at);
+            death(record, value, fate, ended, &mut outcome);
         }
     }
     judge(&fates, strategy, &mut outcome);
@@ -76,8 +85,9 @@ fn take(record: &Record, is_source: bool, fate: &mut Fate) {
     }
 }
 
-/// A dead letter left its queue once, for a reason that there was.
-fn death(record: &Record, value: Value, fate: &Fate, outcome: &mut Outcome) {
+/// A dead letter left its queue once, for a reason that there was. Each of the consumers that have `ended` since it was
+/// published may have given it back without reading it.
+fn death(record: &Record, value: Value, fate: &Fate, ended: usize, outcome: &mut Outcome) {
     let deaths: Vec<&Json> = record.value["deaths"].as_array().into_iter().flatten().collect();
     if deaths.is_empty() {
         outcome.add("without-death", 1);
@@ -95,7 +105,7 @@ fn death(record: &Record, value: Value, fate: &Fate, outcome: &mut Outcome) {
         }
         let there_was = match reason {
             "rejected" => fate.rejected,
-            "delivery_limit" | "delivery-limit" => fate.at_source > 0,
+            "delivery_limit" | "delivery-limit" => fate.at_source > 0 || ended > DELIVERY_LIMIT,
             "maxlen" => false,
             _ => true,
         };
@@ -166,5 +176,27 @@ fn depth(records: &[&Record], outcome: &mut Outcome) {
     }
     if !told {
         outcome.unsure("no node told how many messages its queues have at the end");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::record::Actor;
+
+    #[test]
+    fn an_unread_message_reaches_its_delivery_limit_only_through_enough_consumers() {
+        for (consumers, wrong) in [(DELIVERY_LIMIT, 1), (DELIVERY_LIMIT + 1, 0)] {
+            let mut steps = vec![(Kind::Invoke, "enqueue", json!({"queue": 0, "value": "1-1"}))];
+            steps.extend(vec![(Kind::Ok, "end", json!({"queue": 0})); consumers]);
+            let deaths = json!([{"reason": "delivery_limit", "count": 1}]);
+            steps.push((Kind::Ok, "dequeue", json!({"queue": 1, "value": "1-1", "deaths": deaths})));
+            let record = |(index, (kind, f, value))| Record { index, ..Record::new(Actor::Process(1), kind, f, value) };
+            let records: Vec<_> = (0..).zip(steps).map(record).collect();
+            let outcome = check(&records.iter().collect::<Vec<_>>(), Strategy::AtLeastOnce);
+            assert_eq!(outcome.count("wrong-reason"), wrong);
+        }
     }
 }

@@ -9,6 +9,7 @@ use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{set_number, set_text};
 use super::{Broken, Workload, drain, queues};
+use crate::check::dead_letter::DELIVERY_LIMIT;
 use crate::client::amqp::Nack;
 use crate::context::Context;
 use crate::options::Options;
@@ -21,8 +22,6 @@ const TARGET: usize = 1;
 const TTL: i64 = 1000;
 /// Messages that the source takes: few, so that it refuses some.
 const LENGTH: i64 = 300;
-/// How often a message may be given back to the source.
-const DELIVERY_LIMIT: i64 = 3;
 
 /// A queue whose consumers mostly do not want what they get, and the queue for its dead letters.
 pub struct DeadLetter {
@@ -81,7 +80,7 @@ impl DeadLetter {
         set_text(&mut arguments, "x-overflow", "reject-publish");
         set_number(&mut arguments, "x-max-length", LENGTH);
         set_number(&mut arguments, "x-message-ttl", TTL);
-        set_number(&mut arguments, "x-delivery-limit", DELIVERY_LIMIT);
+        set_number(&mut arguments, "x-delivery-limit", DELIVERY_LIMIT as i64);
         arguments
     }
 }
