@@ -123,11 +123,12 @@ const CONTROLS: &[(&str, &str, &str)] = &[
          --expect invalid:set-full --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
         OFTEN,
     ),
+    // The round in which the cut begins times out, and so does one with a quorum queue. The cut outlasts both.
     (
         "legacy-creates-twice",
         "--workload unique-create --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
-         --expect invalid:unique-create --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
-        OFTEN,
+         --expect invalid:unique-create --rate 10 --time-limit 20 --calm 0 --recovery-limit 5",
+        LONG_CUTS,
     ),
     // Quorum queues stay safe whatever the metadata does.
     (
