@@ -1,7 +1,7 @@
 """Shared subscriptions."""
 
 from mqtt.case import Case, becomes, equal
-from mqtt.raw import PUBACK, PUBCOMP, PUBREC, PUBREL, Message, Raw, packet
+from mqtt.raw import PUBACK, PUBCOMP, PUBREC, PUBREL, Message, Raw, packet, text
 
 GROUP, QUEUE = "$share/g/t", "mqtt-shared-g/t"
 
@@ -78,13 +78,13 @@ def test_members_with_qos_2_get_each_message_once(case: Case) -> None:
 
 def test_a_qos_2_message_waits_for_the_member_that_it_was_sent_to(case: Case) -> None:
     first, publisher = case.session("first", 0), case.paho()
-    first.send(packet(0x82, b"\0\1\2\x0b\7\0\x0a" + GROUP.encode() + b"\2"))
+    first.send(packet(0x82, b"\0\1\2\x0b\7" + text(GROUP) + b"\2"))
     equal(first.expect(0x90)[-1], 2)
-    for granted in [None, 2, 1]:
-        publisher.publish("t", "mine", 2)
+    for granted, largest in [(None, 1000), (2, 1000), (1, 1000), (2, 100)]:
+        publisher.publish("t", bytes(500), 2)
         sent = first.message()
         equal((sent.qos, sent.dup), (2, False))
-        other = case.raw(node=2)
+        other = case.raw(node=2, MaximumPacketSize=largest)
         if granted:
             other.subscribe(GROUP, options=granted)
         first.close()
@@ -113,6 +113,21 @@ def test_a_qos_2_message_ends_with_its_session(case: Case) -> None:
     complete(other, message)
     becomes(lambda: case.queues("messages"), {QUEUE: 0})
     other.ping()
+
+
+def test_a_slow_qos_2_member_that_unsubscribes_loses_nothing(case: Case) -> None:
+    offline, slow, publisher = case.session("offline"), case.raw(node=2), case.paho()
+    offline.subscribe(GROUP, options=2)
+    offline.disconnect()
+    for number in range(10):
+        publisher.publish("t", bytes([number]) * 1_000_000, 2)
+    slow.subscribe(GROUP, options=2)
+    slow.input.peek(1)
+    slow.send(packet(0xA2, b"\0\2\0" + text(GROUP)))
+    received = [body[-1] for _, body in iter(slow.read, (0xB0, b"\0\2\0\0"))]
+    returned = case.session("offline")
+    received += [returned.message().payload[0] for _ in range(10 - len(received))]
+    equal(sorted(received), list(range(10)))
 
 
 def test_a_member_whose_queue_is_full_holds_up_no_other(case: Case) -> None:
@@ -148,6 +163,16 @@ def test_a_qos_0_group_stores_nothing_until_a_member_needs_that(case: Case) -> N
         equal(second.subscribe(GROUP), [1])
     case.channel.queue_delete(QUEUE)
     first.closed(0x98)
+
+
+def test_a_revoked_member_does_not_follow_its_group_to_a_new_queue(case: Case) -> None:
+    case.ctl("add_user", "revoked", "guest")
+    case.permit("revoked")
+    member = case.raw(user=f"{case.vhost}:revoked")
+    member.subscribe(GROUP, options=0)
+    case.permit("revoked", read="^$")
+    case.raw().subscribe(GROUP)
+    member.closed(0x87)
 
 
 def test_a_qos_0_group_that_does_not_read_keeps_the_newest_messages(case: Case) -> None:

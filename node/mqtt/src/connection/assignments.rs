@@ -27,8 +27,8 @@ const PER_COMMAND: usize = 128;
 /// A connection's unfinished work. The prefetch of its consumers bounds each list.
 #[derive(Default)]
 pub struct Assignments {
-    /// Deliveries that wait for the next commit to assign them.
-    requested: Vec<(Delivered, MqttAssignment)>,
+    /// Deliveries that wait for the next commit to assign them, or only to bring this node's metadata up to date.
+    requested: Vec<(Delivered, Option<MqttAssignment>)>,
     /// Unsettled deliveries of assigned messages, by delivery tag.
     held: Vec<(u64, MqttAssignment)>,
     handovers: Vec<Handover>,
@@ -58,10 +58,6 @@ enum Stage {
 }
 
 impl Assignments {
-    pub fn has_requests(&self) -> bool {
-        !self.requested.is_empty()
-    }
-
     /// Notes that a delivery is being settled.
     pub fn settle(&mut self, delivery_tag: u64, settlement: Settlement) {
         let ended = self.held.extract_if(.., |(tag, _)| *tag == delivery_tag).map(|(_, assignment)| assignment);
@@ -88,29 +84,40 @@ fn token(delivery_tag: u64) -> Token {
 }
 
 impl Connection {
-    /// Decides on a QoS 2 message from the shared queue `queue`, or handed over from it. `None` if it is unassigned and
-    /// goes out with a lower QoS.
+    /// Deliveries that wait for the next commit. They have their places in the window.
+    pub(super) fn requested(&self) -> usize {
+        self.assignments.as_ref().map_or(0, |assignments| assignments.requested.len())
+    }
+
+    /// Decides on a QoS 2 message from the shared queue `queue`, or handed over from it, and returns whether to send it.
+    /// `None` if it is this client's to treat like any other: it is too large, or unassigned and gets a lower QoS.
     pub(super) fn deliver_assigned(
         &mut self,
         publish: &mut Publish<'_>,
         (queue, attributes): (&Arc<str>, MqttAttributes),
         delivery: &Delivered,
     ) -> Option<(Outcome, bool)> {
+        let fits = self.encoder.fits(publish);
         let MqttAttributes { origin, sequence, .. } = attributes;
         let fingerprint = XxHash64::oneshot(origin.wrapping_add(sequence), queue.as_bytes());
         if delivery.tag != **queue {
-            return Some(self.continue_flow(publish, fingerprint, delivery));
+            return fits.then(|| self.continue_flow(publish, fingerprint, delivery));
         }
         let assignment = MqttAssignment::new(&self.caller.vhost, queue, origin, sequence);
         let tree = self.mqtt.broker.metadata().tree();
         let outcome = match assignment.member(&tree) {
-            None if publish.qos != Qos::Two => return None,
-            None => return Some((self.request_assignment(assignment, fingerprint, delivery), false)),
-            Some(member) if member == &*self.client_id => self.continue_flow(publish, fingerprint, delivery),
-            Some(member) => {
+            Some(member) if member != &*self.client_id => {
                 self.flows.cancel_reservation(fingerprint);
                 (self.hand_over(member, queue, delivery), false)
             }
+            _ if !fits => return None,
+            Some(_) => self.continue_flow(publish, fingerprint, delivery),
+            None if publish.qos == Qos::Two => {
+                return Some((self.request(delivery, Some((assignment, fingerprint))), false));
+            }
+            // This node may not have applied its assignment yet.
+            None if delivery.redelivered => return Some((self.request(delivery, None), false)),
+            None => return None,
         };
         if !matches!(outcome.0, Outcome::Blocked) {
             self.assignments.get_or_insert_default().held.push((delivery.delivery_tag, assignment));
@@ -118,28 +125,33 @@ impl Connection {
         Some(outcome)
     }
 
-    fn request_assignment(&mut self, assignment: MqttAssignment, fingerprint: u64, delivery: &Delivered) -> Outcome {
-        let requested = &mut self.assignments.get_or_insert_default().requested;
-        // A lost connection suspends all of them, which must not crowd out those of the one before.
-        let window = usize::from(self.window).min(MAX_RESERVED / 4);
-        if requested.len() >= PER_COMMAND || self.flows.in_flight() + requested.len() >= window {
+    fn request(&mut self, delivery: &Delivered, wanted: Option<(MqttAssignment, u64)>) -> Outcome {
+        // A lost connection suspends all its flows, which must not crowd out those of the one before.
+        let crowded = self.flows.in_flight() + self.requested() >= MAX_RESERVED / 4;
+        if crowded || self.is_window_full() || self.requested() >= PER_COMMAND {
             return Outcome::Blocked;
         }
-        requested.push((delivery.clone(), assignment));
-        if let Some(abandoned) = self.flows.reserve(fingerprint) {
+        let (assignment, fingerprint) = wanted.unzip();
+        let delivery = Delivered { redelivered: false, ..delivery.clone() };
+        self.assignments.get_or_insert_default().requested.push((delivery, assignment));
+        if let Some(abandoned) = fingerprint.and_then(|fingerprint| self.flows.reserve(fingerprint)) {
             write::ack(self.transport.output.buffer(), self.version, Ack::Pubrel, abandoned, Reason::SUCCESS);
         }
         Outcome::InFlight
     }
 
-    /// The writes for the requested assignments. Their deliveries go back to the backlog, to be decided by the outcome.
+    /// The writes for the requests, to precede the session's record. Their deliveries go back to the front of the backlog.
     pub(super) fn take_requests(&mut self) -> Vec<Write> {
-        let requested = self.assignments.iter_mut().flat_map(|assignments| assignments.requested.drain(..).rev());
-        let assign = |(delivery, assignment): (Delivered, MqttAssignment)| {
+        let Some(own) = self.record.as_ref().filter(|_| self.requested() > 0) else { return Vec::new() };
+        // While this node was unreachable, others may have released the session, delivered these messages and forgotten them.
+        let stored = self.mqtt.record_of(&own.vhost, &own.client_id).ok().flatten();
+        let connected = stored.filter(|stored| stored.disconnected_ms.is_none());
+        let mut writes = vec![own.require_unchanged(connected.map(|stored| stored.mod_revision).unwrap_or_default())];
+        for (delivery, assignment) in self.assignments.iter_mut().flat_map(|own| own.requested.drain(..).rev()) {
             self.backlog.push_front(delivery);
-            assignment.assign(&self.client_id)
-        };
-        requested.map(assign).collect()
+            writes.extend(assignment.map(|assignment| assignment.assign(&self.client_id)));
+        }
+        writes
     }
 
     /// Sends a message that is assigned to this client. Without a flow that waits for it, the client has had it, or it

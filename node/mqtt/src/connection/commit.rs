@@ -34,8 +34,7 @@ impl Connection {
     }
 
     fn has_unsaved_flows(&self) -> bool {
-        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0))
-            || self.assignments.as_ref().is_some_and(|assignments| assignments.has_requests())
+        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0)) || self.requested() > 0
     }
 
     #[inline]
@@ -64,10 +63,9 @@ impl Connection {
 
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
         let mut staged = std::mem::take(&mut self.staged);
+        let requested = self.requested();
         if self.has_unsaved_flows() {
-            let assignments = self.take_requests();
-            let writes = self.save_record().map(|record| assignments.into_iter().fold(record, Write::and));
-            let writes = writes.into_iter().collect();
+            let writes = self.take_requests().into_iter().chain(self.save_record()).collect();
             if let Err(fault) = self.mqtt.write(writes).await {
                 // To the client and the queues, this node has crashed before the batch.
                 self.transport.mute();
@@ -90,6 +88,8 @@ impl Connection {
             self.session.submit(&route, message, options)?;
         }
         staged.settlements.into_iter().for_each(|(tag, settlement)| self.settle(tag, settlement));
+        // However full the output is: no other member could send what was just assigned.
+        let _ = (0..requested).all(|_| self.deliver_next());
         Ok(())
     }
 

@@ -54,7 +54,7 @@ impl Connection {
     }
 
     pub(super) fn is_window_full(&self) -> bool {
-        self.flows.in_flight() >= usize::from(self.window)
+        self.flows.in_flight() + self.requested() >= usize::from(self.window)
     }
 
     /// Sends what waits, retained messages first, as far as the window and the output allow.
@@ -63,15 +63,18 @@ impl Connection {
         if self.replay.is_some() {
             return;
         }
-        while self.has_room()
-            && let Some(delivery) = self.backlog.pop_front()
-        {
-            if !self.deliver_queued(&delivery) {
-                self.backlog.push_front(delivery);
-                break;
-            }
-        }
+        while self.has_room() && self.deliver_next() {}
         self.deliver_mail();
+    }
+
+    /// False if the backlog is empty, or has to wait for the window.
+    pub(super) fn deliver_next(&mut self) -> bool {
+        let Some(delivery) = self.backlog.pop_front() else { return false };
+        let taken = self.deliver_queued(&delivery);
+        if !taken {
+            self.backlog.push_front(delivery);
+        }
+        taken
     }
 
     fn deliver_mail(&mut self) {
@@ -141,12 +144,12 @@ impl Connection {
                 }
             };
         let mut publish = prepared.template.publish(payload);
-        if !self.encoder.fits(&publish) {
-            return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
-        }
         let assigned = prepared.share.as_ref().zip(delivery).and_then(|(queue, delivery)| {
             self.deliver_assigned(&mut publish, (queue, prepared.template.attributes), delivery)
         });
+        if assigned.is_none() && !self.encoder.fits(&publish) {
+            return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
+        }
         let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
             (_, None) => (Outcome::Done, true),
             (Qos::Zero, Some(delivery)) => {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use warren_broker::BrokerError;
+use warren_broker::access::Permission;
 use warren_broker::queue_rpc::mailbox;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
@@ -118,6 +119,7 @@ impl Connection {
     }
 
     async fn attach_share(&mut self, share: &MqttShare) -> Result<(), Fault> {
+        self.check_queue(Permission::Read, &share.queue)?;
         for _ in 0..ATTACH_ATTEMPTS {
             let queue = self.queue_of(share).ok_or_else(queue_deleted)?;
             if self.must_replace(&queue, share) {
