@@ -5,33 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Setup, namespaces_are_refused, skipped, wait_for};
+use warren_cluster_tests::{Cluster, Program, Setup, isolated, namespaces_are_refused, skipped, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
-const ISOLATED: &str = "WARREN_TEST_ISOLATED";
 
 fn fixture(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data/warren-820713d").join(file)
-}
-
-/// Runs `test` in a network namespace of its own, where fixed ports collide with nothing.
-fn isolated(test: fn()) {
-    if std::env::var_os(ISOLATED).is_some() {
-        return test();
-    }
-    if skipped(namespaces_are_refused()) {
-        return;
-    }
-    let output = Command::new("unshare")
-        .args(["-Urn", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap()])
-        .env(ISOLATED, "1")
-        .output()
-        .unwrap();
-    let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && out.contains("1 passed"), "{out}{errors}");
 }
 
 fn unpack() -> Cluster {
@@ -73,6 +53,10 @@ fn check_listings(cluster: &Cluster) {
 
 #[test]
 fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
+    if skipped(namespaces_are_refused()) {
+        return;
+    }
+    // There the stored ports collide with nothing.
     isolated(|| {
         let mut cluster = unpack();
         let reader = |cluster: &Cluster| Program::python("released_data.py").arg("--ports", cluster.ports());

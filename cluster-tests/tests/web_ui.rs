@@ -1,9 +1,14 @@
 //! The web UI in headless Chromium.
 
-use warren_cluster_tests::{Program, Setup};
+use warren_cluster_tests::{Program, Setup, isolated, namespaces_are_refused};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
+    // Chromium aborts its requests when any interface gains or loses an address, as those of the harness's tests do.
+    if namespaces_are_refused().is_some() { operate() } else { isolated(operate) }
+}
+
+fn operate() {
     let setup = Setup::new().http().shovels().line("feature_flags.forced_on_init = -khepri_db,-track_qq_members_uids");
     let cluster = setup.start(3);
     Program::node("web_ui.js")
