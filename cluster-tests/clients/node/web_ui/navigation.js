@@ -35,6 +35,17 @@ module.exports = {
     assert.equal(await ui.main.locator('td').first().innerText(), 'x109');
   },
 
+  async 'a script that fails to load leaves a hint'(ui) {
+    const hint = ui.page.getByText('reload the page');
+    await ui.page.route('**/js/routes.js', (route) => route.abort());
+    await ui.page.reload();
+    await hint.waitFor();
+    await ui.page.unrouteAll();
+    await ui.page.reload();
+    await ui.sees('51–60 of 60');
+    assert.equal(await hint.count(), 0);
+  },
+
   async 'the keyboard finds a queue'(ui) {
     await ui.page.keyboard.type('gp');
     await ui.sees('Operator policies');

@@ -98,4 +98,5 @@ addEventListener("storage", () => {
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && refreshSeconds()) load();
 });
+document.getElementById("loading")?.remove();
 enterPage();
