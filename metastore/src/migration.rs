@@ -148,7 +148,7 @@ impl Migration {
                 self.attempt = Attempt { epoch, coordinator, chunks: Some(0), switch: None };
             }
             Step::Load(chunk) if running && self.attempt.chunks == Some(chunk.number) => {
-                self.attempt.chunks = Some(chunk.number + 1);
+                self.attempt.chunks = Some(chunk.number.saturating_add(1));
                 if self.staged.load(&chunk.rows).is_err() {
                     self.end();
                 }
