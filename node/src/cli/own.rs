@@ -460,7 +460,8 @@ fn force_standalone(call: &Call) -> Exit {
         Ok(Standalone { queues, reduced }) => {
             let text = format!(
                 "Node {node} is the only member of its cluster's metadata and of {reduced} of its {queues} quorum queues that had \
-                 others. Start it, wipe the data of the lost nodes before they join again, and grow the queues."
+                 others. Start it, wipe the data of the lost nodes before they join again, and grow the queues. Remove \
+                 the nodes that do not come back with forget_cluster_node."
             );
             super::print(&format::text(call.formatter(), &text));
             Exit::Ok
