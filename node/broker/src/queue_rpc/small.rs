@@ -1,6 +1,6 @@
 //! Which requests and events are so small that waking another thread would cost more than handling them.
 
-use super::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueuedMessage, ToQueue, ToSession};
+use super::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, QueuedMessage, ToQueue, ToSession};
 
 /// The most messages or commands.
 pub(crate) const SMALL_ITEMS: usize = 32;
@@ -29,6 +29,37 @@ impl ToQueue {
 
 impl ToSession {
     pub(crate) fn is_small(&self) -> bool {
-        matches!(self.event, QueueEvent::Enqueued { .. } | QueueEvent::Replied { reply: QueueReply::Done, .. })
+        match &self.event {
+            QueueEvent::Enqueued { .. } | QueueEvent::Replied { reply: QueueReply::Done | QueueReply::Empty, .. } => {
+                true
+            }
+            QueueEvent::Replied { reply: QueueReply::Got { message, .. }, .. } => {
+                matches!(&message.body, Body::Here(container) if container.len() <= SMALL_BYTES)
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
+
+    use super::*;
+    use crate::queue_rpc::protocol::Delivery;
+
+    fn got(body: Body) -> ToSession {
+        let message = Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body };
+        let reply = QueueReply::Got { key: Reference(1), message, ready: 0 };
+        let session = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
+        let event = QueueEvent::Replied { correlation: 1, reply };
+        ToSession { session, group: GroupId(7), leader: NodeId(2), event }
+    }
+
+    #[test]
+    fn the_reply_to_a_get_is_small_only_with_a_short_body_in_memory() {
+        assert!(got(Body::Here(vec![0; SMALL_BYTES].into())).is_small());
+        assert!(!got(Body::Here(vec![0; SMALL_BYTES + 1].into())).is_small());
+        assert!(!got(Body::InLog(Reference(1), None)).is_small());
     }
 }
