@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, SendTimeoutError, Sender, TrySendError};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
 use super::shard::{Core, Mail};
 use crate::machine::StateMachine;
@@ -39,7 +40,11 @@ pub(super) fn mailbox<M: StateMachine>(core: &SharedCore<M>, in_place: bool) -> 
     let shared = Arc::new(Shared {
         nudged: AtomicBool::new(false),
         behind: AtomicUsize::new(0),
-        counter: in_place.then(|| Counter { brought: Mutex::default(), core: core.clone() }),
+        counter: in_place.then(|| Counter {
+            brought: Mutex::default(),
+            deferred: AtomicBool::new(false),
+            core: core.clone(),
+        }),
     });
     (Inbox { mails: receiver, shared: shared.clone() }, Mailbox { mails: sender, shared })
 }
@@ -68,7 +73,21 @@ struct Shared<M: StateMachine> {
 struct Counter<M: StateMachine> {
     /// Mails for whoever works on the core: it looks here again when it has let go of that.
     brought: Mutex<Vec<Mail<M>>>,
+    /// A task will work on them soon.
+    deferred: AtomicBool,
     core: SharedCore<M>,
+}
+
+/// Works when it is dropped, so that requests are not stranded by a runtime that shuts down.
+struct DeferredWork<M: StateMachine>(Mailbox<M>);
+
+impl<M: StateMachine> Drop for DeferredWork<M> {
+    fn drop(&mut self) {
+        if let Some(counter) = &self.0.shared.counter {
+            counter.deferred.store(false, Ordering::SeqCst);
+            self.0.work(counter);
+        }
+    }
 }
 
 impl<M: StateMachine> Clone for Mailbox<M> {
@@ -116,20 +135,42 @@ impl<M: StateMachine> Mailbox<M> {
         if self.shared.behind.load(Ordering::SeqCst) > 0 {
             return Some(mail);
         }
+        let is_request = matches!(mail, Mail::Request(..) | Mail::Requests(..));
         if let Err(mail) = counter.bring(mail) {
             return Some(mail);
         }
+        match Handle::try_current() {
+            Ok(runtime) if is_request => self.defer_work(counter, &runtime),
+            _ => self.work(counter),
+        }
+        None
+    }
+
+    /// Works once the runtime has run its other ready tasks and polled its sockets. Requests that arrive together then
+    /// share an entry and a sync, and so do the next ones of the clients that are answered together.
+    fn defer_work(&self, counter: &Counter<M>, runtime: &Handle) {
+        if !counter.deferred.swap(true, Ordering::SeqCst) {
+            let work = DeferredWork(self.clone());
+            runtime.spawn(async move {
+                tokio::task::yield_now().await;
+                drop(work);
+            });
+        }
+    }
+
+    /// Delivers what was brought and does what follows from it, unless somebody else is at it.
+    fn work(&self, counter: &Counter<M>) {
         for _ in 0..ROUNDS_IN_PLACE {
             if counter.is_empty() {
-                return None;
+                return;
             }
             // Whoever has the core looks at the counter after it has let go of it. So either that finds this mail, or the core is
             // free here.
             fence(Ordering::SeqCst);
-            let mut locked = counter.core.try_lock()?;
+            let Some(mut locked) = counter.core.try_lock() else { return };
             let Some(core) = locked.as_mut() else {
                 counter.clear();
-                return None;
+                return;
             };
             if !core.is_brief() {
                 break;
@@ -145,7 +186,6 @@ impl<M: StateMachine> Mailbox<M> {
             }
         }
         self.nudge();
-        None
     }
 
     fn nudge(&self) {

@@ -256,6 +256,23 @@ async fn whoever_brings_something_may_work_and_nothing_is_lost_or_done_twice() {
     three.shutdown();
 }
 
+#[tokio::test]
+async fn requests_of_one_turn_of_the_runtime_share_an_entry() {
+    const ROUNDS: u64 = 20;
+    let three = three_that(true).await;
+    let leader = three.leader().await.clone();
+    let last_index = || leader.status(GROUP).expect("group").last_index;
+    let before = last_index();
+    for round in 1..=ROUNDS {
+        (0..5).for_each(|_| leader.send(GROUP, Bytes::from_static(b"x")).expect("room"));
+        three.until("all is applied", || three.applied.iter().all(|a| a.load(Ordering::Acquire) == 5 * round)).await;
+    }
+    // A tick may split a round. Proposing each round's first request at once would split all.
+    let entries = last_index() - before;
+    assert!(entries < ROUNDS * 3 / 2, "{entries} entries");
+    three.shutdown();
+}
+
 /// Threads and timers too: shards whose groups all sleep are not ticked, and still hear of requests and verdicts.
 #[tokio::test]
 async fn a_group_without_work_sleeps_until_a_request_or_a_verdict_wakes_it() {
