@@ -97,7 +97,7 @@ fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren
 
-figures: release ## measure beside RabbitMQ for up to 12 minutes, and rewrite docs/performance.md (raw results in bench-results/)
+figures: release ## measure beside RabbitMQ for up to 20 minutes, and rewrite docs/performance.md (raw results in bench-results/)
 	@cluster-tests/figures.sh $(CARGO_TARGET_DIR)/release/warren
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen

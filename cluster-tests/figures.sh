@@ -1,7 +1,7 @@
 #!/bin/bash
 # Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
 #   figures.sh PATH/TO/warren [RESULTS]
-# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (700) bounds the measuring.
+# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (1150) bounds the measuring.
 # Exits with status 1 if a figure is missing; the others are written all the same.
 set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
@@ -15,7 +15,7 @@ trap 'exit 130' INT TERM
 "$here/setup.sh" clients figures
 rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
 export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-1} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
-export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-700}))
+export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-1150}))
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
