@@ -1,23 +1,14 @@
 //! The workloads over queues, on real nodes, with and without one that is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
-use crate::loopback::{self, Break, Run};
+use crate::loopback::{Break, Run, history};
 use serde_json::Value;
 use warren_jepsen::check::Verdict;
 use warren_jepsen::check::history::{Consumer, Event, Operation, Process, Queue, Value as Message};
 use warren_jepsen::check::total_queue::{TotalQueue, Until};
 use warren_jepsen::check::{order, redelivery, single_active};
 use warren_jepsen::history::{Actor, Kind, Record};
-
-/// One cluster at a time: they would have the same addresses.
-static ONE: Mutex<()> = Mutex::new(());
-
-fn history(run: Run) -> Vec<Record> {
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    loopback::history(run)
-}
 
 fn number(value: &Value, key: &str) -> u64 {
     value[key].as_u64().unwrap_or_else(|| panic!("{key} in {value}"))

@@ -1,7 +1,7 @@
 //! Runs of real nodes on loopback and in folders, which nothing can break but their end.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -19,6 +19,27 @@ use warren_jepsen::workload::by_name;
 
 struct Loopback {
     net: u8,
+    _claim: TcpListener,
+}
+
+impl Loopback {
+    /// Takes a subnet that no other test has, by listening on an address in it that no node gets.
+    fn claim() -> Loopback {
+        const CLAIM_PORT: u16 = 11_999;
+        let claim = |net| {
+            let listener = TcpListener::bind((Ipv4Addr::new(127, 77, net, 254), CLAIM_PORT)).ok()?;
+            Some(Loopback { net, _claim: listener })
+        };
+        // Starting from the process id avoids the nodes of a test that was killed.
+        let first = std::process::id() as u8;
+        (0..=u8::MAX).find_map(|step| claim(first.wrapping_add(step))).expect("a free subnet of 127.77.0.0/16")
+    }
+}
+
+#[test]
+fn concurrent_runs_get_different_addresses() {
+    let (one, other) = (Loopback::claim(), Loopback::claim());
+    assert_ne!(one.address(0), other.address(0));
 }
 
 #[async_trait]
@@ -178,7 +199,7 @@ async fn carry_out(run: Run) -> Vec<Record> {
         arguments: Vec::new(),
         folder: folder.path().join("nodes"),
     };
-    let network = Arc::new(Loopback { net: (std::process::id() % 250) as u8 + 1 });
+    let network = Arc::new(Loopback::claim());
     let disk = |index: usize| {
         let data = folder.path().join(format!("data{index}"));
         std::fs::create_dir_all(&data).unwrap();
