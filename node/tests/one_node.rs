@@ -1,6 +1,5 @@
 //! A running node as operators see it through the command line.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -23,8 +22,12 @@ fn warren() -> PathBuf {
     assert_cmd::cargo::cargo_bin("warren")
 }
 
+/// Stays bound without listening: the kernel gives the port to nobody else, but a node may listen on it.
 fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.local_addr().unwrap().port()
 }
 
 fn start(folder: &Path, port: u16) -> Child {

@@ -1,7 +1,6 @@
 //! Two transports in one process, over loopback.
 
 use std::future::Future;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,9 +12,12 @@ use super::*;
 const A: &str = "a@localhost";
 const B: &str = "b@localhost";
 
+/// Stays bound without listening: the kernel gives the port to nobody else, but a transport may listen on it.
 fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap()
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.local_addr().unwrap()
 }
 
 fn config(name: &str, listen: SocketAddr) -> TransportConfig {

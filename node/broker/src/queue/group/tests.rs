@@ -1,7 +1,5 @@
 //! One member, fed by hand.
 
-use std::net::TcpListener;
-
 use warren_raft::transport::{Suspicion, Transport, TransportConfig};
 
 use bytes::Bytes;
@@ -39,7 +37,7 @@ impl Fixture {
     async fn new(role: Role) -> Self {
         let name = "w1@localhost".to_owned();
         let me = NodeId::of_name(&name);
-        let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let listen = ([127, 0, 0, 1], 0).into();
         let transport = Transport::start(TransportConfig {
             me,
             name,
