@@ -191,7 +191,9 @@ impl Node {
         let deadline = Instant::now() + limit;
         loop {
             if !self.is_running() {
-                return Err(io::Error::other(format!("{} ended instead of becoming ready", self.name)));
+                let log = std::fs::read_to_string(self.folder.join("warren.log")).unwrap_or_default();
+                let last = log.lines().next_back().unwrap_or("its log is empty");
+                return Err(io::Error::other(format!("{} ended instead of becoming ready: {last}", self.name)));
             }
             if self.answers().await {
                 return Ok(());
