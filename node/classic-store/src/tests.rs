@@ -317,6 +317,20 @@ fn corruption_behind_a_checkpoint_is_found_on_reading_and_never_served() {
 }
 
 #[test]
+fn another_segments_checkpoint_never_serves_the_wrong_message() {
+    let [ours, theirs] = [1, 2].map(|queue| {
+        let mut f = Fixture::new(plain());
+        f.append(queue, 1, 100, true);
+        f.flush();
+        f.store.close([]).unwrap();
+        f.directory
+    });
+    fs::copy(first(&theirs, "idx"), first(&ours, "idx")).unwrap();
+    let f = Fixture::open(ours, plain());
+    assert!(matches!(f.store.reader(GroupId(2)).read(0), Err(StoreError::Corrupt { .. })));
+}
+
+#[test]
 fn a_torn_checkpoint_is_rebuilt_and_a_torn_removal_brings_its_message_back() {
     let (mut f, _) = three_blocks();
     f.remove(1, |position| position < 2);
