@@ -1,4 +1,4 @@
-//! Keys and values of the log store, and membership changes in entries: refused, or written again as they were read.
+//! Keys and values of the log store, membership changes and snapshot offers: refused, or written again as they were read.
 
 #![no_main]
 
@@ -9,4 +9,5 @@ fuzz_target!(|data: &[u8]| {
     fuzzing::key(data);
     fuzzing::value(data);
     fuzzing::membership_change(data);
+    fuzzing::snapshot_offer(data);
 });

@@ -54,6 +54,8 @@ pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
 pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
 pub use read_quota::ReadQuota;
+#[cfg(any(test, fuzzing))]
+pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
 pub use status::{GroupStatus, MemberStatus};
 
 use crate::log_store::{LogStore, Write};

@@ -377,7 +377,7 @@ fn own_entries(meta: &SnapshotMeta, held: u64) -> VecDeque<(u64, u64)> {
     meta.live.iter().filter(|r| *r.start() <= held).map(|r| (*r.start(), (*r.end()).min(held))).collect()
 }
 
-fn meta_of(offer: &SnapshotOffer) -> Option<SnapshotMeta> {
+pub(crate) fn meta_of(offer: &SnapshotOffer) -> Option<SnapshotMeta> {
     if !offer.live.len().is_multiple_of(2) || offer.live.len() / 2 > MOST_RANGES || offer.index == 0 {
         return None;
     }

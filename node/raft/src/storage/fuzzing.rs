@@ -2,11 +2,12 @@
 //! `node/raft/fuzz` and the property tests: bytes are refused, or written again as they were read.
 
 use bytes::Bytes;
-use warren_proto::peer::{StoredMembership, StoredRuns, StoredSegment, StoredSnapshot, StoredTombstone};
+use prost::Message;
+use warren_proto::peer::{SnapshotOffer, StoredMembership, StoredRuns, StoredSegment, StoredSnapshot, StoredTombstone};
 
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
 use super::{ranges, values, wal_tail};
-use crate::driver::{decode_change, encode_change};
+use crate::driver::{decode_change, encode_change, snapshot_of_offer};
 
 /// A key of any column family.
 pub fn key(bytes: &[u8]) {
@@ -86,4 +87,13 @@ pub fn membership_change(bytes: &[u8]) {
     if let Some(change) = decode_change(bytes) {
         assert_eq!(decode_change(&encode_change(&change)).expect("what was written can be read"), change);
     }
+}
+
+/// A leader's offer of a snapshot: refused, or one that the store takes and reads back.
+pub fn snapshot_offer(bytes: &[u8]) {
+    let Some(meta) = SnapshotOffer::decode(bytes).ok().as_ref().and_then(snapshot_of_offer) else { return };
+    assert!(ranges::is_valid(&meta.live) && meta.live.iter().all(|range| *range.end() <= meta.index));
+    assert_eq!(values::parse_live(&values::live(&meta.live)).expect("what was written can be read"), meta.live);
+    let membership = values::parse_membership(values::membership(&meta.membership));
+    assert_eq!(membership.expect("what was written can be read"), meta.membership);
 }

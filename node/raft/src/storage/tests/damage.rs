@@ -117,6 +117,7 @@ fn decode(bytes: &[u8]) {
     fuzzing::write_ahead_log(bytes);
     fuzzing::write_ahead_log_of(bytes);
     fuzzing::membership_change(bytes);
+    fuzzing::snapshot_offer(bytes);
 }
 
 /// Puts a row into a copy of the store under right checksums, then opens and uses it.
