@@ -254,6 +254,14 @@ impl Broker {
         self.router.answering_leader(target, timeout).await
     }
 
+    /// The leader of a queue that this node knows, or else the one that answers in time.
+    pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
+        match self.leader_of(target) {
+            None => self.answering_leader(target, timeout).await,
+            known => known,
+        }
+    }
+
     /// Reaches queues anywhere in the cluster.
     pub fn router(&self) -> &Arc<QueueRouter> {
         &self.router

@@ -85,10 +85,7 @@ fn message_count(count: u64) -> Response {
 
 async fn describe(broker: &Broker, target: &QueueTarget) -> Result<Document, ApiError> {
     let stats = broker.queue_stats(target, QUEUE_TIMEOUT).await.map_err(absent)?;
-    let leader = match broker.leader_of(target) {
-        None => broker.router().answering_leader(target, QUEUE_TIMEOUT).await,
-        known => known,
-    };
+    let leader = broker.locate_leader(target, QUEUE_TIMEOUT).await;
     let (queue, nodes) = (target.record(), broker.metadata().nodes());
     let name_of = |id: NodeId| nodes.iter().find(|node| node.id == id).map(|node| node.name.to_string());
     let home = (!Capabilities::of(queue.kind).replicated).then_some(queue.home);

@@ -327,10 +327,7 @@ impl Broker {
 
     /// The leader of a quorum queue, wherever it is: `None` if it does not say so within a second.
     pub async fn queue_leader(&self, target: &QueueTarget) -> Option<NodeId> {
-        match self.leader_of(target) {
-            Some(leader) => Some(leader),
-            None => self.answering_leader(target, Duration::from_secs(1)).await,
-        }
+        self.locate_leader(target, Duration::from_secs(1)).await
     }
 
     pub(super) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {

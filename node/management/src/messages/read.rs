@@ -76,10 +76,7 @@ pub async fn peek(
     rendering: Rendering,
 ) -> Result<Vec<Value>> {
     let target = broker.queue_to_read(caller, queue).await?;
-    let leader = match broker.leader_of(&target) {
-        None => broker.router().answering_leader(&target, peers::TIMEOUT).await,
-        known => known,
-    };
+    let leader = broker.locate_leader(&target, peers::TIMEOUT).await;
     let leader = leader.filter(|node| peers::is_up(broker, *node)).ok_or_else(unavailable)?;
     let request = Request { vhost: caller.vhost.to_string(), ..Request::default() }
         .with("queue", queue)
