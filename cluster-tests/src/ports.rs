@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::process;
 
 /// First port that may be given out, and the first that may not: below the range that the kernel gives to outgoing
-/// connections, so that a killed node finds its port free when it starts again.
-const RANGE: std::ops::Range<u16> = 12_000..31_000;
+/// connections, so that a killed node finds its port free when it starts again, and between Warren's default ports.
+const RANGE: std::ops::Range<u16> = 16_000..25_000;
 
 /// Ports per claim: one that is held as the claim itself, the others for a cluster's listeners.
 const CLAIM: u16 = 16;
