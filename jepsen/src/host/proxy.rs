@@ -21,7 +21,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::probe::PROBE_LIMIT;
-use super::runs::{MARK, RunId};
+use super::runs::{MARK, NETWORKS, RunId};
 use super::{Ability, Cut, Links, Network, NodeIndex, Probes};
 
 /// What proxies can do. Packets are the kernel's: none is lost, damaged or overtaken.
@@ -111,7 +111,7 @@ impl Drop for ProxyNetwork {
 
 /// A node's address: the run's own part of loopback.
 fn address(run: RunId, node: NodeIndex) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(127, 0, (run.0 % 200 + 20) as u8, u8::try_from(node + 1).unwrap_or(u8::MAX)))
+    IpAddr::V4(Ipv4Addr::new(127, 0, (run.0 % NETWORKS + 20) as u8, u8::try_from(node + 1).unwrap_or(u8::MAX)))
 }
 
 #[async_trait]

@@ -12,7 +12,7 @@ pub const PREFIX: &str = "wj";
 /// Run numbers go up to here and begin again, so that a name is not taken again while the kernel still removes it.
 const NUMBERS: u32 = 1000;
 /// Networks that there are addresses for: of runs at the same time no two may have equal ones.
-const NETWORKS: u32 = 64;
+pub(super) const NETWORKS: u32 = 64;
 /// The variable that marks the processes of a run.
 pub const MARK: &str = "JEPSEN_RUN";
 
