@@ -13,6 +13,9 @@ pub fn skipped(reason: Option<String>) -> bool {
 
 /// Why this user cannot have a private network and mounts; `None` if they can. Containers and Ubuntu forbid it by default.
 pub fn namespaces_are_refused() -> Option<String> {
+    if crate::netns::is_isolated() {
+        return None;
+    }
     let error = match Command::new("unshare").args(["-Urnm", "ip", "link", "set", "lo", "up"]).output() {
         Ok(output) if output.status.success() => return None,
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
