@@ -78,7 +78,7 @@ fn live_part(shared: &Shared, reader: &mut SegmentReader, location: Location, ke
     if shared.state.lock().index.location(key) != Some(location) {
         return Ok(None);
     }
-    let record = reader.read(&shared.directory, location)?;
+    let record = reader.read(&shared.directory, location, key)?;
     let Key::Block { queue, first } = key else { return Ok(Some(record)) };
     let live = shared.state.lock().index.block(queue, first).map(|block| block.live);
     Ok(OpenBlock::parse(record).zip(live).map(|(block, live)| block.retain(live)))

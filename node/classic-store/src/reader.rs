@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
-use crate::directory::Part;
 use crate::error::{Result, StoreError};
-use crate::record::{BODY_HEADER, Key, OpenBlock, Summary};
+use crate::record::{BODY_HEADER, Key, OpenBlock};
 use crate::segment::SegmentReader;
 use crate::store::Shared;
 
@@ -60,15 +59,8 @@ impl<'a> Reader<'a> {
             }
         };
         while let Some(tried) = location {
-            let error = match self.segments.read(&self.shared.directory, tried) {
-                Ok(record) if Summary::parse(&record).is_some_and(|found| found.key() == key) => {
-                    return Ok(Some(record));
-                }
-                // The checkpoint does not belong to this segment.
-                Ok(_) => StoreError::Corrupt {
-                    path: self.shared.directory.path(tried.segment, Part::Records),
-                    offset: tried.offset,
-                },
+            let error = match self.segments.read(&self.shared.directory, tried, key) {
+                Ok(record) => return Ok(Some(record)),
                 Err(error) => error,
             };
             // Compaction may have moved the record and deleted the file.

@@ -12,6 +12,7 @@ use warren_disk_stats::{Counted, READS, REOPENS, SYNCS};
 use crate::checkpoint::Checkpoint;
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, StoreError, at};
+use crate::record::{Key, Summary};
 
 /// Begins every segment; the last byte is the format version.
 const MAGIC: &[u8; 8] = b"WARRENC1";
@@ -89,7 +90,8 @@ impl ActiveSegment {
 pub(crate) struct SegmentReader(Option<(SegmentId, File)>);
 
 impl SegmentReader {
-    pub fn read(&mut self, directory: &Directory, location: Location) -> Result<Bytes> {
+    /// The record of `key`. Another one at `location` is corruption: the checkpoint belongs to a different segment.
+    pub fn read(&mut self, directory: &Directory, location: Location, key: Key) -> Result<Bytes> {
         let Location { segment, offset, len } = location;
         let path = || directory.path(segment, Part::Records);
         let file = match self.0.take().filter(|(open, _)| *open == segment) {
@@ -98,8 +100,11 @@ impl SegmentReader {
         };
         let mut frame = vec![0; len as usize];
         let file = file.map(|file| &self.0.insert((segment, file)).1);
+        let is_wanted = |(_, record)| Summary::parse(record).is_some_and(|found| found.key() == key);
         match file.and_then(|file| READS.transfer(len as usize, || file.read_exact_at(&mut frame, offset.into()))) {
-            Ok(()) if unframe(segment, offset, &frame).is_some() => Ok(Bytes::from(frame).slice(FRAME_HEADER..)),
+            Ok(()) if unframe(segment, offset, &frame).is_some_and(is_wanted) => {
+                Ok(Bytes::from(frame).slice(FRAME_HEADER..))
+            }
             Err(source) if !matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound) => {
                 Err(StoreError::Io { path: path(), source })
             }

@@ -85,7 +85,7 @@ pub(crate) struct State {
 
 /// The messages of all classic queues of a node. Appends to one queue must not overlap in time.
 pub struct Store {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     last_body: AtomicU64,
     writer: Mutex<Option<JoinHandle<bool>>>,
 }

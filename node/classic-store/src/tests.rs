@@ -316,8 +316,8 @@ fn corruption_behind_a_checkpoint_is_found_on_reading_and_never_served() {
     assert!(reader.read(2).unwrap().is_some());
 }
 
-#[test]
-fn another_segments_checkpoint_never_serves_the_wrong_message() {
+/// A segment with a message of queue 1, whose checkpoint says that it is one of queue 2.
+fn another_segments_checkpoint() -> Fixture {
     let [ours, theirs] = [1, 2].map(|queue| {
         let mut f = Fixture::new(plain());
         f.append(queue, 1, 100, true);
@@ -326,8 +326,24 @@ fn another_segments_checkpoint_never_serves_the_wrong_message() {
         f.directory
     });
     fs::copy(first(&theirs, "idx"), first(&ours, "idx")).unwrap();
-    let f = Fixture::open(ours, plain());
+    Fixture::open(ours, plain())
+}
+
+#[test]
+fn another_segments_checkpoint_never_serves_the_wrong_message() {
+    let f = another_segments_checkpoint();
     assert!(matches!(f.store.reader(GroupId(2)).read(0), Err(StoreError::Corrupt { .. })));
+}
+
+#[test]
+fn compaction_never_copies_the_wrong_record() {
+    let copies = |f: Fixture| {
+        let mut compaction = compaction::Compaction::default();
+        compaction.begin(&f.store.shared, 1);
+        compaction.step(&f.store.shared).len()
+    };
+    assert_eq!(copies(three_blocks().0.restart()), 3);
+    assert_eq!(copies(another_segments_checkpoint()), 0);
 }
 
 #[test]

@@ -94,8 +94,8 @@ fn start(directory: &Directory) -> Option<Vec<(GroupId, u64, bool)>> {
     let (mut index, _) = recovery::recover(directory, restore).ok()?;
     let mut reader = SegmentReader::default();
     let read = |(queue, position)| {
-        let location = index.key_of(queue, position).and_then(|key| index.location(key));
-        (queue, position, location.is_some_and(|location| reader.read(directory, location).is_ok()))
+        let location = index.key_of(queue, position).and_then(|key| Some((index.location(key)?, key)));
+        (queue, position, location.is_some_and(|(location, key)| reader.read(directory, location, key).is_ok()))
     };
     Some(found.into_iter().map(read).collect())
 }
