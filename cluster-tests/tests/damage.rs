@@ -171,6 +171,8 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
     });
     assert!(cluster[2].log().contains(&file_name(&file)), "the file is not named");
     wait_for("the damaged data to be set aside", SOON, || (!cluster[2].quarantine().is_empty()).then_some(()));
+    let names_queue = |line: &str| line.contains("stopping corrupt replica") && line.contains(queue);
+    assert!(cluster[2].log().lines().any(names_queue), "the queue is not named");
     wait_member(&cluster, queue, 2);
     assert!(!cluster.iter().any(|node| node.log().contains("panicked")));
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tracing::field::display;
 use warren_metastore::records::{Delta, Queue, Stored};
 use warren_proto::ids::GroupId;
 
@@ -78,10 +79,7 @@ pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedR
             QueueChange::Deleted(group) if !broker.exists(group) => broker.hosts.remove_member(group).await,
             QueueChange::Deleted(_) => {}
             QueueChange::Damaged(group) => {
-                // At once: it neither leads nor votes with what it cannot read.
-                if broker.queues.close_group(group).is_err() {
-                    tracing::error!(%group, "failed to stop corrupt replica, will retry");
-                }
+                broker.stop_corrupt_replica(group);
                 complete = Some(NEXT_LEADER);
             }
             QueueChange::Compare => {
@@ -138,6 +136,16 @@ impl Broker {
             self.hosts.remove_member(queue.group).await;
         }
         self.start_here(&queue).await;
+    }
+
+    /// Stops it at once, so that it neither leads nor votes with what it cannot read.
+    fn stop_corrupt_replica(&self, group: GroupId) {
+        let record = self.metadata.queue_of_group(group);
+        let (queue, vhost) = record.as_ref().map(|queue| (display(&queue.name), display(&queue.vhost))).unzip();
+        match self.queues.close_group(group) {
+            Ok(()) => tracing::warn!(queue, vhost, %group, "stopping corrupt replica"),
+            Err(error) => tracing::error!(queue, vhost, %group, %error, "failed to stop corrupt replica, will retry"),
+        }
     }
 
     fn exists(&self, group: GroupId) -> bool {
