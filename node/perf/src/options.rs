@@ -56,7 +56,7 @@ pub struct Options {
     /// Seconds before the measured time; 2 unless --messages is given
     #[arg(long)]
     pub warmup: Option<f64>,
-    /// Ends after this many messages
+    /// Ends after this many messages; with --no-publish, consumers also take those that are on their way by then
     #[arg(long, short = 'C')]
     pub messages: Option<u64>,
     /// Whether messages are persistent
