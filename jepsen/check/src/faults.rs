@@ -14,6 +14,8 @@ pub struct Fault {
     pub id: String,
     /// The nodes that it concerns.
     pub targets: Vec<usize>,
+    /// The links that a partition cuts, from one node to another.
+    pub cut: Vec<(usize, usize)>,
     /// When it began, in ns.
     pub start_ns: u64,
     /// When it ended, if it did.
@@ -35,6 +37,13 @@ impl Fault {
     /// When it ended; the largest time if it did not.
     pub fn end_ns(&self) -> u64 {
         self.stop_ns.unwrap_or(u64::MAX)
+    }
+
+    /// Whether it separates two nodes that each reach a majority, and so may both lead queues.
+    pub fn separates_leaders(&self, nodes: usize) -> bool {
+        let linked = |a: usize, b: usize| !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a));
+        let may_lead = |node: usize| (0..nodes).filter(|other| linked(node, *other)).count() * 2 > nodes;
+        self.cut.iter().any(|&(from, to)| from.max(to) < nodes && may_lead(from) && may_lead(to))
     }
 }
 
@@ -126,6 +135,7 @@ impl Fault {
             nemesis: nemesis.to_owned(),
             id: id.as_str().map_or_else(|| id.to_string(), str::to_owned),
             targets: targets(record),
+            cut: serde_json::from_value(record.value["cut"].clone()).unwrap_or_default(),
             start_ns: record.time,
             stop_ns: None,
             effective: record.value["effective"].as_bool(),

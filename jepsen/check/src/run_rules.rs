@@ -127,6 +127,10 @@ pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outco
         .map(|record| record.time)
         .collect();
     let invokes = records.iter().filter(|record| record.f == "enqueue" && record.kind == Kind::Invoke);
+    let queues: BTreeSet<_> = invokes.clone().map(|record| number(&record.value, "queue")).collect();
+    // A publisher of one queue moves to a node that reaches its leader. For several queues there may be no such node.
+    let leaders_apart =
+        |second: u64| queues.len() > 1 && faults.at(second * SECOND_NS).any(|fault| fault.separates_leaders(nodes));
     let Some(first) = invokes.map(|record| record.time).min() else {
         outcome.unsure("nothing was published");
         return outcome;
@@ -136,7 +140,7 @@ pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outco
     let broken_ns = faults.all.iter().map(|fault| fault.start_ns).filter(|start| *start < stop).min();
     let (mut looked, mut looked_later, mut silent) = (0, 0, Vec::new());
     for second in first / SECOND_NS + 1..stop / SECOND_NS {
-        if excused(nodes, second, faults) {
+        if excused(nodes, second, faults) || leaders_apart(second) {
             continue;
         }
         looked += 1;

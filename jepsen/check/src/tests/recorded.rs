@@ -290,6 +290,30 @@ fn seconds_without_a_confirm_are_excused_shortly_after_a_fault_alone() {
 }
 
 #[test]
+fn publishers_of_several_queues_may_wait_while_possible_leaders_are_apart() {
+    let judged = |queues: u64, cut: Json| {
+        let publish = |kind, n: u64| (1, kind, "enqueue", json!({"queue": n % queues, "value": n}));
+        let partition = |f| vec![(99, Kind::Info, f, json!({"id": "partition-0", "cut": cut}))];
+        let begun = vec![publish(Kind::Invoke, 0), publish(Kind::Ok, 0)];
+        let steady = (0..20).map(|n| publish(Kind::Ok, n)).collect();
+        let parts = [
+            begun,
+            partition("partition-start"),
+            vec![publish(Kind::Invoke, 1)],
+            idle(20),
+            partition("partition-stop"),
+            steady,
+        ];
+        let history = told_by(&parts.concat());
+        availability(3, &refs(&history), &Faults::of(&history)).valid
+    };
+    let (bridge, isolated, deaf) =
+        (json!([[0, 2], [2, 0]]), json!([[0, 2], [2, 0], [1, 2], [2, 1]]), json!([[0, 2], [1, 2]]));
+    assert_eq!(judged(2, bridge.clone()), Validity::Valid);
+    assert_eq!([judged(1, bridge), judged(2, isolated), judged(2, deaf)], [Validity::Invalid; 3]);
+}
+
+#[test]
 fn a_queue_that_is_not_served_again_in_time_while_nodes_restart_is_found() {
     let restart = |kind: &'static str| (99, Kind::Info, kind, json!({"id": "rolling-restart-0", "targets": [0, 1, 2]}));
     let ok = |n| vec![(1, Kind::Ok, "enqueue", message(n))];
