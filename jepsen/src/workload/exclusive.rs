@@ -48,6 +48,8 @@ pub struct Exclusive {
     living: Mutex<Vec<Owner>>,
     /// Names whose owners are gone, or never knew whether they had them.
     ended: Mutex<BTreeSet<String>>,
+    /// Auto-delete queues that may have been declared without ever getting their consumer.
+    unconsumed: Mutex<Vec<String>>,
 }
 
 /// A client with its queue.
@@ -145,6 +147,9 @@ impl Exclusive {
             Ok(Err(error)) => failure(&error),
             Err(_) => Failure::unknown("no answer"),
         };
+        if !exclusive {
+            self.unconsumed.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
+        }
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
         let _ = timeout(LIMIT, connection.close(200, "done".into())).await;
         caller.failed("own", value, &Failure { certain: false, ..failure });
@@ -181,6 +186,17 @@ impl Exclusive {
         }
         Ok(())
     }
+}
+
+/// Subscribes and leaves, since an auto-delete queue stays until it has had a consumer. The queue need not exist.
+async fn consume_once(context: &Context, name: &str) -> Result<(), Broken> {
+    let node = *context.cluster.members().first().ok_or_else(|| Broken("the cluster has no member".to_owned()))?;
+    let connected = session::connect(context, node).await;
+    let (connection, channel) = connected.map_err(|failure| Broken(format!("node {node}: {}", failure.why)))?;
+    let consume = channel.basic_consume(name.into(), "owner".into(), Default::default(), FieldTable::default());
+    let _consumer = timeout(LIMIT, consume).await;
+    let _ = timeout(LIMIT, connection.close(200, "done".into())).await;
+    Ok(())
 }
 
 /// The queues of this workload that each node lists.
@@ -249,6 +265,10 @@ impl Workload for Exclusive {
                 false => owner.told(),
             }
             self.end(owner).await;
+        }
+        let unconsumed = std::mem::take(&mut *self.unconsumed.lock().unwrap_or_else(PoisonError::into_inner));
+        for name in &unconsumed {
+            consume_once(context, name).await?;
         }
         let deadline = Instant::now() + GONE_LIMIT;
         let last = loop {
