@@ -79,7 +79,8 @@ def at_least_once_keeps_messages_until_they_have_arrived(run, q):
     q.channel.exchange_declare(dlx, "fanout", durable=True)
     q.channel.queue_bind(dead, dlx)
     q.becomes("all arrive", dead, 100, seconds=30)
-    run.equal("each once, in their order", q.drain(dead), [str(n) for n in range(100)])
+    # The binding can appear halfway through a retry, so later ones may arrive first.
+    run.equal("each once", sorted(q.drain(dead), key=int), [str(n) for n in range(100)])
 
 
 def at_least_once_reaches_a_queue_on_another_node(run, q):
