@@ -3,7 +3,8 @@
  * FAULTY_DISK_UNDER   the folder whose files are on the disk
  * FAULTY_DISK_FAULT   a file that names the fault; without it the disk works
  *
- *   fail-sync-once    the next sync fails with EIO, later ones succeed although what was to be synced is gone
+ *   fail-sync-once    the next sync fails with EIO, later ones succeed although what was to be synced is gone;
+ *                     it spares the saving of peer addresses, which runs in the background and may fail harmlessly
  *   full              there is no space: of the first write to a file half arrives, every later one fails with ENOSPC
  *   stall             syncs do not return until the fault is over
  *   slow-sync MS      each sync takes so many milliseconds longer
@@ -31,15 +32,25 @@ static ssize_t plain_write(int fd, const void *data, size_t length) {
     return real(fd, data, length);
 }
 
+/* Empty if it is unknown. */
+static const char *path_of(int fd, char *path, size_t size) {
+    char link[64];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, size - 1);
+    path[length > 0 ? length : 0] = 0;
+    return path;
+}
+
 static int on_the_disk(int fd) {
     const char *under = getenv("FAULTY_DISK_UNDER");
-    char link[64], path[4096];
-    if (!under) return 0;
-    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    ssize_t length = readlink(link, path, sizeof path - 1);
-    if (length < 0) return 0;
-    path[length] = 0;
-    return strncmp(path, under, strlen(under)) == 0;
+    char path[4096];
+    return under && strncmp(path_of(fd, path, sizeof path), under, strlen(under)) == 0;
+}
+
+/* Whether it is the file of peer addresses, a draft of it, or its directory. */
+static int holds_contacts(int fd) {
+    char path[4096];
+    return strstr(path_of(fd, path, sizeof path), "/contacts.") || faccessat(fd, "contacts.json", F_OK, 0) == 0;
 }
 
 /* The fault of now; for a slow one, by how many milliseconds. */
@@ -68,6 +79,10 @@ static int sync_fails(int fd) {
             usleep(10 * 1000);
             continue;
         case FAIL_SYNC_ONCE:
+            if (holds_contacts(fd)) {
+                errno = saved;
+                return 0;
+            }
             /* Whoever removes the file has the failure. */
             if (unlink(getenv("FAULTY_DISK_FAULT")) == 0) {
                 errno = EIO;
