@@ -84,6 +84,11 @@ impl Node {
         &self.secret
     }
 
+    /// Replaces the cluster's secret: it counts from the next start on.
+    pub fn set_secret(&mut self, secret: &str) {
+        secret.clone_into(&mut self.secret);
+    }
+
     /// Adds an argument of `warren server`: it counts from the next start on.
     pub fn add_argument(&mut self, argument: &str) {
         self.arguments.push(argument.to_owned());

@@ -1,21 +1,24 @@
-//! The data directories of a released version open whole. `data/warren-820713d/README.md` says what they hold.
+//! The data directories of a released version open whole. `data/warren-COMMIT/README.md` says what they hold.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Setup, isolated, namespaces_are_refused, skipped, wait_for};
+use warren_cluster_tests::{Cluster, Program, Setup, Stop, isolated, namespaces_are_refused, skipped, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
 
-fn fixture(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("data/warren-820713d").join(file)
+const RELEASE_0_1: &str = "820713d";
+const RELEASE_0_2: &str = "005941a";
+
+fn fixture(release: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
 }
 
-fn unpack() -> Cluster {
-    let cluster = Setup::new().lay_out(3);
+fn unpack(release: &str, setup: Setup) -> Cluster {
+    let cluster = setup.lay_out(3);
     let ports: BTreeMap<String, u16> =
         cluster.iter().map(|node| node.peer_address().port().to_string()).zip(PEER_PORTS).collect();
     let with_stored_port = |line: &str| {
@@ -26,7 +29,7 @@ fn unpack() -> Cluster {
         node.configure(|text| text.lines().map(with_stored_port).collect());
         let status = Command::new("tar")
             .args(["--no-same-owner", "-xf"])
-            .arg(fixture("data.tar.xz"))
+            .arg(fixture(release, "data.tar.xz"))
             .arg(format!("data/{}", node.name()))
             .current_dir(node.data_dir().parent().unwrap())
             .status();
@@ -35,9 +38,9 @@ fn unpack() -> Cluster {
     cluster
 }
 
-fn check_listings(cluster: &Cluster) {
+fn check_listings(release: &str, cluster: &Cluster) {
     let listings: BTreeMap<String, Vec<String>> =
-        serde_json::from_slice(&std::fs::read(fixture("listings.json")).unwrap()).unwrap();
+        serde_json::from_slice(&std::fs::read(fixture(release, "listings.json")).unwrap()).unwrap();
     for node in cluster.iter() {
         for (command, expected) in &listings {
             let arguments: Vec<&str> = ["-q"].into_iter().chain(command.split(' ')).collect();
@@ -58,10 +61,10 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     }
     // There the stored ports collide with nothing.
     isolated(|| {
-        let mut cluster = unpack();
+        let mut cluster = unpack(RELEASE_0_1, Setup::new());
         let reader = |cluster: &Cluster| Program::python("released_data.py").arg("--ports", cluster.ports());
         cluster.start_all();
-        check_listings(&cluster);
+        check_listings(RELEASE_0_1, &cluster);
         reader(&cluster).arg("--redelivered", 1).pass();
 
         cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
@@ -70,7 +73,43 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
         for node in cluster.iter() {
             assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.2.0\tenabled"));
         }
-        check_listings(&cluster);
+        check_listings(RELEASE_0_1, &cluster);
         reader(&cluster).arg("--redelivered", 600).pass();
     });
+}
+
+/// Reading MQTT messages consumes them, so each check starts from a fresh copy.
+fn check_data_of_0_2(prepare: fn(&mut Cluster)) {
+    let mut cluster =
+        unpack(RELEASE_0_2, Setup::new().shovels().line("mqtt.max_session_expiry_interval_seconds = infinity"));
+    // The shovel's URIs are encrypted with this secret, and name port 5672.
+    cluster.iter_mut().for_each(|node| node.set_secret("secret-of-a-test-cluster"));
+    cluster[0].configure(|text| {
+        text + "listeners.tcp.2 = 127.0.0.1:5672\nmqtt.listeners.tcp.1 = 127.0.0.1:1883\nstream.listeners.tcp.1 = 127.0.0.1:5552\n"
+    });
+    cluster.start_all();
+    prepare(&mut cluster);
+    check_listings(RELEASE_0_2, &cluster);
+    Program::python("released_data_0_2.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn data_of_0_2_is_whole() {
+    if !skipped(namespaces_are_refused()) {
+        isolated(|| check_data_of_0_2(|_| {}));
+    }
+}
+
+#[test]
+fn data_of_0_2_is_whole_after_all_feature_flags_are_enabled() {
+    fn enable_all_and_restart(cluster: &mut Cluster) {
+        cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
+        for index in 0..3 {
+            assert!(cluster[index].stop(Stop::Terminate).success());
+            cluster.restart(index);
+        }
+    }
+    if !skipped(namespaces_are_refused()) {
+        isolated(|| check_data_of_0_2(enable_all_and_restart));
+    }
 }
