@@ -97,6 +97,9 @@ pub const KHEPRI_DB: &str = "khepri_db";
 /// Stored formats and peer messages that Warren 0.1 cannot read.
 pub const WARREN_0_2: &str = "warren_0.2.0";
 
+/// Stored formats and peer messages that Warren 0.2 cannot read.
+pub const WARREN_0_3: &str = "warren_0.3.0";
+
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {
     let required = |level: RequireLevel| {
@@ -132,6 +135,11 @@ pub fn core() -> Vec<Entry> {
         depends_on: needs(&["warren_0.1.0"]),
         doc_url: DOCS.to_owned(),
         ..Properties::flag(WARREN_0_2, Stability::Stable, "Formats and messages of Warren 0.2")
+    });
+    all.push(Properties {
+        depends_on: needs(&[WARREN_0_2]),
+        doc_url: DOCS.to_owned(),
+        ..Properties::flag(WARREN_0_3, Stability::Stable, "Formats and messages of Warren 0.3")
     });
     all.extend(DEPRECATED.iter().map(|(name, phase, desc)| Properties {
         doc_url: DEPRECATED_DOCS.to_owned(),

@@ -106,9 +106,19 @@ pub struct FeatureFlags {
     version: String,
 }
 
+fn require(enabled: bool, flag: &str, feature: &str) -> Result<(), crate::error::BrokerError> {
+    if enabled {
+        return Ok(());
+    }
+    Err(crate::error::BrokerError::PreconditionFailed(format!(
+        "{feature} requires the feature flag '{flag}': enable it once all nodes are upgraded"
+    )))
+}
+
 /// Flags and deprecated features that this binary's own code asks about.
 struct Known {
     warren_0_2: Option<FlagId>,
+    warren_0_3: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -193,6 +203,7 @@ impl FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random_u64())),
             known: Known {
                 warren_0_2: registry.id(catalogue::WARREN_0_2),
+                warren_0_3: registry.id(catalogue::WARREN_0_3),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -425,13 +436,17 @@ impl FeatureFlags {
 
     /// Refuses `feature` while a node of Warren 0.1 may be in the cluster.
     pub fn require_warren_0_2(&self, feature: &str) -> Result<(), crate::error::BrokerError> {
-        if self.has_warren_0_2() {
-            return Ok(());
-        }
-        Err(crate::error::BrokerError::PreconditionFailed(format!(
-            "{feature} requires the feature flag '{}': enable it once all nodes are upgraded",
-            catalogue::WARREN_0_2
-        )))
+        require(self.has_warren_0_2(), catalogue::WARREN_0_2, feature)
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.3. One atomic load.
+    pub fn has_warren_0_3(&self) -> bool {
+        self.known.warren_0_3.is_some_and(|id| self.member.states().is_on(id))
+    }
+
+    /// Refuses `feature` while a node of Warren 0.2 may be in the cluster.
+    pub fn require_warren_0_3(&self, feature: &str) -> Result<(), crate::error::BrokerError> {
+        require(self.has_warren_0_3(), catalogue::WARREN_0_3, feature)
     }
 
     fn message(&self, name: &str) -> String {
