@@ -155,6 +155,8 @@ impl Broker {
             POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
             OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
             VHOST_LIMITS => {
+                // RabbitMQ exports an empty list once the last limit has been cleared.
+                let value = if value.as_array().is_some_and(Vec::is_empty) { Map::new().into() } else { value };
                 let limits = vhost_limits(name, &value)?;
                 self.write_limits(vhost, Some(value), limits).by(actor.name()).await
             }
@@ -332,7 +334,7 @@ pub(crate) fn checked_except(kind: Kind, spec: PolicySpec, kept: &[&str]) -> Res
              'qos0_queues', 'exchanges', or 'all'"
         )),
         (ApplyTo::Exchanges, Kind::Operator) => {
-            faults.push("apply-to 'exchanges' unrecognised; operator policies apply to queues".to_owned());
+            tracing::warn!(policy = spec.name, vhost = spec.vhost, "operator policies have no effect on exchanges");
         }
         _ => {}
     }
@@ -500,7 +502,7 @@ mod tests {
     fn operator_policies_are_for_queues_and_may_be_written_as_parameters() {
         let exchanges = PolicySpec { apply_to: "exchanges".to_owned(), ..spec() };
         assert!(checked(Kind::Policy, exchanges.clone()).is_ok());
-        assert_eq!(faults(checked(Kind::Operator, exchanges)).len(), 1);
+        assert!(checked(Kind::Operator, exchanges).is_ok());
         let value = json!({"pattern": "^a", "priority": 3, "definition": {"max-length": 5}});
         let read = operator_policy("/", "p", &value).unwrap();
         assert_eq!((read.pattern.as_str(), read.priority, read.apply_to.as_str()), ("^a", 3, "all"));

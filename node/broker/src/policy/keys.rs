@@ -94,7 +94,7 @@ const KEYS: &[Key] = {
         key_of("message-ttl", From(0), "a valid message TTL", Some(Least)),
         key_of("overflow", OVERFLOWS, "a valid overflow value", Some(Operators)),
         key_of("queue-leader-locator", Locator, "a valid queue leader locator value", None),
-        key_of("queue-master-locator", Locator, "a valid queue leader locator value", None),
+        key_of("queue-master-locator", Locator, "a valid queue leader locator value", Some(Operators)),
         key_of("queue-mode", OneOf(&["default", "lazy"]), "a valid queue-mode value", None),
         key_of("queue-version", Between(1, 2), "a valid queue version", Some(Operators)),
         key_of("stream-filter-size-bytes", Between(16, 255), "a valid filter size. Valid range is 16-255", None),
@@ -251,6 +251,7 @@ mod tests {
 
     #[test]
     fn operator_policies_have_fewer_keys() {
+        assert_eq!(problems(Kind::Operator, &json!({"queue-master-locator": "min-masters"})), Vec::<String>::new());
         assert_eq!(problems(Kind::Operator, &json!({"max-length": 5, "overflow": "drop-head"})), Vec::<String>::new());
         assert_eq!(
             problems(Kind::Operator, &json!({"dead-letter-exchange": "d"})),
