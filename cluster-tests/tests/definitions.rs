@@ -299,16 +299,16 @@ fn what_rabbitmq_takes_is_taken_with_a_word_on_what_is_left_out() {
                 "parameters": [{"vhost": "/", "component": "operator_policy", "name": "managed", "value": {
                     "pattern": ".*", "apply-to": "queues", "priority": 0,
                     "definition": {"ha-mode": "all", "ha-sync-mode": "automatic", "max-length": 7}
-                }}],
+                }}, {"vhost": "/", "component": "vhost-limits", "name": "limits", "value": []}],
                 "policies": [{"vhost": "/", "name": "shards", "pattern": "^s", "definition": {"shards-per-node": 2}}],
-                "queues": [{"vhost": "/", "name": "old", "type": "classic", "arguments": {"x-queue-version": 1}}],
+                "queues": [{"vhost": "/", "name": "old", "type": "classic", "arguments": {"x-queue-version": 1, "x-consumer-timeout": "1h"}}],
                 "bindings": [
                     binding("amq.topic", "amq.gen-of-a-client"), binding("amq.rabbitmq.log", "old"), binding("amq.topic", "old")
                 ]
             }),
         ),
     );
-    for said in ["amq.gen-of-a-client", "amq.rabbitmq.log", "ha-mode", "shards-per-node", "x-queue-version 2"] {
+    for said in ["amq.gen-of-a-client", "amq.rabbitmq.log", "ha-mode", "shards-per-node", "x-consumer-timeout"] {
         assert!(warnings.contains(said), "{said}:\n{warnings}");
     }
     assert!(

@@ -15,7 +15,6 @@ INVALID_CLASSIC = {
     "x-overflow": "drop-tail",
     "x-single-active-consumer": "yes",
     "x-max-priority": 256,
-    "x-consumer-timeout": "1s",
 }
 QUORUM_ONLY = {
     "x-delivery-limit": 5,
@@ -25,10 +24,12 @@ QUORUM_ONLY = {
     "x-delayed-retry-max": 1,
     "x-consumer-disconnected-timeout": 60_000,
 }
-REFUSED_QUORUM = {
+CLASSIC_ONLY = {
     "x-max-priority": 5,
     "x-queue-mode": "lazy",
     "x-queue-master-locator": "client-local",
+}
+REFUSED_QUORUM = CLASSIC_ONLY | {
     "x-member-placement-tag": "a",
     "x-expires": 0,
     "x-message-ttl": -1,
@@ -42,17 +43,14 @@ REFUSED_QUORUM = {
     "x-delayed-retry-type": "some",
     "x-delayed-retry-min": 0,
     "x-delayed-retry-max": -1,
-    "x-consumer-timeout": "1s",
     "x-consumer-disconnected-timeout": -1,
 }
 STREAM_ONLY = {
     "x-max-age": "1h",
     "x-stream-max-segment-size-bytes": 1_000_000,
-    "x-stream-filter-size-bytes": 16,
     "x-initial-cluster-size": 1,
 }
 CONSUMER = {
-    "x-consumer-timeout": "60s",
     "x-stream-offset": "first",
     "x-stream-filter": "f",
     "x-stream-match-unfiltered": True,
@@ -85,7 +83,7 @@ def refused(run, what, connection, ask, code, named):
 def queue_arguments(run, connection):
     classic = INVALID_CLASSIC | QUORUM_ONLY | STREAM_ONLY
     quorum = REFUSED_QUORUM | STREAM_ONLY
-    invalid = {"x-queue-type": "bogus", "x-queue-version": 1}
+    invalid = {"x-queue-type": "bogus", "x-queue-version": 3}
     for base, arguments in ((CLASSIC, classic | invalid | {"x-queue-mode": "busy"}), (scenario.QUORUM, quorum)):
         known = run.name_of(f"known-{base.get('x-queue-type', 'classic')}")
         connection.channel().queue_declare(known, durable=True, arguments=base)
@@ -94,9 +92,16 @@ def queue_arguments(run, connection):
                 what = f"{name} for a {'new' if queue != known else 'known'} queue with {base}"
 
                 def declare(channel, queue=queue, arguments=base | {name: value}):
-                    channel.queue_declare(queue, durable=True, arguments=arguments)
+                    return channel.queue_declare(queue, durable=True, arguments=arguments)
 
-                refused(run, what, connection, declare, 406, name)
+                if queue == known and name in (CLASSIC_ONLY if base else QUORUM_ONLY) | STREAM_ONLY:
+                    run.equal(f"{what} is not compared", declare(connection.channel()).method.queue, known)
+                else:
+                    refused(run, what, connection, declare, 406, name)
+    for queue_type in ("undefined", "classic"):
+        arguments = {"x-queue-type": queue_type, "x-queue-version": 1}
+        declared = connection.channel().queue_declare(run.name_of("old"), durable=True, arguments=arguments)
+        run.equal(f"a version 1 queue of type {queue_type}", declared.method.queue, run.name_of("old"))
     for negative in ("x-max-in-memory-length", "x-max-in-memory-bytes"):
         def limit(channel, arguments=scenario.QUORUM | {negative: -1}):
             channel.queue_declare(run.name_of("limit"), durable=True, arguments=arguments)

@@ -45,7 +45,7 @@ impl Channel {
             self.consume_replies(tag, consume.no_ack)?;
             return Ok(started);
         }
-        let (priority, timeout_ms) = (priority(&consume.arguments)?, timeout(&consume.arguments)?);
+        let (priority, timeout_ms) = (priority(&consume.arguments)?, timeout(&consume.arguments));
         let target = context.broker.queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
         if target.kind != warren_metastore::records::QueueKind::Stream {
             refuse_stream_arguments(&consume.arguments)?;
@@ -117,16 +117,13 @@ fn priority(arguments: &FieldTable) -> Result<i32, ProtocolError> {
     Ok(priority.clamp(i32::MIN.into(), i32::MAX.into()) as i32)
 }
 
-/// The consumer's own limit on how long it may hold a message.
-fn timeout(arguments: &FieldTable) -> Result<Option<u64>, ProtocolError> {
-    let Some(value) = arguments.get(CONSUMER_TIMEOUT) else { return Ok(None) };
-    match value.as_int().map(u64::try_from) {
-        Some(Ok(timeout)) => Ok(Some(timeout)),
-        _ => {
-            let text = format!("consumer argument '{CONSUMER_TIMEOUT}' must be a number of milliseconds, 0 or more");
-            Err(ProtocolError::new(ReplyCode::PreconditionFailed, text))
-        }
+/// The consumer's own limit on how long it may hold a message. RabbitMQ accepts any value, so an invalid one is no error.
+fn timeout(arguments: &FieldTable) -> Option<u64> {
+    let timeout = arguments.get(CONSUMER_TIMEOUT)?.as_int().and_then(|ms| u64::try_from(ms).ok());
+    if timeout.is_none() {
+        tracing::warn!(argument = CONSUMER_TIMEOUT, "consumer argument ignored: expected a number of milliseconds");
     }
+    timeout
 }
 
 fn generated_tag() -> Result<ShortStr, ProtocolError> {
@@ -161,10 +158,10 @@ mod tests {
     #[test]
     fn a_timeout_is_a_number_of_milliseconds() {
         let with = |value: FieldValue| timeout(&FieldTable::new().with(CONSUMER_TIMEOUT, value));
-        assert_eq!(timeout(&FieldTable::new()).ok(), Some(None));
-        assert_eq!(with(FieldValue::I32(60_000)).ok(), Some(Some(60_000)));
+        assert_eq!(timeout(&FieldTable::new()), None);
+        assert_eq!(with(FieldValue::I32(60_000)), Some(60_000));
         for wrong in [FieldValue::I32(-1), "10s".into()] {
-            assert_eq!(with(wrong).map_err(|e| e.code), Err(ReplyCode::PreconditionFailed));
+            assert_eq!(with(wrong), None);
         }
     }
 

@@ -1,9 +1,11 @@
 //! The arguments of queues (spec: broker-model.md, section 4; quorum-queues.md, section 9).
 //!
 //! An argument whose meaning Warren does not have yet is refused, never ignored: a queue that quietly lacks its limit or
-//! its dead letters loses messages later.
+//! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning, because
+//! programs and exported definitions contain it.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{FieldTable, FieldValue};
@@ -12,6 +14,7 @@ use warren_queues::quorum::{MV3, PriorityMode};
 use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
+use crate::metadata::now_ms;
 use crate::policy::locator;
 
 /// How a queue type takes an argument.
@@ -45,7 +48,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-max-priority", Flagged, No),
         ("x-single-active-consumer", Flagged, Yes),
         ("x-queue-mode", Ignored, No),
-        ("x-queue-version", Yes, No),
+        ("x-queue-version", Ignored, No),
         ("x-queue-leader-locator", Yes, Yes),
         ("x-queue-master-locator", Yes, No),
         ("x-quorum-initial-group-size", No, Yes),
@@ -78,6 +81,15 @@ const STREAM_ARGUMENTS: &[&str] = &[
     "x-initial-cluster-size",
 ];
 
+/// Arguments that RabbitMQ accepts for every queue type, and does not compare when a queue is declared again.
+const UNCOMPARED: &[&str] = &["x-consumer-timeout", "x-quorum-target-group-size", "x-stream-filter-size-bytes"];
+/// Arguments of which RabbitMQ stores any value.
+const UNVALIDATED: &[&str] =
+    &["x-consumer-timeout", "x-quorum-target-group-size", "x-delivery-limit", "x-queue-master-locator"];
+
+/// Interval between warnings about repeated declares: frameworks declare a queue with each publish.
+const REDECLARE_WARNING_INTERVAL_MS: u64 = 60_000;
+
 /// A queue's name, for error texts.
 #[derive(Clone, Copy)]
 pub(crate) struct Named<'a> {
@@ -101,6 +113,13 @@ fn invalid(name: &str, queue: Named<'_>, why: &str) -> BrokerError {
     ))
 }
 
+/// Removes an `x-queue-type` of `undefined`, which is how RabbitMQ lists a missing default type and which tools send back.
+pub(crate) fn drop_undefined_type(arguments: &mut FieldTable) {
+    if arguments.get("x-queue-type").and_then(FieldValue::as_str) == Some("undefined") {
+        arguments.remove("x-queue-type");
+    }
+}
+
 /// The queue type that the arguments name.
 pub(crate) fn queue_kind(arguments: &FieldTable, queue: Named<'_>) -> Result<Option<QueueKind>, BrokerError> {
     let Some(value) = arguments.get("x-queue-type") else { return Ok(None) };
@@ -118,6 +137,8 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
     for (name, value) in arguments.iter() {
         match support(kind, name) {
             None => {}
+            Some(Support::No) if UNCOMPARED.contains(&name) => {}
+            Some(Support::Yes | Support::Flagged) if UNVALIDATED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
             Some(Support::NotYet) => {
                 return Err(invalid(name, queue, "not available in this version of Warren"));
@@ -137,6 +158,9 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
 
 /// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
 pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Result<(), BrokerError> {
+    if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
+        flags.require_warren_0_3("an 'x-delivery-limit' that is not an integer")?;
+    }
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
     flagged.try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))
 }
@@ -160,7 +184,7 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
         | "x-consumer-timeout"
         | "x-consumer-disconnected-timeout" => integer(name, value, queue, 0..=i64::MAX),
         "x-initial-cluster-size" => integer(name, value, queue, 1..=i64::MAX),
-        "x-stream-max-segment-size-bytes" => integer(name, value, queue, 1..=3_000_000_000),
+        "x-stream-max-segment-size-bytes" => integer(name, value, queue, 0..=3_000_000_000),
         "x-stream-filter-size-bytes" => match value.as_int() {
             Some(16..=255) => Ok(()),
             _ => wrong("expected 16 to 255"),
@@ -210,8 +234,8 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             _ => wrong("unsupported queue mode"),
         },
         "x-queue-version" => match value.as_int() {
-            Some(2) => Ok(()),
-            _ => wrong("only version 2 is supported"),
+            Some(1 | 2) => Ok(()),
+            _ => wrong("expected 1 or 2"),
         },
         "x-queue-leader-locator" | "x-queue-master-locator" => match value.as_str() {
             Some(text) if locator(text).is_some() => Ok(()),
@@ -244,10 +268,24 @@ fn text<'v>(name: &str, value: &'v FieldValue, queue: Named<'_>) -> Result<&'v s
     }
 }
 
+/// Why some arguments of a new queue, which [`check`] accepted, do not do what they say.
+pub(crate) fn unusable(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -> Vec<String> {
+    let reason = |(name, value): (&str, &FieldValue)| match support(kind, name)? {
+        Support::No => Some(format!("{name} has no effect on {} queues", kind.name())),
+        _ if check_value(name, value, arguments, queue).is_ok() => None,
+        _ if name == "x-delivery-limit" => Some(format!("{name} is not an integer, so there is no limit")),
+        _ => Some(format!("{name} has no effect with {}", show(Some(value)))),
+    };
+    arguments.iter().filter_map(reason).collect()
+}
+
 /// What an operator should know about the arguments of a new queue, though they are accepted.
 pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
     let text = |name: &str| arguments.get(name).and_then(FieldValue::as_str);
     let Named { vhost, name } = queue;
+    for reason in unusable(kind, arguments, queue) {
+        tracing::warn!(queue = name, vhost, reason, "unusable queue argument");
+    }
     if !Capabilities::of(kind).quorum_arguments {
         return;
     }
@@ -280,9 +318,7 @@ pub(super) fn equivalent(
     wanted: &FieldTable,
     queue: Named<'_>,
 ) -> Result<(), BrokerError> {
-    for (name, ..) in
-        ARGUMENTS.iter().filter(|(name, ..)| matches!(support(kind, name), Some(Support::Yes | Support::Flagged)))
-    {
+    for (name, ..) in ARGUMENTS.iter().filter(|(name, ..)| is_compared(kind, name)) {
         let (current, received) = (existing.get(name), wanted.get(name));
         let same = match (current, received) {
             (None, None) => true,
@@ -302,8 +338,33 @@ pub(super) fn equivalent(
             )));
         }
     }
-    // One that is refused at creation would be missed in the comparison above, and must not pass as known.
-    check(kind, wanted, queue)
+    wanted.iter().try_for_each(|(name, value)| match support(kind, name) {
+        Some(Support::Ignored) => check_value(name, value, wanted, queue),
+        Some(Support::NotYet) => Err(invalid(name, queue, "not available in this version of Warren")),
+        Some(Support::Yes | Support::Flagged | Support::No) | None => Ok(()),
+    })
+}
+
+fn is_compared(kind: QueueKind, name: &str) -> bool {
+    matches!(support(kind, name), Some(Support::Yes | Support::Flagged)) && !UNCOMPARED.contains(&name)
+}
+
+/// The arguments of an [`equivalent`] declare that ask for something that the queue does not have.
+fn unapplied<'a>(kind: QueueKind, existing: &FieldTable, wanted: &'a FieldTable) -> Vec<&'a str> {
+    let meaningful = |name: &str| !matches!(support(kind, name), None | Some(Support::Ignored));
+    let differing = wanted.iter().filter(|(name, value)| !existing.get(name).is_some_and(|has| has.equivalent(value)));
+    differing.map(|(name, _)| name).filter(|name| meaningful(name) && !is_compared(kind, name)).collect()
+}
+
+/// Tells operators that an [`equivalent`] declare left the queue without some of its arguments.
+pub(super) fn warn_of_unapplied(kind: QueueKind, existing: &FieldTable, wanted: &FieldTable, queue: Named<'_>) {
+    static LAST_MS: AtomicU64 = AtomicU64::new(0);
+    let arguments = unapplied(kind, existing, wanted);
+    if arguments.is_empty() || now_ms().abs_diff(LAST_MS.load(Ordering::Relaxed)) < REDECLARE_WARNING_INTERVAL_MS {
+        return;
+    }
+    LAST_MS.store(now_ms(), Ordering::Relaxed);
+    tracing::warn!(queue = queue.name, vhost = queue.vhost, ?arguments, "arguments ignored: the queue already exists");
 }
 
 /// An argument in the words of an error text.
@@ -362,7 +423,7 @@ mod tests {
                 }
             }
         };
-        for name in ["x-max-length", "x-max-length-bytes", "x-message-ttl", "x-consumer-timeout"] {
+        for name in ["x-max-length", "x-max-length-bytes", "x-message-ttl"] {
             assert_eq!(why(name, FieldValue::U8(0)), "", "{name}");
             assert_eq!(why(name, FieldValue::I64(-5)), "{value_negative,-5}", "{name}");
             assert_eq!(why(name, FieldValue::text("5")), "{unacceptable_type,longstr}", "{name}");
@@ -372,7 +433,6 @@ mod tests {
         assert_eq!(why("x-message-ttl", FieldValue::I64(MAX_EXPIRY + 1)), "{value_too_big,315360000001}");
         assert_eq!(why("x-delayed-retry-min", FieldValue::I64(0)), "{value_zero,0}");
         assert_eq!(why("x-delivery-limit", FieldValue::I64(-1)), "");
-        assert_eq!(why("x-delivery-limit", FieldValue::Bool(true)), "{unacceptable_type,bool}");
         assert_eq!(why("x-overflow", FieldValue::text("reject-publish-dlx")), "");
         assert_eq!(why("x-overflow", FieldValue::text("drop-tail")), "invalid_overflow");
         assert_eq!(why("x-overflow", FieldValue::I64(1)), "{unacceptable_type,long}");
@@ -384,7 +444,55 @@ mod tests {
         assert_eq!(why("x-delayed-retry-type", FieldValue::text("some")), "invalid_delayed_retry_type");
         assert_eq!(why("x-single-active-consumer", FieldValue::Bool(true)), "");
         assert_eq!(why("x-single-active-consumer", FieldValue::text("true")), "{unacceptable_type,longstr}");
-        assert_eq!(why("x-quorum-target-group-size", FieldValue::I64(0)), "{value_non_positive,0}");
+        assert_eq!(why("x-quorum-initial-group-size", FieldValue::I64(0)), "{value_non_positive,0}");
+    }
+
+    #[test]
+    fn what_rabbitmq_stores_unchecked_is_accepted_with_a_warning() {
+        for (kind, name, value) in [
+            (QueueKind::Classic, "x-consumer-timeout", FieldValue::text("60000")),
+            (QueueKind::Classic, "x-queue-master-locator", FieldValue::text("nearest")),
+            (QueueKind::Classic, "x-quorum-target-group-size", FieldValue::I64(3)),
+            (QueueKind::Quorum, "x-quorum-target-group-size", FieldValue::I64(0)),
+            (QueueKind::Quorum, "x-delivery-limit", FieldValue::text("5")),
+            (QueueKind::Quorum, "x-stream-filter-size-bytes", FieldValue::I64(16)),
+            (QueueKind::Stream, "x-consumer-timeout", FieldValue::I64(60_000)),
+        ] {
+            let table = FieldTable::new().with(name, value);
+            assert_eq!(check(kind, &table, QUEUE), Ok(()));
+            assert_eq!(equivalent(kind, &table, &table, QUEUE), Ok(()));
+            assert!(matches!(&unusable(kind, &table, QUEUE)[..], [reason] if reason.starts_with(name)), "{name}");
+        }
+        for (kind, name, value) in [
+            (QueueKind::Classic, "x-queue-version", 1),
+            (QueueKind::Quorum, "x-consumer-timeout", 60_000),
+            (QueueKind::Stream, "x-stream-max-segment-size-bytes", 0),
+        ] {
+            let table = FieldTable::new().with(name, FieldValue::I64(value));
+            assert_eq!((check(kind, &table, QUEUE), unusable(kind, &table, QUEUE)), (Ok(()), Vec::new()));
+        }
+    }
+
+    #[test]
+    fn a_repeated_declare_is_compared_only_in_the_arguments_that_rabbitmq_compares() {
+        let none = FieldTable::new();
+        for (kind, name) in [
+            (QueueKind::Classic, "x-consumer-timeout"),
+            (QueueKind::Classic, "x-delivery-limit"),
+            (QueueKind::Quorum, "x-consumer-timeout"),
+            (QueueKind::Quorum, "x-quorum-target-group-size"),
+            (QueueKind::Quorum, "x-max-priority"),
+            (QueueKind::Stream, "x-stream-filter-size-bytes"),
+            (QueueKind::Stream, "x-message-ttl"),
+        ] {
+            let with = FieldTable::new().with(name, FieldValue::I64(16));
+            assert_eq!(equivalent(kind, &none, &with, QUEUE), Ok(()));
+            assert_eq!(equivalent(kind, &with, &none, QUEUE), Ok(()));
+            assert_eq!((unapplied(kind, &none, &with), unapplied(kind, &with, &with)), (vec![name], Vec::new()));
+        }
+        let version = |n: i64| FieldTable::new().with("x-queue-version", n);
+        assert_eq!(equivalent(QueueKind::Classic, &version(2), &version(1), QUEUE), Ok(()));
+        assert!(equivalent(QueueKind::Classic, &version(2), &version(3), QUEUE).is_err());
     }
 
     #[test]

@@ -111,6 +111,7 @@ impl Broker {
             return self.declare_passive(cx, &spec).await;
         }
         self.stats().node().add(crate::stats::Metric::QueueDeclared, 1);
+        arguments::drop_undefined_type(&mut spec.arguments);
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
         let kind = asked.unwrap_or_else(|| self.default_kind(&cx.vhost, &spec));
         if asked.is_none() && arguments::needs_type_argument(kind) {

@@ -51,6 +51,8 @@ pub(crate) fn quorum_config(arguments: &FieldTable, policies: &Definition, defau
     let sources = Sources { arguments, policies };
     Config {
         delivery_limit: match sources.numbers("delivery-limit") {
+            // RabbitMQ never reaches a limit that is not a number. The default would drop messages that it keeps.
+            (None, None) if sources.argument("delivery-limit").is_some() => None,
             (None, None) => default.delivery_limit,
             (Some(argument), Some(policy)) => u32::try_from(delivery_limit(argument, policy)).ok(),
             (Some(limit), None) | (None, Some(limit)) => u32::try_from(limit).ok(),
@@ -134,7 +136,7 @@ fn delayed_retry(sources: &Sources<'_>) -> Option<DelayedRetry> {
 pub(crate) fn target_group_size(arguments: &FieldTable, policies: &Definition) -> Option<usize> {
     let argument = arguments.get("x-quorum-target-group-size").and_then(FieldValue::as_int);
     let policy = policies.get("target-group-size").and_then(Value::as_i64);
-    argument.into_iter().chain(policy).filter_map(|n| usize::try_from(n).ok()).max()
+    argument.into_iter().chain(policy).filter_map(|n| usize::try_from(n).ok()).filter(|n| *n > 0).max()
 }
 
 /// Where a new queue's arguments and policies want its leader, or a classic queue its home.
@@ -216,6 +218,7 @@ mod tests {
         assert_eq!(limit(5, -1), Some(5));
         assert_eq!(limit(-1, -2), None);
         assert_eq!(config(json!({"delivery-limit": -1}), json!({})).delivery_limit, None);
+        assert_eq!(config(json!({"delivery-limit": "50"}), json!({})).delivery_limit, None);
         assert_eq!(config(json!({}), json!({"delivery-limit": 50})).delivery_limit, Some(50));
     }
 
@@ -300,6 +303,7 @@ mod tests {
             target_group_size(&arguments, &definition(&policy))
         };
         assert_eq!(target(None, json!({})), None);
+        assert_eq!(target(Some(0), json!({})), None);
         assert_eq!(target(Some(3), json!({})), Some(3));
         assert_eq!(target(Some(3), json!({"target-group-size": 5})), Some(5));
         assert_eq!(target(Some(7), json!({"target-group-size": 5})), Some(7));

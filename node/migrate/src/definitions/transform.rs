@@ -9,8 +9,8 @@ use super::{Definitions, Key, Kind};
 use crate::error::{Error, Result};
 use crate::report::Report;
 
-/// Queue arguments without effect, which a redeclaration does not compare. `x-queue-version` and
-/// `x-queue-master-locator` are compared: without them, the client that declared the queue would be refused.
+/// Queue arguments without effect, which a redeclaration does not compare. `x-queue-master-locator` is compared, and
+/// RabbitMQ compares `x-queue-version` too: without them, the client that declared the queue would be refused.
 const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
 
 #[derive(Debug, clap::Args)]
@@ -22,7 +22,7 @@ pub struct Transform {
     /// Keeps the ha-* keys of policies, which Warren itself does not store
     #[arg(long)]
     keep_ha_keys: bool,
-    /// Keeps x-queue-mode, x-max-in-memory-* and x-queue-version 1
+    /// Keeps x-queue-mode and x-max-in-memory-*
     #[arg(long)]
     keep_obsolete_arguments: bool,
     /// Renames a virtual host; may be repeated
@@ -103,9 +103,5 @@ fn drop_obsolete_arguments(key: &Key, queue: &mut Value, report: &mut Report) {
         if arguments.remove(name).is_some() {
             report.warn(format!("{key}: dropped {name}, which has no effect"));
         }
-    }
-    if let Some(version) = arguments.get_mut("x-queue-version").filter(|version| **version == 1) {
-        *version = 2.into();
-        report.warn(format!("{key}: changed x-queue-version from 1 to 2; clients must declare it so"));
     }
 }

@@ -74,6 +74,7 @@ impl Run<'_> {
             return Ok(None);
         }
         let mut arguments = field_json::table(&of.arguments)?;
+        arguments::drop_undefined_type(&mut arguments);
         let asked = arguments.get("x-queue-type").and_then(FieldValue::as_str).map(queue_type).map(str::to_owned);
         let asked = asked.or_else(|| of.kind.as_deref().map(queue_type).map(str::to_owned));
         let named = Named { vhost, name: &of.name };
@@ -81,13 +82,6 @@ impl Run<'_> {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is left out: {why}", of.name));
             Ok(None)
         };
-        if arguments.get("x-queue-version").and_then(FieldValue::as_int) == Some(1) {
-            self.notice(format!(
-                "queue '{}' in virtual host '{vhost}' is imported with x-queue-version 2, the only one that there is",
-                of.name
-            ));
-            arguments.set("x-queue-version", FieldValue::from(2_i64));
-        }
         let has_argument = arguments.get("x-queue-type").is_some();
         if let Some(asked) = &asked
             && (has_argument || asked != QueueKind::Classic.name())
@@ -120,6 +114,9 @@ impl Run<'_> {
             return left_out(error.to_string());
         }
         arguments::check(kind, &spec.arguments, named).map_err(|error| error.to_string())?;
+        for reason in arguments::unusable(kind, &spec.arguments, named) {
+            self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {reason}", of.name));
+        }
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(&spec, named).map_err(|error| error.to_string())?;
         }

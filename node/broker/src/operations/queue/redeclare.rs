@@ -109,6 +109,8 @@ impl Broker {
             )));
         }
         let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
-        arguments::equivalent(existing.kind, &current, &spec.arguments, named)
+        arguments::equivalent(existing.kind, &current, &spec.arguments, named)?;
+        arguments::warn_of_unapplied(existing.kind, &current, &spec.arguments, named);
+        Ok(())
     }
 }
