@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|start|url|pids|wipe rabbit1|rabbit3
+# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|prefix|start|url|pids|wipe rabbit1|rabbit3
 # BENCH_RABBITMQ names an installation's prefix. Without it, micromamba installs BENCH_RABBITMQ_VERSION from conda-forge.
 set -euo pipefail
 [[ $# = 2 && $2 = rabbit[13] ]] || { sed -n 2,3p "$0" >&2; exit 64; }
@@ -61,6 +61,7 @@ case $1 in
   version)
     install_rabbitmq
     find "$prefix/lib/rabbitmq/" -name 'rabbit-[0-9]*' -printf '%f\n' -quit | cut -d- -f2 ;;
+  prefix) echo "$prefix" ;;
   start)
     install_rabbitmq
     mkdir -p "$data"

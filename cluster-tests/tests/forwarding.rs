@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for, warren_binary};
 
 use crate::network::pki::Pki;
+use crate::rabbitmq::RabbitMq;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -195,43 +196,6 @@ fn the_commands_of_the_manual_run() {
     }
     let sample = "rabbitmq_federation_links{status=\"running\"} 1\n";
     wait_for(sample, TIMEOUT, || cluster[0].ctl_ok(&["metrics"]).contains(sample).then_some(()));
-}
-
-/// A RabbitMQ that `rabbitmq.sh` installs and runs.
-struct RabbitMq {
-    version: &'static str,
-    cluster: &'static str,
-    data: tempfile::TempDir,
-    ports: Claim,
-}
-
-impl RabbitMq {
-    fn start(version: &'static str, cluster: &'static str) -> Self {
-        let rabbit = RabbitMq { version, cluster, data: tempfile::tempdir().unwrap(), ports: Claim::new() };
-        assert!(rabbit.script("start"));
-        rabbit
-    }
-
-    fn script(&self, verb: &str) -> bool {
-        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rabbitmq.sh"));
-        command
-            .args([verb, self.cluster])
-            .env("BENCH_RABBITMQ_VERSION", self.version)
-            .env("BENCH_RABBITMQ_DATA", self.data.path())
-            .env("BENCH_RABBITMQ_PORT", self.ports.amqp(0).to_string())
-            .env("BENCH_RABBITMQ_PLUGINS", "rabbitmq_shovel_management,rabbitmq_federation_management");
-        command.status().is_ok_and(|status| status.success())
-    }
-
-    fn describe(&self) -> Value {
-        json!([{"amqp": self.ports.amqp(0), "http": self.ports.amqp(0) + 4}])
-    }
-}
-
-impl Drop for RabbitMq {
-    fn drop(&mut self) {
-        self.script("wipe");
-    }
 }
 
 #[test]

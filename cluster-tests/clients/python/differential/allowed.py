@@ -1,0 +1,216 @@
+"""The differences that stand. Each names its row in docs/compatibility.md, which gives the reason."""
+
+import re
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import unquote_plus
+
+from .client import Step
+from .configuration import Refusal
+from .difference import Difference, unequal_parts
+from .generator import STREAM
+
+Mask = Callable[[dict[str, Any]], dict[str, Any]]
+Rule = Callable[[Difference], bool]
+
+# Masks rewrite each object in an answer, so that the rest of it is still compared.
+MASKS: list[tuple[str, Mask]] = []
+# Rules recognise a whole difference.
+RULES: list[tuple[str, Rule]] = []
+
+
+def mask(topic: str) -> Callable[[Mask], Mask]:
+    return lambda function: MASKS.append((topic, function)) or function
+
+
+def rule(topic: str) -> Callable[[Rule], Rule]:
+    return lambda function: RULES.append((topic, function)) or function
+
+
+def explain(difference: Difference) -> str | None:
+    return next((topic for topic, applies in RULES if applies(difference)), None)
+
+
+# Configuration that RabbitMQ takes, as regular expressions for "NAME = VALUE: WARREN'S ERROR".
+SETTINGS: list[tuple[str, str]] = [
+    ("Restrictions that Warren cannot enforce", r"(exchange_types\.local_random|runtime_parameters\.limits)\..*cannot enforce"),
+    ("Certificate revocation", r"[\w.]+\.crl_check = .*needs crlfile"),
+    ("Log levels with an operator", r"log\.file\.level = [=!<]"),
+    ("Address in `prometheus.tcp.listener`", r"prometheus\.tcp\.listener = .*:5000"),
+]
+
+
+def explain_refusal(refusal: Refusal) -> str | None:
+    return next((topic for topic, pattern in SETTINGS if re.match(pattern, str(refusal))), None)
+
+
+def without(members: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: value for name, value in members.items() if name not in names}
+
+
+def answered(difference: Difference, rabbitmq: str, warren: str) -> bool:
+    """Whether the replies, written as "CODE TEXT", start with these regular expressions."""
+    replies = ((rabbitmq, difference.rabbitmq), (warren, difference.warren))
+    return difference.aspect == "reply" and all(re.match(start, f"{got.code} {got.text}", re.DOTALL) for start, got in replies)
+
+
+def mentions(steps: list[Step], *patterns: str) -> bool:
+    """Whether each regular expression occurs in some step."""
+    return all(any(re.search(pattern, str(step)) for step in steps) for pattern in patterns)
+
+
+def differs_only_in(difference: Difference, member: str) -> bool:
+    return all(where.endswith(member) for where, _, _ in unequal_parts("", difference.rabbitmq, difference.warren))
+
+
+def about_messages(difference: Difference) -> bool:
+    last = difference.steps[-1]
+    fetches = last.method == "basic.get" or last.values.get("path", "").endswith("/get")
+    return difference.aspect != "reply" or (fetches and answered(difference, "200", "200"))
+
+
+@mask("Delivery counts")
+def acquired_count(headers: dict[str, Any]) -> dict[str, Any]:
+    if "x-acquired-count" not in headers:
+        return headers
+    return without(headers, "x-acquired-count") | {"x-delivery-count": headers["x-acquired-count"]}
+
+
+@rule("Delivery counts")
+def delivery_limit(difference: Difference) -> bool:
+    returned = "basic.nack|basic.recover|ack_requeue_true"
+    return about_messages(difference) and mentions(difference.steps, "quorum", "delivery-limit", returned)
+
+
+@rule("Priorities in quorum queues")
+def priorities(difference: Difference) -> bool:
+    return about_messages(difference) and mentions(difference.steps, "quorum", "'properties': .*'priority'")
+
+
+@mask("Message count of a stream")
+def stream_count(declared: dict[str, Any]) -> dict[str, Any]:
+    return without(declared, "messages", "consumers") if declared.get("queue") == STREAM else declared
+
+
+@mask("Type among a queue's arguments")
+def classic_type(members: dict[str, Any]) -> dict[str, Any]:
+    if members.get("x-queue-type") == "classic":
+        return without(members, "x-queue-type")
+    exported_queue = "arguments" in members and members.get("type") in ("classic", "quorum", "stream") and "vhost" not in members
+    return without(members, "type") if exported_queue else members
+
+
+@mask("Fields in JSON")
+def binding_id(binding: dict[str, Any]) -> dict[str, Any]:
+    if "properties_key" not in binding:
+        return binding
+    return binding | {"properties_key": unquote_plus(binding["properties_key"].partition("~")[0])}
+
+
+@mask("Fields in JSON")
+def void(members: dict[str, Any]) -> dict[str, Any]:
+    return {name: None if value == "undefined" else value for name, value in members.items()}
+
+
+@rule("Arguments without effect")
+def not_compared(difference: Difference) -> bool:
+    return answered(difference, "40[06] .*inequivalent arg 'x-(queue-mode|queue-version|max-in-memory-)", "20")
+
+
+@rule("Internal errors")
+def rabbitmq_crashed(difference: Difference) -> bool:
+    return answered(difference, "(500|541|0) ", "[24]")
+
+
+@rule("Consumer count of a quorum queue")
+def getter_counts_as_consumer(difference: Difference) -> bool:
+    return differs_only_in(difference, "consumers") and mentions(difference.steps, "quorum", "basic.get|/get'")
+
+
+@rule("Conditional delete of a stream")
+def stream_in_use(difference: Difference) -> bool:
+    return answered(difference, "200", f"406 .*queue '{STREAM}' .* (in use|not empty)")
+
+
+@rule("Default exchange as an alternate")
+def default_alternate(difference: Difference) -> bool:
+    routing = about_messages(difference) or answered(difference, "200", "200") and "/publish'" in str(difference.steps[-1])
+    return routing and mentions(difference.steps, r"'alternate-exchange': (\('S', )?''")
+
+
+@mask("Properties from a stream")
+def delivery_mode(properties: dict[str, Any]) -> dict[str, Any]:
+    if "x-stream-offset" not in properties.get("headers", {}):
+        return properties
+    return properties | {"delivery_mode": 2 if properties.get("delivery_mode") == 2 else 1}
+
+
+@mask("Expiration")
+def expiration(properties: dict[str, Any]) -> dict[str, Any]:
+    return properties | {"expiration": int(properties["expiration"])} if "expiration" in properties else properties
+
+
+@rule("Bindings of a missing queue")
+def implied_binding(difference: Difference) -> bool:
+    is_list = re.fullmatch("queues/.*/bindings", difference.steps[-1].values.get("path", ""))
+    return bool(is_list) and difference.warren.value == [] and [row["source"] for row in difference.rabbitmq.value or []] == [""]
+
+
+@rule("Refused requests")
+def other_status(difference: Difference) -> bool:
+    return difference.steps[-1].method.isupper() and answered(difference, "40[014]", "40[014]")
+
+
+@rule("Refused requests")
+def other_fault_first(difference: Difference) -> bool:
+    """RabbitMQ names something that is missing or forbidden where Warren names an invalid value, or the other way round."""
+    return answered(difference, "40[345]", "406") or answered(difference, "406", "40[345]")
+
+
+@rule("Refused requests")
+def stream_without_prefetch_and_acknowledgements(difference: Difference) -> bool:
+    return answered(difference, "406 .*prefetch count is not set", "540 .*automatic acknowledgement")
+
+
+@rule("Lenient HTTP bodies")
+def null_member(difference: Difference) -> bool:
+    body = difference.steps[-1].values.get("body")
+    has_null = isinstance(body, dict) and None in body.values()
+    return answered(difference, "400" if has_null else "400 .*(null_not_allowed|key_missing,encoding)", "20")
+
+
+@rule("Lenient HTTP bodies")
+def direct_reply_to(difference: Difference) -> bool:
+    return answered(difference, "400 .*fast reply consumer", "200")
+
+
+@rule("Message count with a fetched message")
+def expired_successor(difference: Difference) -> bool:
+    counted = differs_only_in(difference, "messages") or differs_only_in(difference, "message_count")
+    return counted and about_messages(difference) and mentions(difference.steps, r"'expiration': '0'|message-ttl': (\('.', )?0")
+
+
+@rule("Deleting an exclusive queue over HTTP")
+def administrator_deletes(difference: Difference) -> bool:
+    return difference.steps[-1].method == "DELETE" and answered(difference, "400 .*exclusive access", "204")
+
+
+@rule("Fields in JSON")
+def beyond_signed_64_bits(difference: Difference) -> bool:
+    return answered(difference, "200", "400 .*is no 64-bit number")
+
+
+@rule("Arguments of stream consumers")
+def stream_consumer_arguments(difference: Difference) -> bool:
+    refuses_filter = answered(difference, "200", "406 .*invalid arg 'x-stream-(filter|match-unfiltered)': expected")
+    return refuses_filter or answered(difference, "406 .*'x-priority' .*rabbit_stream_queue", "200")
+
+
+@rule("Names of leader locators")
+def old_locator(difference: Difference) -> bool:
+    return answered(difference, "400 .*is not a valid queue (leader|master) locator", "20")
+
+
+@rule("Imported bindings without a queue")
+def orphan_binding(difference: Difference) -> bool:
+    return difference.steps[-1].method == "reimport" and answered(difference, "400 .*resources_missing", "204")

@@ -1,0 +1,142 @@
+"""Runs a program on both brokers step by step, up to the first difference."""
+
+import json
+import time
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+from .allowed import MASKS, explain
+from .client import OBSERVER, VHOST, Client, Reply, Step
+from .difference import Difference
+from .generator import ALL_RIGHTS, EXCHANGES, QUEUES, STREAM, path
+
+OWN_RIGHTS = path("permissions", VHOST, "guest")
+# The members of HTTP resources that do not depend on time, node or sampling.
+STABLE = {
+    "queues": ("name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments"),
+    "exchanges": ("name", "vhost", "type", "durable", "auto_delete", "internal", "arguments"),
+    "vhosts": ("name", "default_queue_type"),
+    "users": ("name", "tags", "limits"),
+    "definitions": ("queues", "exchanges", "bindings", "policies"),
+}
+
+
+@dataclass(frozen=True)
+class Pace:
+    """Seconds to pause after each step, and to wait for the brokers' states to agree."""
+
+    pause: float
+    timeout: float
+
+
+def scrubbed(value: Any) -> Any:
+    """The value without generated names, the times of deaths, and what is allowed to differ."""
+    if isinstance(value, dict):
+        for _, mask in MASKS:
+            value = mask(value)
+        return {key: scrubbed(inner) for key, inner in value.items() if not (key == "time" and "reason" in value)}
+    if isinstance(value, list | tuple):
+        return type(value)(scrubbed(inner) for inner in value)
+    return "amq.gen" if isinstance(value, str) and value.startswith("amq.gen-") else value
+
+
+def unordered(value: Any) -> Any:
+    return sorted(value, key=lambda item: json.dumps(item, sort_keys=True)) if isinstance(value, list) else value
+
+
+def comparable(step: Step, reply: Reply) -> Reply:
+    value = scrubbed(reply.value)
+    if step.method == "GET":
+        members = STABLE.get(step.values["path"].split("/")[0])
+        if members and isinstance(value, dict):
+            value = {name: unordered(value.get(name)) for name in members}
+        value = unordered(value)
+    if step.method == "queue.delete" and step.values["queue"] == STREAM and reply.code == 200:
+        value = scrubbed(value | {"queue": STREAM})
+    return Reply(reply.code, value, reply.text)
+
+
+class Lockstep:
+    def __init__(self, rabbitmq: Client, warren: Client) -> None:
+        self.clients = (rabbitmq, warren)
+        self.steps_run = 0
+        self.allowed: Counter[str] = Counter()
+        for client in self.clients:
+            client.request("DELETE", path("vhosts", VHOST))
+            client.request("PUT", path("vhosts", VHOST), {})
+            client.request("PUT", OWN_RIGHTS, ALL_RIGHTS)
+
+    def run(self, steps: list[Step], pace: Pace) -> Difference | None:
+        """The first difference that is not allowed. An allowed one ends the program if the states may have diverged."""
+        try:
+            for count, step in enumerate(steps, 1):
+                self.steps_run += 1
+                replies = self._reimport(steps) if step.method == "reimport" else [client.run(step) for client in self.clients]
+                rabbitmq, warren = (comparable(step, reply) for reply in replies)
+                if rabbitmq != warren:
+                    unexplained = self._judge(Difference(steps[:count], "reply", rabbitmq, warren))
+                    both_refused = min(rabbitmq.code, warren.code) >= 400 and rabbitmq.value == warren.value
+                    if unexplained or not (both_refused or step.method == "GET"):
+                        return unexplained
+                time.sleep(pace.pause)
+                if step.method != "GET" and (differing := self._await_agreement(pace.timeout)):
+                    return self._judge(Difference(steps[:count], *differing))
+            return None
+        finally:
+            self._clean(steps)
+
+    def _judge(self, difference: Difference) -> Difference | None:
+        topic = explain(difference)
+        if topic is None:
+            return difference
+        self.allowed[topic] += 1
+        return None
+
+    def _await_agreement(self, timeout: float) -> tuple[str, Any, Any] | None:
+        """Deliveries, confirms and dead letters are asynchronous, so only a lasting difference counts."""
+        deadline, delay = time.monotonic() + timeout, 0.002
+        while True:
+            rabbitmq, warren = (self._state(client) for client in self.clients)
+            if rabbitmq == warren:
+                for client in self.clients:
+                    client.events.clear()
+                return None
+            if time.monotonic() > deadline:
+                aspect = min(key for key in rabbitmq | warren if rabbitmq.get(key) != warren.get(key))
+                return aspect, rabbitmq.get(aspect), warren.get(aspect)
+            time.sleep(delay)
+            delay *= 2
+
+    @staticmethod
+    def _state(client: Client) -> dict[str, Any]:
+        depths = {f"depth {queue}": client.depth(queue) for queue in QUEUES}
+        return depths | scrubbed(client.events)
+
+    def _reimport(self, steps: list[Step]) -> list[Reply]:
+        """Empties both brokers, and imports what RabbitMQ exported."""
+        definitions = self.clients[0].request("GET", path("definitions", VHOST)).value or {}
+        self._clean(steps)
+        return [client.request("POST", path("definitions", VHOST), definitions) for client in self.clients]
+
+    def _clean(self, steps: list[Step]) -> None:
+        """Deletes what the steps can have made, which is much faster than a new virtual host."""
+        queues = {step.values["queue"] for step in steps if step.method == "queue.declare"} - {""}
+        exchanges = {step.values["exchange"] for step in steps if step.method == "exchange.declare"} | set(EXCHANGES)
+        paths = {step.values["path"] for step in steps if step.method == "PUT"}
+        for client in self.clients:
+            client.disconnect()
+            if OWN_RIGHTS in paths:
+                client.request("PUT", OWN_RIGHTS, ALL_RIGHTS)
+            for queue in queues:
+                # The exclusive queues of the closed connection can outlast it for a moment.
+                while client.run(Step("queue.delete", {"queue": queue}, OBSERVER)).code == 405:
+                    time.sleep(0.01)
+            for exchange in exchanges:
+                client.run(Step("exchange.delete", {"exchange": exchange}, OBSERVER))
+            for made in paths - {OWN_RIGHTS}:
+                if made == path("vhosts", VHOST):
+                    client.request("PUT", made, {"default_queue_type": "classic"})
+                else:
+                    client.request("DELETE", made)
+            client.events.clear()

@@ -1,0 +1,33 @@
+//! Warren against RabbitMQ on generated programs and configuration. The tester is in `clients/python/differential`.
+
+use warren_cluster_tests::{Program, Setup, warren_binary};
+
+use crate::rabbitmq::RabbitMq;
+
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
+}
+
+#[test]
+fn the_tester_allows_only_documented_differences() {
+    Program::unittest("test_differential");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_4_2_answers_alike() {
+    let (cluster, rabbitmq) = (Setup::new().http().start(1), RabbitMq::start("4.2.5", "rabbit1"));
+    let (ports, seconds) = (&rabbitmq.describe()[0], variable("WARREN_TEST_SECONDS", 600));
+    Program::python("differential_suite.py")
+        .arg("--ports", cluster.ports())
+        .arg("--http", cluster.http_port(0))
+        .arg("--rabbitmq-amqp", &ports["amqp"])
+        .arg("--rabbitmq-http", &ports["http"])
+        .arg("--rabbitmq-prefix", rabbitmq.prefix())
+        .arg("--warren-binary", warren_binary().display())
+        .arg("--seed", variable("WARREN_TEST_SEED", 1))
+        .arg("--seconds", seconds)
+        .arg("--limit", seconds + 1800)
+        .pass();
+    assert!(!cluster[0].log().contains("panicked"), "see {}", cluster[0].log_path().display());
+}
