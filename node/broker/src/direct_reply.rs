@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
 use crate::error::BrokerError;
-use crate::queue_rpc::protocol::{Body, Delivery, QueueEvent, QueuedMessage, ToSession};
+use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, QueuedMessage, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 
 /// The pseudo-queue, and the prefix of every address.
@@ -71,7 +71,13 @@ impl ReplyAddress {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
-        router.links().to_session(ToSession { session: self.session, group: NO_QUEUE, leader: router.me(), event });
+        router.links().to_session(ToSession {
+            session: self.session,
+            group: NO_QUEUE,
+            leader: router.me(),
+            term: NO_TERM,
+            event,
+        });
     }
 }
 

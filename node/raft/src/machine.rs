@@ -36,7 +36,7 @@ pub struct GroupCx<'a> {
     pub group: GroupId,
     /// This member's role.
     pub role: Role,
-    /// The current term.
+    /// The term in which this member leads; for a follower, the latest that it has seen.
     pub term: u64,
     /// The leader that this member knows of.
     pub leader: Option<NodeId>,

@@ -187,7 +187,8 @@ impl QuorumMachine {
     }
 
     fn say(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {
-        self.context.links.to_session(ToSession { session, group: cx.group, leader: self.context.me, event });
+        let (group, leader, term) = (cx.group, self.context.me, cx.term);
+        self.context.links.to_session(ToSession { session, group, leader, term, event });
     }
 
     /// Tells a publisher what became of its messages.
@@ -241,10 +242,10 @@ impl StateMachine for QuorumMachine {
         self.on_proposed(outcome, cx);
     }
 
-    fn refuse(&mut self, request: GroupRequest, why: Refusal, _cx: &GroupCx<'_>) {
+    fn refuse(&mut self, request: GroupRequest, why: Refusal, cx: &GroupCx<'_>) {
         let GroupRequest::Session(to) = request else { return };
         let (leader, busy) = refusal(why);
-        refuse(&self.context.links, self.context.me, to, leader, busy);
+        refuse(&self.context.links, self.context.me, cx.term, to, leader, busy);
     }
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {

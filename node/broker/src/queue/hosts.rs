@@ -15,7 +15,7 @@ use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
 use super::links::{Links, LocalQueues};
 use super::machine::GroupMachine;
-use super::protocol::ToQueue;
+use super::protocol::{NO_TERM, ToQueue};
 use crate::metadata::{Metadata, Observer};
 use crate::policy::quorum_config;
 use crate::queue_rpc::router::QueueLocator;
@@ -209,7 +209,7 @@ impl LocalQueues for QueueHosts {
                 return super::mqtt_qos0::accept(&self.links, self.me, to);
             }
             // There is no member here, or its mailbox is full. The session retries in either case.
-            refuse(&self.links, self.me, to, None, self.quorum.has_group(group));
+            refuse(&self.links, self.me, NO_TERM, to, None, self.quorum.has_group(group));
         }
     }
 }
@@ -220,6 +220,10 @@ impl QueueLocator for QueueHosts {
             QueueKind::Classic | QueueKind::MqttQos0 => Some(target.home).filter(|home| self.links.is_up(*home)),
             QueueKind::Quorum | QueueKind::Stream => self.find_member(target, member),
         }
+    }
+
+    fn known_leader(&self, target: &QueueTarget) -> Option<NodeId> {
+        self.leader_of(target)
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {

@@ -3,7 +3,7 @@
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::links::Links;
-use super::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+use super::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 
 /// The stats of this node's queues: all, or those among `only`.
 pub(super) fn local_stats(links: &Links, only: Option<&[GroupId]>) -> impl Iterator<Item = (GroupId, QueueStats)> {
@@ -33,7 +33,7 @@ pub(super) fn accept(links: &Links, me: NodeId, to: ToQueue) {
             QueueItem::Command { correlation, request } => QueueEvent::Replied { correlation, reply: reply(&request) },
             _ => continue,
         };
-        links.to_session(ToSession { session: to.from, group: to.group, leader: me, event });
+        links.to_session(ToSession { session: to.from, group: to.group, leader: me, term: NO_TERM, event });
     }
 }
 

@@ -301,6 +301,9 @@ impl Room {
     }
 }
 
+/// The term of events from a queue without elections, or from a node that sends no terms.
+pub const NO_TERM: u64 = 0;
+
 /// What a queue tells a session.
 #[derive(Debug)]
 pub struct ToSession {
@@ -310,6 +313,8 @@ pub struct ToSession {
     pub group: GroupId,
     /// The node that led the queue when it said so.
     pub leader: NodeId,
+    /// The Raft term in which it said so, or [`NO_TERM`].
+    pub term: u64,
     /// What happened.
     pub event: QueueEvent,
 }

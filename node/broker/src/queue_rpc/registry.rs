@@ -390,10 +390,7 @@ impl Sessions {
                         first_seq: None,
                         busy: *busy,
                     };
-                    self.finish(
-                        *correlation,
-                        ToSession { session: to.session, group: to.group, leader: to.leader, event },
-                    );
+                    self.finish(*correlation, ToSession { event, ..to });
                 }
                 self.forward(to);
             }
@@ -454,7 +451,7 @@ mod tests {
         let body = Body::Here(Bytes::from(vec![0; bytes]));
         let messages = vec![Delivery { msg_id, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false };
-        SessionEvent::Queue(ToSession { session: SESSION, group: GROUP, leader: NodeId(1), event })
+        SessionEvent::Queue(ToSession { session: SESSION, group: GROUP, leader: NodeId(1), term: 1, event })
     }
 
     fn id_of(event: SessionEvent) -> Option<u64> {

@@ -25,6 +25,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(30);
 /// The part of routing that depends on the queue type. [`QueueRouter`] documents the methods.
 pub(crate) trait QueueLocator: Send + Sync {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId>;
+    fn known_leader(&self, target: &QueueTarget) -> Option<NodeId>;
     fn home_is_lost(&self, target: &QueueTarget) -> bool;
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool;
 }
@@ -87,6 +88,11 @@ impl QueueRouter {
     /// The node to send a queue's requests to: the leader if known, otherwise each member in turn, with `member` as the cursor.
     pub fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
         self.locator.find_leader(target, member)
+    }
+
+    /// The leader that this node's member of the queue follows, if there are both.
+    pub(crate) fn known_leader(&self, target: &QueueTarget) -> Option<NodeId> {
+        self.locator.known_leader(target)
     }
 
     /// Whether an unreplicated queue's node has been unreachable for longer than the grace period.

@@ -53,7 +53,7 @@ mod tests {
         let reply = QueueReply::Got { key: Reference(1), message, ready: 0 };
         let session = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
         let event = QueueEvent::Replied { correlation: 1, reply };
-        ToSession { session, group: GroupId(7), leader: NodeId(2), event }
+        ToSession { session, group: GroupId(7), leader: NodeId(2), term: 1, event }
     }
 
     #[test]

@@ -174,7 +174,13 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
                 .collect(),
         }),
     };
-    peer::ToSession { session: Some(session_id(to.session)), group: to.group.0, leader: to.leader.0, kind: Some(kind) }
+    peer::ToSession {
+        session: Some(session_id(to.session)),
+        group: to.group.0,
+        leader: to.leader.0,
+        term: to.term,
+        kind: Some(kind),
+    }
 }
 
 fn container(body: Body) -> Bytes {
@@ -273,7 +279,13 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
             }),
         },
     };
-    Ok(ToSession { session: session_ref(to.session)?, group: GroupId(to.group), leader: NodeId(to.leader), event })
+    Ok(ToSession {
+        session: session_ref(to.session)?,
+        group: GroupId(to.group),
+        leader: NodeId(to.leader),
+        term: to.term,
+        event,
+    })
 }
 
 fn encode_status(status: ConsumerStatus) -> peer::ConsumerStatus {

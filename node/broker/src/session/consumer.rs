@@ -75,6 +75,8 @@ pub(super) struct SessionConsumer {
 pub(super) struct Resync {
     /// When the queue was asked.
     pub asked: Instant,
+    /// The node that was asked, if one was.
+    pub node: Option<NodeId>,
     /// Deliveries were passed over since, which the answer may not have.
     pub passed_over: bool,
 }
@@ -85,7 +87,7 @@ impl SessionConsumer {
         if let Some(feed) = &self.feed {
             return feed.resend();
         }
-        self.resync = Some(Resync { asked: Instant::now(), passed_over: false });
+        self.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
         outbox.push((leader, redeliver(self.group, from, self.handle.tag.clone(), self.next_msg_id)));
     }
 }

@@ -95,6 +95,10 @@ impl Session {
         if consumer.attaching.is_some() {
             return;
         }
+        if consumer.credit.is_some() && !again && key != consumer.handle.key {
+            // From before its queue restarted: the reply that subscribed it again has overtaken paused deliveries.
+            return;
+        }
         if consumer.shares_window && key != consumer.handle.key && key != Reference::default() {
             // A prefetch update reached a queue that had forgotten the consumer, and made a new one.
             let number = self.replace_consumer(number);
@@ -145,7 +149,7 @@ impl Session {
             }
             if consumer.shares_window && self.window.is_full() {
                 // It stays assigned to the consumer, and is asked for once there is room.
-                consumer.resync = Some(Resync { asked: Instant::now(), passed_over: false });
+                consumer.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
                 self.window.wait(number);
                 waits = true;
                 break;

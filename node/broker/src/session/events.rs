@@ -15,6 +15,7 @@ impl Session {
     /// [`take_confirms`](Self::take_confirms).
     pub fn handle(&mut self, to: ToSession, out: &mut Vec<Output>) {
         let now = Instant::now();
+        let Some(to) = self.check_term(to, now) else { return };
         let group = to.group;
         let leader = to.leader;
         match to.event {
@@ -55,16 +56,15 @@ impl Session {
                 if let Some(client) = self.clients.get_mut(&group) {
                     client.set_rejecting(false);
                 }
-                self.resend(group, Some(leader), now);
-                self.ask_again(group, leader);
+                self.change_leader(group, leader, now);
             }
             QueueEvent::NotLeader { leader: hint, first_seq, busy, .. } => {
                 let moved = self
                     .clients
                     .get_mut(&group)
                     .is_some_and(|client| client.refused(hint, leader, busy, first_seq, now));
-                if moved {
-                    self.resend(group, hint, now);
+                if moved && let Some(hint) = hint {
+                    self.change_leader(group, hint, now);
                 }
             }
             QueueEvent::ActivityChanged { tag } => {

@@ -15,7 +15,7 @@ use warren_proto::message::Record;
 
 use super::credit::CreditGrant;
 use crate::metadata::now_ms;
-use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, ToSession};
+use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 use crate::stream::{ReadError, ReadOptions, Reader};
 
@@ -241,6 +241,6 @@ impl Feeder {
 
     fn say(&self, event: QueueEvent) {
         let (session, group) = (self.session, self.target.group);
-        self.router.sessions().dispatch(ToSession { session, group, leader: session.node, event });
+        self.router.sessions().dispatch(ToSession { session, group, leader: session.node, term: NO_TERM, event });
     }
 }

@@ -16,6 +16,7 @@ mod deliver;
 mod events;
 mod feed;
 mod get;
+mod leadership;
 mod mail;
 mod outstanding;
 mod prefetch;

@@ -13,7 +13,9 @@ use warren_raft::meter::{Charge, Meter};
 
 use super::admission::Deferred;
 use crate::capabilities::Capabilities;
-use crate::queue_rpc::protocol::{EnqueueOutcome, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue};
+use crate::queue_rpc::protocol::{
+    EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
+};
 
 /// Requests without an answer after which the session reports itself blocked (`quorum_queue.commands_soft_limit`).
 /// Everything that one read of the socket gives a queue is one request.
@@ -87,6 +89,8 @@ pub struct QueueClient {
     pub enqueuer: SessionRef,
     session: SessionRef,
     leader: Option<NodeId>,
+    /// The term of the last leader that named one.
+    term: u64,
     /// Sequence number of the first pending publish.
     first_seq: u64,
     pending: VecDeque<PendingPublish>,
@@ -137,6 +141,7 @@ impl QueueClient {
             enqueuer: session,
             session,
             leader: None,
+            term: NO_TERM,
             first_seq: 1,
             pending: VecDeque::new(),
             unsent: 0,
@@ -171,6 +176,19 @@ impl QueueClient {
     /// The leader this client last heard of. Of a classic queue there is only one that can be.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader.or_else(|| (!Capabilities::of(self.target.kind).replicated).then_some(self.target.home))
+    }
+
+    /// The term of the last leader that named one.
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Sends to `leader` from now on.
+    pub(super) fn follow(&mut self, leader: NodeId, term: u64) {
+        self.leader = Some(leader);
+        if term != NO_TERM {
+            self.term = term;
+        }
     }
 
     /// A node delivers for this queue; it leads, unless another is known to.
@@ -601,7 +619,10 @@ impl QueueClient {
                 if !busy {
                     self.leader = None;
                 }
-                self.retry_at.get_or_insert(now + RETRY_AFTER);
+                // A pause that nothing waits for would hold up the next request.
+                if !self.is_idle() {
+                    self.retry_at.get_or_insert(now + RETRY_AFTER);
+                }
                 false
             }
         }

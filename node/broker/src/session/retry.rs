@@ -7,9 +7,10 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::Session;
 use super::confirms::Cause;
-use super::consumer::{Resync, SessionConsumer};
+use super::consumer::Resync;
 use super::deliver::Output;
 use super::queue_client::QueueClient;
+use crate::queue_rpc::protocol::NO_TERM;
 
 /// A queue that has not answered for so long is asked again for missed deliveries.
 const ASK_AFTER: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ impl Session {
             return;
         }
         // Asked for once somebody is known to lead.
-        let resync = Resync { asked: Instant::now(), passed_over: true };
+        let resync = Resync { asked: Instant::now(), node: None, passed_over: true };
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
             consumer.resync.get_or_insert(resync);
         }
@@ -117,18 +118,25 @@ impl Session {
         }
     }
 
-    /// Asks queues again that have not said what a consumer missed: the question or its answer may be lost.
+    /// Asks queues again that have not said what a consumer missed: the question or its answer may be lost, or it went to a
+    /// node that does not lead.
     fn ask_the_silent(&mut self, now: Instant) {
         // Those that wait for room in the shared window are asked for when there is some.
         let full = self.window.is_full();
-        let silent = |c: &SessionConsumer| {
-            !(c.shares_window && full) && c.resync.is_some_and(|r| now.duration_since(r.asked) >= ASK_AFTER)
-        };
         let broker = &self.broker;
-        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled && silent(c)) {
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !(c.cancelled || c.shares_window && full)) {
+            let Some(resync) = consumer.resync else { continue };
             let Some(client) = self.clients.get_mut(&consumer.group) else { continue };
+            let overdue = now.duration_since(resync.asked) >= ASK_AFTER;
             let find = &mut |target: &QueueTarget, member: &mut usize| broker.find_leader(target, member);
-            if let Some(leader) = client.leader().or_else(|| client.find_leader(find)) {
+            // A node before 0.3.0 that does not lead stays silent.
+            if overdue && let Some(leader) = broker.known_leader(&client.target) {
+                client.follow(leader, NO_TERM);
+            }
+            if let Some(leader) =
+                client.leader().filter(|node| broker.links().is_up(*node)).or_else(|| client.find_leader(find))
+                && (overdue || resync.node != Some(leader))
+            {
                 consumer.ask(self.me, leader, &mut self.outbox);
             }
         }

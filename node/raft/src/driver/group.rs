@@ -246,7 +246,8 @@ impl<M: StateMachine> Group<M> {
         GroupCx {
             group: self.id,
             role: self.role,
-            term: self.raw.raft.term,
+            // A deposed leader may apply entries before its role is updated, and must not speak in its successor's term.
+            term: if self.role == Role::Follower { self.raw.raft.term } else { self.role_term },
             leader: self.leader,
             now_ms: self.now_ms(shared),
             entries: &*shared.cache,

@@ -311,7 +311,7 @@ mod tests {
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false };
         let session = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
-        ToSession { session, group: GroupId(group), leader: NodeId(1), event }
+        ToSession { session, group: GroupId(group), leader: NodeId(1), term: 1, event }
     }
 
     #[test]

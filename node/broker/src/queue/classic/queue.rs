@@ -14,7 +14,7 @@ use warren_queues::{MsgIds, RecentPurges};
 
 use super::context::{Context, now_ms};
 use crate::dead_letter::{Outlet, Treatment};
-use crate::queue::protocol::{QueueEvent, ToSession};
+use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 
 /// A deleted queue with more messages is emptied on another thread than the metadata's.
 const LONG_QUEUE: u64 = 10_000;
@@ -157,7 +157,13 @@ impl ClassicQueue {
     }
 
     pub fn send(&self, session: SessionRef, event: QueueEvent) {
-        self.cx.links.to_session(ToSession { session, group: self.record.group, leader: self.cx.me, event });
+        self.cx.links.to_session(ToSession {
+            session,
+            group: self.record.group,
+            leader: self.cx.me,
+            term: NO_TERM,
+            event,
+        });
     }
 
     /// Tells the sessions that the queue is gone, and drops its ready messages.

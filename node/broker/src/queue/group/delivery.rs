@@ -25,7 +25,8 @@ impl QuorumMachine {
             let messages = now.iter().map(|m| bodies.delivery(m)).collect();
             let (tag, key) = (deliver.tag.clone(), Reference(deliver.key.0));
             let event = QueueEvent::Deliver { tag, key, messages, again: false };
-            self.context.links.to_session(ToSession { session: deliver.session, group: cx.group, leader, event });
+            let (session, group, term) = (deliver.session, cx.group, cx.term);
+            self.context.links.to_session(ToSession { session, group, leader, term, event });
             rest = later;
         }
     }

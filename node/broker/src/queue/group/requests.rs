@@ -234,21 +234,24 @@ pub(crate) fn refusal(why: Refusal) -> (Option<NodeId>, bool) {
 }
 
 /// Tells a session that its request was not taken.
-pub fn refuse(links: &Links, me: NodeId, to: ToQueue, leader: Option<NodeId>, busy: bool) {
+pub fn refuse(links: &Links, me: NodeId, term: u64, to: ToQueue, leader: Option<NodeId>, busy: bool) {
     let mut correlations = Vec::new();
     let mut lowest: Option<u64> = None;
+    let mut misdirected = false;
     for item in &to.items {
         match item {
             QueueItem::Publishes { first_seq, .. } => lowest = Some(lowest.unwrap_or(*first_seq).min(*first_seq)),
             QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation, .. } => {
                 correlations.push(*correlation)
             }
-            // Asked again by whoever needs it.
-            QueueItem::Redeliver { .. } | QueueItem::Ended => {}
+            // Its consumer takes no deliveries until a leader has answered.
+            QueueItem::Redeliver { .. } => misdirected = !busy,
+            // Said again with the queue's next ping.
+            QueueItem::Ended => {}
         }
     }
-    if !correlations.is_empty() || lowest.is_some() {
+    if !correlations.is_empty() || lowest.is_some() || misdirected {
         let event = not_leader(leader, correlations, lowest, busy);
-        links.to_session(ToSession { session: to.from, group: to.group, leader: me, event });
+        links.to_session(ToSession { session: to.from, group: to.group, leader: me, term, event });
     }
 }

@@ -1,0 +1,166 @@
+//! Decides whose word counts when a queue's leader changes.
+//!
+//! A leader that was paused or cut off goes on for a moment as if it led, and its events arrive after its successor's. What it
+//! reports of committed entries stays true. What it says of the present, such as who leads or whether the queue is full, does not.
+
+use std::time::Instant;
+
+use warren_proto::ids::{GroupId, NodeId};
+
+use super::Session;
+use crate::queue_rpc::protocol::{EnqueueOutcome, NO_TERM, QueueEvent, QueueReply, ToSession};
+
+/// What a session knows of a queue's leader when an event arrives.
+#[derive(Debug, Clone, Copy)]
+struct Known {
+    /// The reachable node that it sends its requests to.
+    leader: NodeId,
+    term: u64,
+    /// Whether this node's member of the queue follows that leader too.
+    corroborated: bool,
+}
+
+impl Known {
+    /// Whether an event of another node than the leader comes from one of its predecessors.
+    fn supersedes(self, term: u64, event: &QueueEvent) -> bool {
+        if term != NO_TERM && self.term != NO_TERM && term != self.term {
+            return term < self.term;
+        }
+        // The local member decides where terms do not. It may be the last to hear of an election, though.
+        self.corroborated && !matches!(event, QueueEvent::LeaderChanged)
+    }
+}
+
+/// Whether only a leader sends it. Followers deliver and refuse too, and a stream consumer's own task reports its activity.
+fn claims_leadership(event: &QueueEvent) -> bool {
+    match event {
+        QueueEvent::Deliver { again, .. } => *again,
+        QueueEvent::Enqueued { .. }
+        | QueueEvent::Replied { .. }
+        | QueueEvent::LeaderChanged
+        | QueueEvent::Status { .. }
+        | QueueEvent::Released { .. } => true,
+        QueueEvent::NotLeader { .. }
+        | QueueEvent::ActivityChanged { .. }
+        | QueueEvent::Ping
+        | QueueEvent::Eol
+        | QueueEvent::Stats { .. } => false,
+    }
+}
+
+/// Whether it holds whoever leads by now. Everything else is asked of the next leader again.
+fn outlasts_term(event: &QueueEvent) -> bool {
+    match event {
+        QueueEvent::Deliver { again, .. } => !again,
+        QueueEvent::Enqueued { outcome, .. } => *outcome == EnqueueOutcome::Enqueued,
+        QueueEvent::Replied { reply, .. } => matches!(reply, QueueReply::Got { .. }),
+        QueueEvent::Released { .. } | QueueEvent::ActivityChanged { .. } | QueueEvent::Eol => true,
+        QueueEvent::LeaderChanged
+        | QueueEvent::Status { .. }
+        | QueueEvent::NotLeader { .. }
+        | QueueEvent::Ping
+        | QueueEvent::Stats { .. } => false,
+    }
+}
+
+/// What is left of an event from another node than the known leader. It names the leader to go on with.
+fn filter(known: Known, to: ToSession) -> Option<ToSession> {
+    if known.supersedes(to.term, &to.event) {
+        return outlasts_term(&to.event).then_some(ToSession { leader: known.leader, term: known.term, ..to });
+    }
+    // A follower's idea of the leader may be older than its term.
+    let hearsay = matches!(to.event, QueueEvent::Deliver { again: false, .. });
+    Some(if hearsay { ToSession { leader: known.leader, ..to } } else { to })
+}
+
+impl Session {
+    /// Drops what a former leader says of the present, and turns to a new leader at its first word.
+    pub(super) fn check_term(&mut self, mut to: ToSession, now: Instant) -> Option<ToSession> {
+        let Some(client) = self.clients.get_mut(&to.group) else { return Some(to) };
+        let other = client.leader().filter(|leader| *leader != to.leader);
+        // Without a reachable leader anybody is believed: terms start lower after a last member was forced to lead.
+        if let Some(leader) = other.filter(|leader| self.broker.links().is_up(*leader)) {
+            let corroborated = self.broker.known_leader(&client.target) == Some(leader);
+            to = filter(Known { leader, term: client.term(), corroborated }, to)?;
+        }
+        if claims_leadership(&to.event) {
+            client.follow(to.leader, to.term);
+            // The announcement may be lost, or the new leader does not know this session yet.
+            if other.is_some_and(|leader| leader != to.leader) && !matches!(to.event, QueueEvent::LeaderChanged) {
+                self.change_leader(to.group, to.leader, now);
+            }
+        }
+        Some(to)
+    }
+
+    /// Repeats to a new leader all that its predecessor has left unanswered.
+    pub(super) fn change_leader(&mut self, group: GroupId, leader: NodeId, now: Instant) {
+        self.resend(group, Some(leader), now);
+        self.ask_again(group, leader);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use warren_proto::ids::{Reference, SessionRef};
+
+    use super::*;
+
+    const LEADER: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+    const KNOWN: Known = Known { leader: LEADER, term: 5, corroborated: false };
+
+    /// Whom the session takes for the leader of an event from `OTHER`; `None` if it is dropped.
+    fn leader_after(known: Known, term: u64, event: QueueEvent) -> Option<NodeId> {
+        let to = ToSession { session: SessionRef::default(), group: GroupId(7), leader: OTHER, term, event };
+        filter(known, to).map(|to| to.leader)
+    }
+
+    fn deliver(again: bool) -> QueueEvent {
+        QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages: Vec::new(), again }
+    }
+
+    fn enqueued(outcome: EnqueueOutcome) -> QueueEvent {
+        QueueEvent::Enqueued { first_seq: 1, last_seq: 1, outcome }
+    }
+
+    fn about_the_present() -> [QueueEvent; 6] {
+        [
+            QueueEvent::LeaderChanged,
+            QueueEvent::Status { reject: true },
+            QueueEvent::NotLeader { leader: Some(NodeId(3)), correlations: Vec::new(), first_seq: None, busy: false },
+            QueueEvent::Replied { correlation: 1, reply: QueueReply::Registered { reject: true } },
+            enqueued(EnqueueOutcome::UnknownEnqueuer),
+            deliver(true),
+        ]
+    }
+
+    #[test]
+    fn only_a_later_term_speaks_for_the_present() {
+        assert_eq!(about_the_present().map(|event| leader_after(KNOWN, 4, event)), [None; 6]);
+        let lagging_member = Known { corroborated: true, ..KNOWN };
+        assert_eq!(about_the_present().map(|event| leader_after(lagging_member, 6, event)), [Some(OTHER); 6]);
+    }
+
+    #[test]
+    fn what_a_former_leader_committed_counts_without_making_it_the_leader() {
+        for event in [deliver(false), enqueued(EnqueueOutcome::Enqueued)] {
+            assert_eq!(leader_after(KNOWN, 4, event), Some(LEADER));
+        }
+    }
+
+    #[test]
+    fn a_followers_delivery_does_not_say_who_leads() {
+        assert_eq!(leader_after(KNOWN, 6, deliver(false)), Some(LEADER));
+    }
+
+    #[test]
+    fn the_local_member_judges_a_node_that_sends_no_terms() {
+        let (known, full) = (Known { corroborated: true, ..KNOWN }, || QueueEvent::Status { reject: true });
+        assert_eq!(leader_after(known, NO_TERM, full()), None);
+        assert_eq!(leader_after(known, NO_TERM, enqueued(EnqueueOutcome::Enqueued)), Some(LEADER));
+        assert_eq!(leader_after(known, NO_TERM, QueueEvent::LeaderChanged), Some(OTHER));
+        assert_eq!(leader_after(KNOWN, NO_TERM, full()), Some(OTHER));
+    }
+}
