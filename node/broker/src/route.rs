@@ -21,6 +21,8 @@ pub struct Route {
     pub generation: u64,
     /// Whether equal keys and headers get the same route; not so through a random exchange.
     pub repeatable: bool,
+    /// The frontend has removed queues that must not get the message, so routing it again would give too many.
+    pub narrowed: bool,
 }
 
 /// Who publishes, for the firehose.

@@ -62,10 +62,6 @@ impl Session {
             .iter()
             .filter_map(|(handle, link)| Some((*handle, self.check_link(link, permissions_changed).err()?)));
         let faults: Vec<_> = faults.collect();
-        if !faults.is_empty() {
-            // Publishes to a deleted queue get their outcome before their link goes.
-            self.tick_queues(io)?;
-        }
         faults.into_iter().try_for_each(|(handle, fault)| self.fail(handle, fault, io))
     }
 
@@ -74,8 +70,13 @@ impl Session {
         let refreshed = permissions_changed && self.cx.caller.user.revision() > 0;
         match link {
             Link::Incoming(link) => match &link.destination {
-                // A client that deletes the queue gets its response first: some raise an error at the detach.
-                Destination::Queue(queue) if self.operations == 0 && !broker.metadata().has_queue(queue.group) => {
+                // A client that deletes the queue gets its response first: some raise an error at the detach. Publishes
+                // get their outcome first, too.
+                Destination::Queue(queue)
+                    if self.operations == 0
+                        && !broker.metadata().has_queue(queue.group)
+                        && !self.queues.has_publishes_for(queue.group) =>
+                {
                     Err(deleted(queue))
                 }
                 Destination::Queue(_) if refreshed => self.cx.check_exchange(""),

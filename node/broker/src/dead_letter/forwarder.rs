@@ -207,13 +207,14 @@ impl Forwarder {
         let Some((msg_id, target)) = self.publishes.remove(&tag) else { return };
         let Some(message) = self.window.get_mut(&msg_id) else { return };
         message.pending -= 1;
-        if !self.source.router.metadata().has_queue(target) {
-            // Publishes to a deleted queue are confirmed, but nothing arrived. Without another target, the next tick retries.
-            self.generation = 0;
-        } else if accepted {
+        if accepted {
             message.confirmed.push(target);
         } else {
             message.refused = true;
+            if !self.source.router.metadata().has_queue(target) {
+                // The next tick routes it again: another queue may have taken the deleted one's place.
+                self.generation = 0;
+            }
         }
         if message.pending == 0 && !message.refused && !message.confirmed.is_empty() {
             let kept = message.kept.clone();

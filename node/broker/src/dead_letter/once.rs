@@ -310,7 +310,7 @@ impl Task<'_> {
             return Err(if cycles { DropCause::Cycle } else { DropCause::Unroutable });
         }
         self.unconfirmed.add(1);
-        if let Some(tag) = self.session.publish(&queues, queued(&rewritten.message, failed)) {
+        if let Some(tag) = self.session.forward(&queues, queued(&rewritten.message, failed)) {
             self.quota.hold(tag, lease);
         }
         Ok(())

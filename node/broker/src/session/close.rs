@@ -25,7 +25,7 @@ impl Session {
         self.report_consumers();
         self.consumers.clear();
         let (done, closed) = tokio::sync::oneshot::channel();
-        if self.clients.values().all(|c| c.gone) {
+        if self.stranded.is_none() && self.clients.values().all(|c| c.gone) {
             self.broker.sessions().unregister(self.me);
             let _ = done.send(());
             return closed;
@@ -47,11 +47,12 @@ impl Session {
             let mut done = Some(done);
             loop {
                 self.leave_idle_queues();
-                if self.clients.values().all(|c| c.gone || c.is_idle()) {
+                if !self.is_waiting() {
                     break;
                 }
                 // Nobody is kept waiting for a node that is down.
-                if self.clients.values().all(|c| c.gone || c.is_idle() || c.is_away())
+                if self.stranded.is_none()
+                    && self.clients.values().all(|c| c.gone || c.is_idle() || c.is_away())
                     && let Some(done) = done.take()
                 {
                     let _ = done.send(());
@@ -84,6 +85,10 @@ impl Session {
 
     /// Tells queues that have everything that the session ends.
     fn leave_idle_queues(&mut self) {
+        // Any of them may yet get a message that is routed again.
+        if self.stranded.is_some() {
+            return self.flush();
+        }
         for (group, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
             client.leaving = true;
             for session in [Some(self.me), Some(client.enqueuer).filter(|e| *e != self.me)].into_iter().flatten() {

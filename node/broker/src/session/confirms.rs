@@ -6,6 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
 use super::outstanding::Outstanding;
+use crate::queue_rpc::protocol::QueuedMessage;
 use crate::stats::ExchangeSlot;
 
 /// The caller's name for a publish, such as a confirm sequence number. It comes back with the outcome.
@@ -29,7 +30,7 @@ pub enum Cause {
     Full,
     /// Its node is down, or it has no leader.
     Unavailable,
-    /// It was deleted, and no other queue took the message.
+    /// It was deleted. With an ack, the message has no route since, and no other queue took it.
     Deleted,
 }
 
@@ -139,6 +140,30 @@ impl Confirms {
         }
     }
 
+    /// Makes a publish wait for so many more queues. `mailed`: a mailbox, which does not reply, has it too.
+    pub(super) fn add_targets(&mut self, number: u64, queues: u32, mailed: bool) {
+        if let Some(waiting) = self.waiting.get_mut(number) {
+            waiting.queues = waiting.queues.saturating_add(queues);
+            waiting.stored |= mailed;
+        }
+    }
+
+    /// Records that a queue is deleted and nothing took its place. If no other queue has or may get the message either, and
+    /// it is `mandatory`, it is returned.
+    pub(super) fn no_route(&mut self, number: u64, group: GroupId, mandatory: Option<&QueuedMessage>) {
+        let Some(waiting) = self.waiting.get_mut(number) else { return };
+        let nowhere = !waiting.stored && !waiting.rejected && waiting.queues.get() == 1;
+        let Some(message) = mandatory.filter(|_| nowhere) else {
+            return self.resolver(group, Cause::Deleted)(number, true);
+        };
+        let (token, container) = (waiting.token, [&message.head[..], &message.body].concat().into());
+        if let Some(exchange) = waiting.exchange {
+            self.by_exchange[exchange.index()].waiting -= 1;
+        }
+        self.waiting.take(number);
+        self.unroutable(Unroutable { token: Some(token), container });
+    }
+
     /// Records a message that is to be returned.
     pub fn unroutable(&mut self, message: Unroutable) {
         self.resolved.unroutable.push(message);
@@ -232,6 +257,19 @@ mod tests {
         }
         let failures = [7, 8].map(|group| Failure { token: 1, group: GroupId(group), cause: Cause::Full }).into();
         assert_eq!(c.take(), Some(Resolved { nacks: vec![1], failures, ..Resolved::default() }));
+    }
+
+    #[test]
+    fn a_mandatory_message_is_returned_only_if_all_its_queues_are_deleted() {
+        let (mut c, message) = (Confirms::default(), QueuedMessage { body: "m".into(), ..QueuedMessage::default() });
+        let [nowhere, stored, mailed] = [1, 2, 3].map(|token| c.track(token, 2, None).unwrap());
+        c.resolver(GroupId(7), Cause::Full)(stored, true);
+        c.add_targets(mailed, 0, true);
+        for number in [nowhere, nowhere, stored, mailed, mailed] {
+            c.no_route(number, GroupId(8), Some(&message));
+        }
+        let unroutable = vec![Unroutable { token: Some(1), container: "m".into() }];
+        assert_eq!(c.take(), Some(Resolved { acks: vec![2, 3], unroutable, ..Resolved::default() }));
     }
 
     #[test]

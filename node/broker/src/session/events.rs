@@ -74,14 +74,17 @@ impl Session {
             QueueEvent::Eol => self.queue_gone(group, out),
             QueueEvent::Stats { .. } | QueueEvent::Ping => {}
         }
+        if self.stranded.is_some() {
+            self.flush();
+        }
         self.send();
         self.flush_counts();
     }
 
     pub(super) fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
+        self.strand_pending(group);
         let Some(client) = self.clients.get_mut(&group) else { return };
-        let confirms = &mut self.confirms;
-        client.end(&mut confirms.resolver(group, Cause::Deleted));
+        client.end();
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
             consumer.cancelled = true;
             self.by_tag.remove(&consumer.tag);

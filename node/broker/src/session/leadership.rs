@@ -54,11 +54,10 @@ fn outlasts_term(event: &QueueEvent) -> bool {
         QueueEvent::Deliver { again, .. } => !again,
         QueueEvent::Enqueued { outcome, .. } => *outcome == EnqueueOutcome::Enqueued,
         QueueEvent::Replied { reply, .. } => matches!(reply, QueueReply::Got { .. }),
-        QueueEvent::Released { .. } | QueueEvent::ActivityChanged { .. } | QueueEvent::Eol => true,
+        QueueEvent::Released { .. } | QueueEvent::ActivityChanged { .. } | QueueEvent::Ping | QueueEvent::Eol => true,
         QueueEvent::LeaderChanged
         | QueueEvent::Status { .. }
         | QueueEvent::NotLeader { .. }
-        | QueueEvent::Ping
         | QueueEvent::Stats { .. } => false,
     }
 }

@@ -23,6 +23,7 @@ mod prefetch;
 mod publish;
 pub mod queue_client;
 mod reporting;
+mod reroute;
 mod retry;
 mod settle;
 mod streams;
@@ -71,6 +72,10 @@ pub struct Session {
     deferred: VecDeque<GroupId>,
     confirms: Confirms,
     mail: mail::Mail,
+    /// Publishes whose queue was deleted before it answered.
+    stranded: Option<Box<reroute::Stranded>>,
+    /// The generation of the newest route that a client's message took.
+    routed_at: u64,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
@@ -100,6 +105,8 @@ impl Session {
             deferred: VecDeque::new(),
             confirms: Confirms::default(),
             mail: mail::Mail::default(),
+            stranded: None,
+            routed_at: 0,
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),
@@ -173,6 +180,7 @@ impl Session {
 
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
+        self.reroute();
         self.request_credit();
         self.flush_counts();
         self.mail.flush(self.broker.links());

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
-use warren_raft::meter::Charge;
 
 use super::Session;
 use super::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
-use super::queue_client::QueueClient;
+use super::queue_client::{PendingPublish, QueueClient};
+use super::reroute::Addressing;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
 use crate::route::Route;
@@ -78,66 +78,85 @@ impl Session {
         for address in &route.replies {
             address.send(&message, &self.broker);
         }
-        self.enqueue(&route.queues, message, options.token, exchange);
+        if route.generation > self.routed_at {
+            // This message may be for the successor of a queue that earlier ones wait for, and must not overtake them.
+            self.routed_at = route.generation;
+            self.strand_deleted();
+            self.reroute_to_successors();
+        }
+        let sole = route.queues.len() == 1 && route.replies.is_empty() && !route.narrowed;
+        let addressing = Addressing::Routed { sole, mandatory: options.mandatory && route.replies.is_empty() };
+        self.enqueue(&route.queues, message, addressing, options.token, exchange);
     }
 
-    /// Publishes a message that the broker routed itself. Returns its token in confirm mode.
+    /// Publishes a message to these very queues; one that is deleted rejects it. Returns its token in confirm mode.
     pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
         let token = self.next_token();
-        self.enqueue(targets, message, token, None);
+        self.enqueue(targets, message, Addressing::Direct, token, None);
         token
     }
 
     /// The same with a token of the caller's.
     pub fn publish_as(&mut self, token: Token, target: &Arc<QueueTarget>, message: QueuedMessage) {
-        self.enqueue(std::slice::from_ref(target), message, Some(token), None);
+        self.enqueue(std::slice::from_ref(target), message, Addressing::Direct, Some(token), None);
+    }
+
+    /// Publishes a message that the broker routed itself. A target that is deleted and declared again still gets it.
+    pub(crate) fn forward(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
+        let token = self.next_token();
+        self.enqueue(targets, message, Addressing::Routed { sole: false, mandatory: false }, token, None);
+        token
     }
 
     fn enqueue(
         &mut self,
         targets: &[Arc<QueueTarget>],
         message: QueuedMessage,
+        addressing: Addressing,
         token: Option<Token>,
         exchange: Option<ExchangeSlot>,
     ) {
         let queues = targets.len() - self.mail.add(targets, &message);
         let confirm = token.and_then(|token| self.confirms.track(token, queues as u32, exchange));
-        let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
-        let Some(last) = others.next_back() else { return };
-        let charge = self.broker.sessions().budget().intake.charge(message.len());
-        for target in others {
-            self.enqueue_at(target, message.clone(), confirm, charge.clone());
+        if queues == 0 {
+            return;
         }
-        self.enqueue_at(last, message, confirm, charge);
+        if queues < targets.len()
+            && let Some(number) = confirm
+        {
+            self.confirms.add_targets(number, 0, true);
+        }
+        let charge = self.broker.sessions().budget().intake.charge(message.len());
+        self.enqueue_at_all(targets, PendingPublish { confirm, message, addressing, _charge: charge });
     }
 
-    fn enqueue_at(
-        &mut self,
-        target: &Arc<QueueTarget>,
-        message: QueuedMessage,
-        confirm: Option<u64>,
-        charge: Option<Arc<Charge>>,
-    ) {
+    /// Hands a message to those of `targets` that are no mailboxes.
+    pub(super) fn enqueue_at_all(&mut self, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
+        let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
+        let Some(last) = others.next_back() else { return };
+        for target in others {
+            self.enqueue_at(target, publish.clone());
+        }
+        self.enqueue_at(last, publish);
+    }
+
+    fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
-        if !client.gone && client.takes_publishes() {
-            client.publish(message, confirm);
-            if let Some(charge) = charge {
-                client.hold_until_answered(charge);
-            }
-        } else if let Some(number) = confirm {
-            // A deleted queue counts as having accepted the message.
-            let cause = match (client.gone, client.is_away()) {
-                (true, _) => Cause::Deleted,
-                (false, true) => Cause::Unavailable,
-                (false, false) => Cause::Full,
-            };
-            self.confirms.resolver(target.group, cause)(number, client.gone);
+        if client.gone {
+            self.stranded.get_or_insert_default().add(target, None, publish);
+        } else if client.takes_publishes() {
+            client.publish(publish);
+        } else if let Some(number) = publish.confirm {
+            let cause = if client.is_away() { Cause::Unavailable } else { Cause::Full };
+            self.confirms.resolver(target.group, cause)(number, false);
         }
     }
 
     /// Whether the connection should stop reading publishes: some queue has not answered enough, or the node's budget is spent.
     pub fn is_blocked(&self) -> bool {
-        self.is_over_budget() || self.clients.values().any(QueueClient::is_blocked)
+        self.is_over_budget()
+            || self.stranded.as_ref().is_some_and(|stranded| stranded.is_full())
+            || self.clients.values().any(QueueClient::is_blocked)
     }
 
     /// Publishes that were resolved since the last call; `None` if none was.
@@ -168,6 +187,9 @@ impl Session {
         outcome: EnqueueOutcome,
         now: Instant,
     ) {
+        if outcome == EnqueueOutcome::Enqueued {
+            self.confirm_stranded(group, enqueuer, first..=last);
+        }
         let Some(client) = self.clients.get_mut(&group) else { return };
         if client.enqueuer != enqueuer {
             return;

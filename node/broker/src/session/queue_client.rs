@@ -12,6 +12,7 @@ use warren_queues::{MsgIds, Run};
 use warren_raft::meter::{Charge, Meter};
 
 use super::admission::Deferred;
+use super::reroute::Addressing;
 use crate::capabilities::Capabilities;
 use crate::queue_rpc::protocol::{
     EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
@@ -45,13 +46,15 @@ pub struct ConsumerHandle {
     pub key: Reference,
 }
 
-#[derive(Debug)]
-struct PendingPublish {
+/// A message that its queue has not answered.
+#[derive(Debug, Clone)]
+pub(super) struct PendingPublish {
     /// The confirm that is owed, if any.
-    confirm: Option<u64>,
-    message: QueuedMessage,
+    pub confirm: Option<u64>,
+    pub message: QueuedMessage,
+    pub addressing: Addressing,
     /// Counts a large message against the intake.
-    _charge: Option<Arc<Charge>>,
+    pub _charge: Option<Arc<Charge>>,
 }
 
 /// How far the queue knows its publisher.
@@ -125,7 +128,7 @@ pub struct QueueClient {
     away: bool,
     /// The queue was told that the session ends.
     pub leaving: bool,
-    /// The queue is gone; later publishes count as taken.
+    /// The queue is gone.
     pub gone: bool,
 }
 
@@ -262,11 +265,12 @@ impl QueueClient {
     }
 
     fn refuse_pending(&mut self, resolved: Resolutions<'_>) {
-        for publish in self.pending.drain(..) {
-            if let Some(tag) = publish.confirm {
-                resolved(tag, false);
-            }
-        }
+        self.take_pending().filter_map(|(_, publish)| publish.confirm).for_each(|tag| resolved(tag, false));
+    }
+
+    /// Gives up the publishes without an answer, and returns them with their sequence numbers.
+    pub(super) fn take_pending(&mut self) -> impl Iterator<Item = (u64, PendingPublish)> + use<> {
+        let pending = std::mem::take(&mut self.pending);
         self.unsent = 0;
         self.pending_bytes = 0;
         self.in_flight = None;
@@ -274,6 +278,7 @@ impl QueueClient {
         if self.is_idle() {
             self.waiting_since = None;
         }
+        (self.first_seq..).zip(pending)
     }
 
     fn may_publish(&self) -> bool {
@@ -281,17 +286,10 @@ impl QueueClient {
     }
 
     /// Adds a publish to the next request.
-    pub fn publish(&mut self, message: QueuedMessage, confirm: Option<u64>) {
-        self.pending_bytes += message.len();
-        self.pending.push_back(PendingPublish { confirm, message, _charge: None });
+    pub(super) fn publish(&mut self, publish: PendingPublish) {
+        self.pending_bytes += publish.message.len();
+        self.pending.push_back(publish);
         self.unsent += 1;
-    }
-
-    /// Keeps `charge` for as long as the latest publish is pending.
-    pub(super) fn hold_until_answered(&mut self, charge: Arc<Charge>) {
-        if let Some(publish) = self.pending.back_mut() {
-            publish._charge = Some(charge);
-        }
     }
 
     /// Adds the answer to a delivery to the next request; answers of one kind to one consumer become one command.
@@ -675,18 +673,10 @@ impl QueueClient {
         }
     }
 
-    /// The queue is gone: what is pending counts as taken.
-    pub fn end(&mut self, resolved: Resolutions<'_>) {
+    /// The queue is gone. Its pending publishes must have been [taken](Self::take_pending).
+    pub(super) fn end(&mut self) {
+        debug_assert!(self.pending.is_empty());
         self.gone = true;
-        for publish in self.pending.drain(..) {
-            if let Some(tag) = publish.confirm {
-                resolved(tag, true);
-            }
-        }
-        self.unsent = 0;
-        self.pending_bytes = 0;
-        self.in_flight = None;
-        self.requests.clear();
         self.commands.clear();
         self.commands_unsent = 0;
         self.settlements.clear();

@@ -81,6 +81,9 @@ impl Session {
         for group in gone {
             self.queue_gone(group, out);
         }
+        if self.stranded.is_some() {
+            self.flush();
+        }
         self.look_for_homes();
         self.ask_the_silent(now);
         self.ask_for_credited(now);
@@ -144,11 +147,13 @@ impl Session {
 
     /// Whether something waits for an answer.
     pub fn is_waiting(&self) -> bool {
-        self.clients.values().any(|c| !c.is_idle())
+        self.stranded.is_some() || self.clients.values().any(|c| !c.is_idle())
     }
 
     /// Whether something waits for an answer, or for messages.
     pub fn needs_tick(&self) -> bool {
-        !self.by_tag.is_empty() || self.clients.values().any(|c| !c.is_idle() || c.is_rejecting())
+        !self.by_tag.is_empty()
+            || self.stranded.is_some()
+            || self.clients.values().any(|c| !c.is_idle() || c.is_rejecting())
     }
 }

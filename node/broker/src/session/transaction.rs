@@ -9,6 +9,7 @@ use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
 use super::Session;
+use super::mail::is_mailbox;
 use super::publish::PublishOptions;
 use super::queue_client::QueueClient;
 use super::settle::settle_one;
@@ -139,11 +140,12 @@ impl Session {
             while tx.bytes > rest
                 && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
             {
-                // A message whose queues were deleted since it was routed is unroutable.
-                route.queues.retain(|queue| self.broker.metadata().has_queue(queue.group));
+                // A mailbox never answers, so nothing else would show that it was deleted since the message was routed.
+                route.queues.retain(|queue| !is_mailbox(queue) || self.broker.metadata().has_queue(queue.group));
                 // They succeed or fail together, so one token serves for all.
                 self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
             }
+            self.strand_deleted();
             self.flush();
         }
         tx.rejected |= self.confirms.discard_tokens();

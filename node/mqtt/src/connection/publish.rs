@@ -88,7 +88,7 @@ impl Connection {
         let lacking = if route.repeatable { self.flows.rejected_by(publish.packet_id) } else { Vec::new() };
         if !lacking.is_empty() {
             route.queues.retain(|queue| lacking.binary_search(&queue.group).is_ok());
-            route.repeatable = false;
+            (route.repeatable, route.narrowed) = (false, true);
         }
         !lacking.is_empty()
     }
@@ -199,6 +199,7 @@ impl Connection {
             let matching = self.subscriptions.routing(key, which).filter(|other| topic::matches(&other.pattern, key));
             if matching.map(|subscription| subscription.options.no_local).min() == Some(true) {
                 route.queues.retain(|queue| queue.group != own.group);
+                route.narrowed = true;
             }
         }
         Ok(route)

@@ -22,6 +22,10 @@ fn target() -> Arc<QueueTarget> {
     target.unwrap()
 }
 
+fn pending(message: QueuedMessage, confirm: Option<u64>) -> PendingPublish {
+    PendingPublish { confirm, message, addressing: Addressing::Direct, _charge: None }
+}
+
 struct Fixture {
     client: QueueClient,
     now: Instant,
@@ -43,7 +47,7 @@ impl Fixture {
                 body: Bytes::from_static(b"b"),
                 ..QueuedMessage::default()
             };
-            self.client.publish(message, Some(tag));
+            self.client.publish(pending(message, Some(tag)));
         }
     }
 
@@ -219,13 +223,14 @@ fn a_publisher_that_the_queue_knows_waits_for_a_leader_instead() {
 }
 
 #[test]
-fn publishes_to_a_queue_that_is_deleted_count_as_taken() {
+fn publishes_that_a_deleted_queue_has_not_answered_are_handed_back() {
     let mut f = Fixture::new();
-    f.publish(1..=2);
+    f.publish(11..=13);
     f.flush(Some(A));
-    let resolved = &mut f.resolved;
-    f.client.end(&mut |tag, taken| resolved.push((tag, taken)));
-    assert_eq!(f.resolved, [(1, true), (2, true)]);
+    f.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    let taken: Vec<_> = f.client.take_pending().map(|(seq, publish)| (seq, publish.confirm)).collect();
+    f.client.end();
+    assert_eq!(taken, [(2, Some(12)), (3, Some(13))]);
     assert!(f.client.is_idle() && f.client.gone);
 }
 
@@ -289,7 +294,7 @@ fn publishes_count_against_the_budget_from_sending_until_their_outcome() {
 fn requests_are_bounded_in_bytes() {
     let mut f = Fixture::new();
     let message = QueuedMessage { body: vec![0; CHUNK_BYTES / 2].into(), ..QueuedMessage::default() };
-    (0..3).for_each(|_| f.client.publish(message.clone(), None));
+    (0..3).for_each(|_| f.client.publish(pending(message.clone(), None)));
     f.flush(Some(A));
     f.client.resend(B, f.now, &mut f.sent);
     assert_eq!(f.publishes(), [(A, 1, 2), (A, 3, 1), (B, 1, 2), (B, 3, 1)]);

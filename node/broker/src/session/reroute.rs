@@ -1,0 +1,197 @@
+//! Routes publishes again whose queue was deleted before it answered.
+//!
+//! This node may have routed them by old metadata, when the queue had long been deleted and declared again. So a deleted queue
+//! confirms nothing: its publishes wait until the node has caught up, and then go where they would have gone.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use warren_metastore::projections::{QueueTarget, Routed};
+use warren_proto::ids::{GroupId, SessionRef};
+use warren_proto::message::{KeysHeader, Message};
+
+use super::Session;
+use super::confirms::Cause;
+use super::queue_client::{BYTES_SOFT_LIMIT, PendingPublish};
+use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
+use crate::queue_rpc::router::QueueRouter;
+
+/// How long publishes wait for this node's metadata to catch up before they are rejected.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How a message came to a queue, which decides what becomes of it if that queue is deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Addressing {
+    /// It is for this queue and no other, and is rejected.
+    Direct,
+    /// An exchange chose the queue.
+    Routed {
+        /// There was no other target, so it can take a whole new route without arriving twice.
+        sole: bool,
+        /// Its publisher wants it back if it reaches no queue.
+        mandatory: bool,
+    },
+}
+
+struct StrandedPublish {
+    /// The deleted queue.
+    target: Arc<QueueTarget>,
+    /// Its enqueuer and sequence number, if the queue may have got it.
+    sent_as: Option<(SessionRef, u64)>,
+    publish: PendingPublish,
+    /// The running fence began after it was published.
+    fenced: bool,
+}
+
+/// A session's publishes whose queues are deleted, in publish order for each queue.
+#[derive(Default)]
+pub(super) struct Stranded {
+    publishes: Vec<StrandedPublish>,
+    bytes: usize,
+    /// Says whether this node has caught up.
+    fence: Option<oneshot::Receiver<bool>>,
+}
+
+impl Stranded {
+    pub fn add(&mut self, target: &Arc<QueueTarget>, sent_as: Option<(SessionRef, u64)>, publish: PendingPublish) {
+        self.bytes += publish.message.len();
+        self.publishes.push(StrandedPublish { target: Arc::clone(target), sent_as, publish, fenced: false });
+    }
+
+    /// Whether the session should stop taking publishes.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BYTES_SOFT_LIMIT
+    }
+
+    fn take_if(&mut self, mut wanted: impl FnMut(&StrandedPublish) -> bool) -> Vec<StrandedPublish> {
+        let taken: Vec<_> = self.publishes.extract_if(.., |stranded| wanted(stranded)).collect();
+        self.bytes -= taken.iter().map(|stranded| stranded.publish.message.len()).sum::<usize>();
+        taken
+    }
+}
+
+impl StrandedPublish {
+    /// The queues that it goes to in place of the deleted one, as far as this node knows.
+    fn new_route(&self, router: &QueueRouter) -> Routed {
+        let mut queues = Routed::new();
+        let Addressing::Routed { sole, .. } = self.publish.addressing else { return queues };
+        let container = [&self.publish.message.head[..], &self.publish.message.body].concat();
+        let Ok(message) = Message::parse(container.into()) else { return queues };
+        let mut keys = vec![message.routing_key()];
+        for header in [KeysHeader::Cc, KeysHeader::Bcc] {
+            keys.extend(message.keys_in(header).into_iter().flatten());
+        }
+        if let Some(vhost) = router.metadata().projections().peek().vhost(&self.target.vhost) {
+            vhost.route_on(router.me(), message.exchange(), &keys, Some(&message), &mut queues);
+        }
+        // Of several targets, only the one that was declared again is sure not to have it.
+        queues.retain(|queue| queue.group != self.target.group && (sole || queue.name == self.target.name));
+        queues
+    }
+
+    /// Whether its queue was declared again, and its route leads there.
+    fn has_successor(&self, router: &QueueRouter) -> bool {
+        let successor = router.metadata().queue_target(&self.target.vhost, &self.target.name);
+        successor.is_some_and(|successor| self.new_route(router).iter().any(|queue| queue.group == successor.group))
+    }
+}
+
+impl Session {
+    /// Whether a publish to this queue has no outcome yet.
+    pub fn has_publishes_for(&self, group: GroupId) -> bool {
+        self.clients.get(&group).is_some_and(|client| client.has_pending_publishes())
+            || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
+    }
+
+    /// Takes back what a deleted queue has not answered.
+    pub(super) fn strand_pending(&mut self, group: GroupId) {
+        let Some(client) = self.clients.get_mut(&group) else { return };
+        for (seq, publish) in client.take_pending() {
+            self.stranded.get_or_insert_default().add(&client.target, Some((client.enqueuer, seq)), publish);
+        }
+    }
+
+    /// The same for all queues that this node knows to be deleted.
+    pub(super) fn strand_deleted(&mut self) {
+        let waiting = self.clients.iter().filter(|(_, client)| client.has_pending_publishes()).map(|(group, _)| *group);
+        let deleted: Vec<GroupId> = waiting.filter(|group| !self.broker.metadata().has_queue(*group)).collect();
+        deleted.into_iter().for_each(|group| self.strand_pending(group));
+    }
+
+    /// Takes a confirm that the news of its queue's deletion has overtaken. A consumer may have had the message.
+    pub(super) fn confirm_stranded(&mut self, group: GroupId, enqueuer: SessionRef, seqs: RangeInclusive<u64>) {
+        let Some(all) = &mut self.stranded else { return };
+        let is_confirmed = |(from, seq): (SessionRef, u64)| from == enqueuer && seqs.contains(&seq);
+        let confirmed =
+            all.take_if(|stranded| stranded.target.group == group && stranded.sent_as.is_some_and(is_confirmed));
+        for number in confirmed.into_iter().filter_map(|stranded| stranded.publish.confirm) {
+            self.confirms.resolver(group, Cause::Full)(number, true);
+        }
+    }
+
+    /// Moves publishes to queues that were declared again, without waiting for the fence.
+    pub(super) fn reroute_to_successors(&mut self) {
+        let Some(all) = &mut self.stranded else { return };
+        for stranded in all.take_if(|stranded| stranded.has_successor(&self.broker)) {
+            self.route_again(stranded);
+        }
+    }
+
+    /// Decides the publishes that a finished fence covers, and starts a fence for the others.
+    #[inline]
+    pub(super) fn reroute(&mut self) {
+        let Some(all) = &mut self.stranded else { return };
+        if let Some(fence) = &mut all.fence {
+            let caught_up = match fence.try_recv() {
+                Err(TryRecvError::Empty) if !all.publishes.is_empty() => return,
+                outcome => outcome == Ok(true),
+            };
+            all.fence = None;
+            for stranded in all.take_if(|stranded| stranded.fenced) {
+                match stranded.publish.addressing {
+                    Addressing::Routed { .. } if caught_up => self.route_again(stranded),
+                    Addressing::Routed { .. } => self.reject(&stranded, Cause::Unavailable),
+                    Addressing::Direct => self.reject(&stranded, Cause::Deleted),
+                }
+            }
+        }
+        self.start_fence();
+    }
+
+    fn start_fence(&mut self) {
+        self.stranded.take_if(|all| all.publishes.is_empty());
+        let Some(all) = &mut self.stranded else { return };
+        all.publishes.iter_mut().for_each(|stranded| stranded.fenced = true);
+        let (done, fence) = oneshot::channel();
+        all.fence = Some(fence);
+        let (router, session, group) = (Arc::clone(&self.broker), self.me, all.publishes[0].target.group);
+        tokio::spawn(async move {
+            let _ = done.send(router.metadata().fence(FENCE_TIMEOUT).await.is_ok());
+            // Wakes the session.
+            let (leader, event) = (session.node, QueueEvent::Ping);
+            router.sessions().dispatch(ToSession { session, group, leader, term: NO_TERM, event });
+        });
+    }
+
+    fn reject(&mut self, stranded: &StrandedPublish, cause: Cause) {
+        if let Some(number) = stranded.publish.confirm {
+            self.confirms.resolver(stranded.target.group, cause)(number, false);
+        }
+    }
+
+    fn route_again(&mut self, stranded: StrandedPublish) {
+        let Addressing::Routed { sole, mandatory } = stranded.publish.addressing else { return };
+        let route = stranded.new_route(&self.broker);
+        let StrandedPublish { target, publish, .. } = stranded;
+        let mailboxes = self.mail.add(&route, &publish.message);
+        if let Some(number) = publish.confirm {
+            // First, so that the publish keeps waiting when the deleted queue is struck off.
+            self.confirms.add_targets(number, (route.len() - mailboxes) as u32, mailboxes > 0);
+            self.confirms.no_route(number, target.group, mandatory.then_some(&publish.message));
+        }
+        let addressing = Addressing::Routed { sole: sole && route.len() == 1, mandatory };
+        self.enqueue_at_all(&route, PendingPublish { addressing, ..publish });
+    }
+}
