@@ -138,3 +138,47 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
     });
     assert!(cluster[0].log().contains("dropping dead letters"));
 }
+
+#[test]
+fn a_classic_queue_keeps_dead_letters_until_a_target_without_a_majority_has_them() {
+    let (mut cluster, runtime) = (Cluster::start(3), runtime());
+    let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
+    runtime.block_on(async {
+        declare(&channel, "dead", "quorum", &[]).await;
+        let arguments = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))];
+        declare(&channel, "work", "classic", &arguments).await;
+        publish(&channel, "work", 5).await;
+    });
+    cluster[1].stop(Stop::Kill);
+    cluster[2].stop(Stop::Kill);
+    runtime.block_on(async {
+        wait_for("the leader to step down", SOON, || {
+            let rows = cluster[0].ctl_rows(&["quorum_status", "dead"])?;
+            rows.iter().all(|row| row["Raft State"] != "leader").then_some(())
+        });
+        while let Some(message) = channel.basic_get("work".into(), Default::default()).await.unwrap() {
+            message.delivery.acker.reject(Default::default()).await.unwrap();
+        }
+        // By then, the dead letters have waited for longer than a client's publish would.
+        assert_eq!(amqp::publish(&channel, "dead", b"probe", SOON).await.unwrap(), Some(false));
+    });
+    cluster[0].stop(Stop::Kill);
+    cluster.start_all();
+    wait_ready(&cluster[0], "work", 5);
+
+    runtime.block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        cluster[1].suspend();
+        cluster[2].suspend();
+        while let Some(message) = channel.basic_get("work".into(), Default::default()).await.unwrap() {
+            message.delivery.acker.reject(Default::default()).await.unwrap();
+        }
+        cluster[1].resume();
+        cluster[2].resume();
+    });
+    wait_ready(&cluster[0], "dead", 5);
+    wait_for("the source to let go", SOON, || {
+        let rows = cluster[0].ctl_rows(&["list_queues", "name", "messages"])?;
+        rows.iter().any(|row| row["name"] == "work" && row["messages"] == 0).then_some(())
+    });
+}

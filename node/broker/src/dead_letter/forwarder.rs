@@ -63,6 +63,7 @@ pub(super) struct Forwarder {
 impl Forwarder {
     pub fn new(shared: Arc<DeadLetters>, source: Source, mut session: Session) -> Self {
         session.select_confirms();
+        session.wait_for_leaders();
         Forwarder {
             shared,
             quota: source.quota(),

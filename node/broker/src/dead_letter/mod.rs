@@ -1,7 +1,7 @@
 //! Dead letters: what left its queue unconsumed is published where the queue's configuration says.
 //!
 //! The queue's leader asks for it; bodies are read, and messages rewritten and routed, by a task of the queue's own, so that
-//! no target that is slow or gone holds up the queue or another one's dead letters. [`once`] publishes and forgets;
+//! no target that is slow or gone holds up the queue or another one's dead letters. [`once`] does not repeat what a target refuses;
 //! [`worker`] publishes with confirms, and the queue keeps a message until all of its targets have confirmed it.
 
 mod deaths;
@@ -29,7 +29,7 @@ use warren_queues::quorum::DeadReason;
 use crate::queue_rpc::router::QueueRouter;
 
 pub use drops::{DropCause, Drops};
-pub(crate) use once::Outlet;
+pub(crate) use once::{Holder, Outlet};
 pub(crate) use parked::Kept;
 pub(crate) use pins::Pins;
 pub(crate) use worker::{Handout, Worker};

@@ -1,9 +1,10 @@
-//! At most once: dead messages are published and forgotten.
+//! At most once: dead messages are published, and dropped if they have no route or a target refuses them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use warren_metastore::records::{Queue, QueueKind, Stored};
@@ -17,6 +18,7 @@ use super::source::{Route, Source, Unread, queued, stored};
 use super::{DeadLetters, DropCause, Treatment};
 use crate::queue_rpc::registry::{EventReceiver, SessionEvent, Sessions};
 use crate::session::Session;
+use crate::session::confirms::Token;
 
 /// How long the task waits for more before it ends.
 const IDLE: Duration = Duration::from_secs(10);
@@ -33,12 +35,18 @@ const CROWDED_ON_FULL_NODE: usize = 1024;
 /// While so many wait, more are dropped: they die faster than they can be published.
 const FULL: usize = 1024 * 1024;
 
+/// A queue that keeps its dead letters stored until their targets have answered, so that a restart loses none.
+pub(crate) trait Holder: Send + Sync {
+    /// Removes the messages with these ids: they have arrived, or are dropped.
+    fn release(self: Arc<Self>, msg_ids: &[u64]);
+}
+
 /// What a queue's leader has for its task.
 struct Post {
     reason: DeadReason,
     to: DeadLetter,
     messages: Vec<Unread>,
-    /// Lets the queue's storage go of the messages.
+    /// Called once all messages are read.
     published: Box<dyn FnOnce() + Send>,
     /// In the counts of the queue and of the node.
     waiting: [Waiting; 2],
@@ -78,12 +86,13 @@ pub(crate) struct Outlet {
     sender: Option<mpsc::UnboundedSender<Post>>,
     waiting: Arc<AtomicUsize>,
     record: Option<Arc<Stored<Queue>>>,
+    holder: Option<Weak<dyn Holder>>,
 }
 
 impl Outlet {
-    /// For a queue whose dead letters can still be read after it is deleted.
-    pub fn outliving(record: Arc<Stored<Queue>>) -> Self {
-        Outlet { record: Some(record), ..Outlet::default() }
+    /// For a queue that holds its dead letters. They can still be read after it is deleted.
+    pub fn held_by(holder: Weak<dyn Holder>, record: Arc<Stored<Queue>>) -> Self {
+        Outlet { record: Some(record), holder: Some(holder), ..Outlet::default() }
     }
 
     /// Publishes messages of the queue that `group` runs. `indexes`: where they lie in its log, ascending or not.
@@ -127,7 +136,7 @@ impl Outlet {
             let (sender, receiver) = mpsc::unbounded_channel();
             let _ = sender.send(post);
             self.sender = Some(sender);
-            shared.runtime.spawn(run(Arc::clone(shared), group, self.record.clone(), receiver));
+            shared.runtime.spawn(run(Arc::clone(shared), group, self.record.clone(), self.holder.clone(), receiver));
         }
     }
 
@@ -151,6 +160,7 @@ async fn run(
     shared: Arc<DeadLetters>,
     group: GroupId,
     record: Option<Arc<Stored<Queue>>>,
+    holder: Option<Weak<dyn Holder>>,
     mut posts: mpsc::UnboundedReceiver<Post>,
 ) {
     let source = shared.booted().await.and_then(|router| match &record {
@@ -158,7 +168,7 @@ async fn run(
         None => Source::new(router, group),
     });
     if let Some(source) = source {
-        serve(&shared, source, &mut posts).await;
+        serve(&shared, source, holder, &mut posts).await;
     }
     posts.close();
     while let Some(post) = posts.recv().await {
@@ -177,13 +187,29 @@ fn unreadable(shared: &DeadLetters, group: GroupId, kind: QueueKind, reason: Dea
     shared.dropped(group, DropCause::Unreadable, count);
 }
 
-async fn serve(shared: &DeadLetters, source: Source, posts: &mut mpsc::UnboundedReceiver<Post>) {
+async fn serve(
+    shared: &DeadLetters,
+    source: Source,
+    holder: Option<Weak<dyn Holder>>,
+    posts: &mut mpsc::UnboundedReceiver<Post>,
+) {
     let (events, mut receiver) = Sessions::channel(source.router.entry_reader());
     let mut session = Session::open(&source.router, events);
-    // Only to count what is refused: nothing is published twice.
     session.select_confirms();
+    session.wait_for_leaders();
+    // One target's refusal must not release a message that another has yet to confirm.
+    session.report_all_failures();
     let unconfirmed = Waiting::new(&shared.in_flight, 0);
-    let mut task = Task { shared, quota: source.quota(), source, session, unconfirmed, fenced_at: None };
+    let mut task = Task {
+        shared,
+        quota: source.quota(),
+        source,
+        session,
+        unconfirmed,
+        holder,
+        held: FxHashMap::default(),
+        fenced_at: None,
+    };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut idle_since = Instant::now();
@@ -225,6 +251,9 @@ struct Task<'a> {
     session: Session,
     quota: Quota,
     unconfirmed: Waiting,
+    holder: Option<Weak<dyn Holder>>,
+    /// The holder's ids of the unconfirmed messages.
+    held: FxHashMap<Token, u64>,
     /// When the latest metadata fence began; it covers all earlier posts.
     fenced_at: Option<Instant>,
 }
@@ -236,7 +265,20 @@ impl Task<'_> {
         if let Some(resolved) = self.session.take_confirms() {
             resolved.acks.iter().chain(&resolved.nacks).for_each(|tag| self.quota.release(*tag));
             self.unconfirmed.remove(resolved.acks.len() + resolved.nacks.len());
-            self.shared.dropped(self.source.group, DropCause::Refused, resolved.nacks.len());
+            let deleted =
+                resolved.failures.iter().filter(|failure| resolved.acks.binary_search(&failure.token).is_ok());
+            self.shared.dropped(self.source.group, DropCause::Refused, resolved.nacks.len() + deleted.count());
+            let answered = resolved.acks.iter().chain(&resolved.nacks).filter_map(|token| self.held.remove(token));
+            let answered: Vec<u64> = answered.collect();
+            self.release(&answered);
+        }
+    }
+
+    fn release(&self, msg_ids: &[u64]) {
+        if !msg_ids.is_empty()
+            && let Some(holder) = self.holder.as_ref().and_then(Weak::upgrade)
+        {
+            holder.release(msg_ids);
         }
     }
 
@@ -265,6 +307,7 @@ impl Task<'_> {
         let Post { reason, to, messages, published, waiting, posted_at } = post;
         let mut unread = messages.len();
         let mut rest = messages.as_slice();
+        let mut dropped = Vec::new();
         while !rest.is_empty() {
             let Some(lease) = self.wait_for_room(rest, events).await else { break };
             let Some((chunk, lease)) = self.source.load(self.shared, rest, lease).await else { break };
@@ -272,6 +315,7 @@ impl Task<'_> {
             for delivery in chunk {
                 let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
                 else {
+                    dropped.push(delivery.msg_id);
                     continue;
                 };
                 unread -= 1;
@@ -279,11 +323,17 @@ impl Task<'_> {
                 if outcome.is_err() && self.catch_up(posted_at).await {
                     outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
                 }
-                self.count(reason, outcome);
+                match outcome {
+                    Ok(token) => self.held.extend(token.map(|token| (token, delivery.msg_id))),
+                    Err(_) => dropped.push(delivery.msg_id),
+                }
+                self.count(reason, outcome.map(drop));
             }
             self.flush();
         }
         unreadable(self.shared, self.source.group, self.source.kind, reason, unread);
+        dropped.extend(rest.iter().map(|(delivery, _)| delivery.msg_id));
+        self.release(&dropped);
         published();
         drop(waiting);
     }
@@ -302,7 +352,7 @@ impl Task<'_> {
         reason: DeadReason,
         failed: u32,
         lease: &Arc<Lease>,
-    ) -> Result<(), DropCause> {
+    ) -> Result<Option<Token>, DropCause> {
         let Route::Queues { queues, cycles } = self.source.route(rewritten, reason) else {
             return Err(DropCause::NoExchange);
         };
@@ -310,10 +360,8 @@ impl Task<'_> {
             return Err(if cycles { DropCause::Cycle } else { DropCause::Unroutable });
         }
         self.unconfirmed.add(1);
-        if let Some(tag) = self.session.forward(&queues, queued(&rewritten.message, failed)) {
-            self.quota.hold(tag, lease);
-        }
-        Ok(())
+        let token = self.session.forward(&queues, queued(&rewritten.message, failed));
+        Ok(token.inspect(|token| self.quota.hold(*token, lease)))
     }
 
     /// Waits for routes that were declared through other nodes before `posted_at`. Returns whether there may be new ones.

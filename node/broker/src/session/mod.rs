@@ -76,6 +76,8 @@ pub struct Session {
     stranded: Option<Box<reroute::Stranded>>,
     /// The generation of the newest route that a client's message took.
     routed_at: u64,
+    /// A queue without a leader rejects no publish.
+    waits_for_leaders: bool,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
@@ -107,6 +109,7 @@ impl Session {
             mail: mail::Mail::default(),
             stranded: None,
             routed_at: 0,
+            waits_for_leaders: false,
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),

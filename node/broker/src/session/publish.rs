@@ -35,6 +35,11 @@ impl Session {
         self.confirms.all_failures = true;
     }
 
+    /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection on to.
+    pub(crate) fn wait_for_leaders(&mut self) {
+        self.waits_for_leaders = true;
+    }
+
     /// Whether the session is in confirm mode.
     pub fn confirms_selected(&self) -> bool {
         self.last_token.is_some()
@@ -145,6 +150,7 @@ impl Session {
         if client.gone {
             self.stranded.get_or_insert_default().add(target, None, publish);
         } else if client.takes_publishes() {
+            client.waits_for_leader = self.waits_for_leaders;
             client.publish(publish);
         } else if let Some(number) = publish.confirm {
             let cause = if client.is_away() { Cause::Unavailable } else { Cause::Full };

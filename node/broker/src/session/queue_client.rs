@@ -126,6 +126,8 @@ pub struct QueueClient {
     next_member: usize,
     /// The only node that has the queue has been away for a while.
     away: bool,
+    /// Even a first publish waits for a leader, however long that takes.
+    pub(super) waits_for_leader: bool,
     /// The queue was told that the session ends.
     pub leaving: bool,
     /// The queue is gone.
@@ -166,6 +168,7 @@ impl QueueClient {
             retry_at: None,
             next_member: 0,
             away: false,
+            waits_for_leader: false,
             leaving: false,
             gone: false,
         }
@@ -633,7 +636,13 @@ impl QueueClient {
         }
         let waited = self.waiting_since.is_some_and(|since| now.duration_since(since) >= FIRST_LEADER);
         let unasked = self.leader.is_none() || matches!(self.registration, Registration::Asked(_));
-        if waited && !self.registered && self.attempts == 0 && unasked && !self.pending.is_empty() {
+        if waited
+            && !self.waits_for_leader
+            && !self.registered
+            && self.attempts == 0
+            && unasked
+            && !self.pending.is_empty()
+        {
             self.refuse_pending(resolved);
             self.waiting_since = None;
         }

@@ -9,7 +9,7 @@ use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
 use super::queue::{ClassicQueue, State};
-use crate::dead_letter::Treatment;
+use crate::dead_letter::{Holder, Treatment};
 use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
 
 /// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
@@ -69,9 +69,9 @@ impl ClassicQueue {
         self.send(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
     }
 
-    /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until they are published.
+    /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until their targets answer.
     pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State) {
-        while state.machine.dead_letters().0 > 0 && state.dead_lettering.is_empty() {
+        while state.machine.dead_letters().0 > 0 && !state.outlet_busy {
             if self.cx.dead_letters.is_stopping()
                 && state.stopping_since.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_GRACE
             {
@@ -81,27 +81,33 @@ impl ClassicQueue {
             let Some((reason, entries)) = state.machine.take_dead_letters(|entry| room.take(entry.size())) else {
                 return;
             };
-            let positions = entries.iter().map(|entry| entry.position).collect();
             let Some(to) = &state.machine.config().dead_letter else {
                 // The policy was cleared while they waited.
                 self.cx.dead_letters.count(self.record.kind, reason, Treatment::Disabled, entries.len() as u64);
-                self.cx.store.remove(self.record.group, &positions);
+                self.cx.store.remove(self.record.group, &entries.iter().map(|entry| entry.position).collect());
                 continue;
             };
-            state.dead_lettering = positions;
+            state.dead_lettering.extend(entries.iter().map(|entry| (entry.position, entry.body_size)));
+            state.outlet_busy = true;
             // They are read once the node has memory for them.
             let mut bodies = Bodies { budget: 0, ..self.bodies() };
             let messages = entries
                 .into_iter()
-                .map(|entry| (bodies.delivery(Assigned { msg_id: 0, entry }), entry.size()))
+                .map(|entry| (bodies.delivery(Assigned { msg_id: entry.position, entry }), entry.size()))
                 .collect();
             let queue = Arc::clone(self);
-            let published = move || {
-                let (store, group) = (&queue.cx.store, queue.record.group);
-                queue.update(|state, _| store.remove(group, &std::mem::take(&mut state.dead_lettering)));
-            };
+            let published = move || queue.update(|state, _| state.outlet_busy = false);
             state.outlet.publish_then(&self.cx.dead_letters, self.record.group, reason, to, messages, published);
         }
+    }
+}
+
+impl Holder for ClassicQueue {
+    fn release(self: Arc<Self>, positions: &[u64]) {
+        self.update(|state, _| {
+            let held = positions.iter().copied().filter(|position| state.dead_lettering.remove(position).is_some());
+            self.cx.store.remove(self.record.group, &held.collect());
+        });
     }
 }
 

@@ -1,8 +1,8 @@
 //! One running queue: its life cycle, its timer, and the events of its machine.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -40,8 +40,10 @@ pub(super) struct State {
     pub sessions: BTreeSet<SessionRef>,
     pub purges: RecentPurges,
     pub outlet: Outlet,
-    /// The positions that the outlet is dead-lettering.
-    pub dead_lettering: MsgIds,
+    /// The body sizes of dead letters that the outlet has and their targets have not answered, by position.
+    pub dead_lettering: BTreeMap<u64, u32>,
+    /// The outlet has not read all of them yet.
+    pub outlet_busy: bool,
     /// When dead letters first met the node's shutdown.
     pub stopping_since: Option<Instant>,
     timer: Option<Timer>,
@@ -50,6 +52,13 @@ pub(super) struct State {
 impl State {
     pub fn retire(&mut self) {
         self.phase = self.phase.max(Phase::Retired);
+    }
+
+    /// The dead letters that are still stored here, and the bytes of their bodies.
+    pub fn dead_letters(&self) -> (u64, u64) {
+        let (waiting, bytes) = self.machine.dead_letters();
+        let sent_bytes: u64 = self.dead_lettering.values().copied().map(u64::from).sum();
+        (waiting + self.dead_lettering.len() as u64, bytes + sent_bytes)
     }
 
     /// Does what follows from the last operation, as far as the machine goes.
@@ -82,8 +91,11 @@ pub(super) struct ClassicQueue {
 
 impl ClassicQueue {
     pub fn new(cx: Arc<Context>, record: Arc<Stored<Queue>>, machine: Machine) -> Arc<Self> {
-        let state = Mutex::new(State { machine, outlet: Outlet::outliving(Arc::clone(&record)), ..State::default() });
-        Arc::new(ClassicQueue { cx, record, state, awaiting_writes: AtomicUsize::new(0) })
+        Arc::new_cyclic(|queue: &Weak<Self>| {
+            let outlet = Outlet::held_by(Weak::<Self>::clone(queue), Arc::clone(&record));
+            let state = Mutex::new(State { machine, outlet, ..State::default() });
+            ClassicQueue { cx, record, state, awaiting_writes: AtomicUsize::new(0) }
+        })
     }
 
     /// Changes the state at the current time, and does what follows.
@@ -183,13 +195,11 @@ impl ClassicQueue {
     pub fn close(&self) -> MsgIds {
         let mut state = self.state.lock();
         state.phase = Phase::Closed;
-        if let (count @ 1.., _) = state.machine.dead_letters() {
+        if let (count @ 1.., _) = state.dead_letters() {
             let (queue, vhost) = (&*self.record.name, &*self.record.vhost);
             tracing::warn!(queue, vhost, count, "stopping with pending dead letters; persistent ones are requeued");
         }
-        let mut delivered = std::mem::take(&mut state.dead_lettering);
-        state.machine.delivered_positions().for_each(|position| delivered.push(position));
-        delivered
+        state.dead_lettering.keys().copied().chain(state.machine.delivered_positions()).collect()
     }
 }
 

@@ -42,7 +42,7 @@ impl ClassicQueue {
                     self.reply(state, session, correlation, Response::NotFound);
                 }
                 QueueItem::Stat { correlation, renew } => {
-                    let mut stats = stats(&state.machine);
+                    let mut stats = stats(state);
                     // Without the flag, a declare through another node looks like a listing.
                     if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
                         state.machine.renew(now_ms);

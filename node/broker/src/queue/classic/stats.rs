@@ -1,10 +1,10 @@
 //! What listings show of a classic queue.
 
-use warren_queues::classic::Machine;
-
+use super::queue::State;
 use crate::queue::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
 
-pub(super) fn stats(machine: &Machine) -> QueueStats {
+pub(super) fn stats(state: &State) -> QueueStats {
+    let machine = &state.machine;
     let overview = machine.overview();
     let consumers = machine.consumers().map(|consumer| ConsumerStats {
         tag: consumer.id.tag,
@@ -23,7 +23,7 @@ pub(super) fn stats(machine: &Machine) -> QueueStats {
         user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
     });
     let (transient, transient_bytes) = machine.transient();
-    let (dead, dead_bytes) = machine.dead_letters();
+    let (dead, dead_bytes) = state.dead_letters();
     QueueStats {
         dead,
         dead_bytes,

@@ -192,6 +192,17 @@ fn a_first_publish_that_finds_no_leader_is_refused_after_five_seconds() {
 }
 
 #[test]
+fn a_first_publish_of_a_session_that_waits_for_leaders_is_never_refused() {
+    let mut f = Fixture::new();
+    f.client.waits_for_leader = true;
+    f.publish(1..=2);
+    f.flush(None);
+    assert!(f.tick(FIRST_LEADER * 100));
+    f.client.resend(A, f.now, &mut f.sent);
+    assert_eq!((f.publishes(), f.resolved), (vec![(A, 1, 2)], Vec::new()));
+}
+
+#[test]
 fn a_first_publish_that_an_unanswered_attempt_may_have_proposed_is_not_refused() {
     let mut f = Fixture::new();
     f.publish(1..=1);
