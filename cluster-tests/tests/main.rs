@@ -50,6 +50,7 @@ mod policies;
 mod quorum_queues;
 mod rabbitmq;
 mod real_disks;
+mod redeclared_queues;
 mod released_data;
 mod runbook;
 mod settings;

@@ -1,6 +1,7 @@
 //! Dispatch by queue type: the one place that knows which host runs which queues.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Definition, Delta, Queue, QueueKind};
@@ -15,7 +16,7 @@ use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
 use super::links::{Links, LocalQueues};
 use super::machine::GroupMachine;
-use super::protocol::{NO_TERM, ToQueue};
+use super::protocol::{NO_TERM, QueueItem, ToQueue};
 use crate::metadata::{Metadata, Observer};
 use crate::policy::quorum_config;
 use crate::queue_rpc::router::QueueLocator;
@@ -32,6 +33,7 @@ pub(crate) struct QueueHosts {
     pub streams: Arc<crate::stream::Streams>,
     pub groups: Arc<GroupContext>,
     pub heads: super::heads::HeadCache,
+    pub pauses: Arc<super::pause::PauseDetector>,
 }
 
 impl QueueHosts {
@@ -128,6 +130,23 @@ impl QueueHosts {
         self.classic.shutdown();
     }
 
+    /// Whether another node of the cluster is reachable.
+    pub fn has_peers(&self) -> bool {
+        self.metadata.projections().peek().nodes().any(|node| node.id != self.me && self.links.is_up(node.id))
+    }
+
+    /// Whether a request has publishes that a deleted queue might confirm. Their session retries until it knows better.
+    fn holds_back(&self, to: &ToQueue) -> bool {
+        if !to.items.iter().any(|item| matches!(item, QueueItem::Publishes { .. })) {
+            return false;
+        }
+        // The members of a replicated queue stop a moment after its record is gone.
+        self.metadata.is_queue_deleted(to.group)
+            || (self.pauses.is_catching_up(Instant::now())
+                && self.metadata.queue_of_group(to.group).is_some_and(|queue| queue.members.len() <= 1)
+                && self.has_peers())
+    }
+
     fn broadcast(&self, request: impl Fn() -> GroupRequest) {
         for group in self.quorum.groups() {
             let _ = self.quorum.send(group, request());
@@ -202,6 +221,9 @@ impl Observer for QueueHosts {
 impl LocalQueues for QueueHosts {
     fn accept(&self, to: ToQueue) {
         let group = to.group;
+        if self.holds_back(&to) {
+            return refuse(&self.links, self.me, NO_TERM, to, None, true);
+        }
         if let Err(to) = self.classic.accept(to)
             && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
         {

@@ -9,6 +9,7 @@ pub(crate) mod hosts;
 mod inspect;
 pub mod machine;
 mod mqtt_qos0;
+pub(crate) mod pause;
 pub(crate) mod policies;
 pub(crate) mod quarantine;
 mod stream;

@@ -47,6 +47,9 @@ pub(super) fn spawn(
     tasks.spawn("queue supervisor", (weak(), inbox(changes)), |(broker, changes)| async move {
         queue_supervisor::run(broker, &mut *changes.lock().await).await;
     });
+    tasks.spawn("pause detection", Arc::clone(&broker.hosts), |hosts| {
+        Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
+    });
     tasks.spawn("membership reconciliation", weak(), reconcile::run);
     let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));

@@ -98,6 +98,7 @@ pub(super) fn start_hosts(
         streams,
         groups,
         heads: Default::default(),
+        pauses: Arc::new(crate::queue::pause::PauseDetector::new()),
     });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))

@@ -146,7 +146,7 @@ impl ClassicHost {
     }
 
     /// Until its record is deleted, the queue takes no consumers, and a transient one keeps nothing. Publishes are
-    /// confirmed, as they are when a queue is deleted meanwhile.
+    /// confirmed: no successor can be declared while the record exists.
     pub(crate) fn retire(&self, group: GroupId) {
         if let Some(queue) = self.get(group) {
             queue.update(|state, _| state.retire());

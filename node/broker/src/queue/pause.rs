@@ -1,0 +1,49 @@
+//! Notices that this process stood still, as a suspended virtual machine does.
+//!
+//! Meanwhile the other nodes may have deleted its queues and declared them again. A queue with one member needs nobody's
+//! agreement to confirm a publish, so it must not take any until the metadata has caught up.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::metadata::Metadata;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The silence after which peers may take this node for down.
+const PAUSE: Duration = Duration::from_millis(500);
+/// After that, queues go on with the metadata that there is: they must work without a majority.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// When this process last knew that it had missed nothing by standing still.
+pub(crate) struct PauseDetector {
+    start: Instant,
+    /// Since `start`.
+    checked_ms: AtomicU64,
+}
+
+impl PauseDetector {
+    pub fn new() -> Self {
+        PauseDetector { start: Instant::now(), checked_ms: AtomicU64::new(0) }
+    }
+
+    /// Whether there was a pause that the metadata has not made up for. True from the moment that the process resumes.
+    pub fn is_catching_up(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.start)
+            > Duration::from_millis(self.checked_ms.load(Ordering::Acquire)) + PAUSE
+    }
+
+    /// Runs for as long as the node.
+    pub async fn run(self: Arc<Self>, metadata: Metadata, has_peers: impl Fn() -> bool) {
+        loop {
+            let mut now = Instant::now();
+            // Not `has_majority`: a metadata leader that was paused knows no leader for a moment.
+            if self.is_catching_up(now) && has_peers() {
+                let _ = metadata.fence(FENCE_TIMEOUT).await;
+                now = Instant::now();
+            }
+            self.checked_ms.store(now.duration_since(self.start).as_millis() as u64, Ordering::Release);
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
