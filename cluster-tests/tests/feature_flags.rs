@@ -167,7 +167,8 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
     let check = |node: &Node| {
         for row in node.ctl_rows(&["list_feature_flags", "name,state,stability"]).unwrap() {
             // There is no other metadata store.
-            let on = row["stability"] == "required" || row["name"] == "khepri_db";
+            let is_own = row["name"].as_str().unwrap().starts_with("warren_");
+            let on = row["stability"] == "required" || row["name"] == "khepri_db" || is_own;
             assert_eq!(row["state"], if on { "enabled" } else { "disabled" }, "{row}");
         }
     };

@@ -12,7 +12,7 @@ pub enum Forced {
     /// Nothing was said: all stable flags.
     #[default]
     No,
-    /// Exactly these.
+    /// Exactly these. A list that names none of Warren's own flags leaves all of those on.
     Only(BTreeSet<String>),
     /// All stable flags with these changes.
     Changes {
@@ -82,6 +82,11 @@ pub enum StartRefused {
     Lost,
 }
 
+/// Whether RabbitMQ has no such flag.
+fn is_warrens(name: &str) -> bool {
+    name.starts_with("warren_")
+}
+
 /// What a new cluster begins with.
 pub fn initial(
     registry: &Registry,
@@ -98,7 +103,10 @@ pub fn initial(
         Forced::No => of(Stability::Stable).collect(),
         Forced::Only(only) => {
             known(only)?;
-            only.clone()
+            // A list that was written for RabbitMQ cannot name them, and without them classic queues are not durable.
+            let is_for_rabbitmq = !only.iter().any(|name| is_warrens(name));
+            let implied = of(Stability::Stable).filter(|name| is_for_rabbitmq && is_warrens(name));
+            implied.chain(only.iter().cloned()).collect()
         }
         Forced::Changes { with, without } => {
             known(with)?;
@@ -205,6 +213,22 @@ mod tests {
             assert!(matches!(start(Some(wrong)), Err(StartRefused::Forced(_))), "{wrong}");
         }
         assert!(start(Some("+a,b")).unwrap_err().to_string().contains("cannot be mixed"));
+    }
+
+    #[test]
+    fn only_a_list_that_names_warrens_own_flags_turns_any_of_them_off() {
+        let registry = Registry::new(super::super::catalogue::core(), []).unwrap();
+        let own = |forced: Forced| -> Vec<String> {
+            initial(&registry, &forced, |_| true).unwrap().into_iter().filter(|name| is_warrens(name)).collect()
+        };
+        let all = own(Forced::No);
+        assert!(all.iter().any(|name| name == WARREN_0_2));
+        for list in ["", "khepri_db", "quorum_queue,stream_queue", "-rabbitmq_4.3.0", "-khepri_db"] {
+            assert_eq!(own(Forced::parse(list).unwrap()), all, "{list}");
+        }
+        for list in ["-warren_0.2.0", "khepri_db,warren_0.1.0"] {
+            assert_eq!(own(Forced::parse(list).unwrap()), ["warren_0.1.0"], "{list}");
+        }
     }
 
     #[test]
