@@ -89,7 +89,7 @@ impl Setup {
             let _ = writeln!(peers, "cluster_formation.classic_config.nodes.{number} = {name}:{port}");
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
-        let library = self.faulty_disks.then(|| disk::compile(folder.path()));
+        let library = self.faulty_disks.then(|| disk::compile_preload("faults/disk.c", folder.path()));
         let secret = format!("secret-of-{}", folder.path().display());
         let nodes: Vec<Node> = names
             .into_iter()

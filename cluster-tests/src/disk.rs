@@ -162,10 +162,10 @@ fn must(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Compiles the library into `folder`.
-pub(crate) fn compile(folder: &Path) -> PathBuf {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("faults/disk.c");
-    let library = folder.join("faulty-disk.so");
+/// Compiles a library for `LD_PRELOAD` into `folder`. The path of its source is relative to this crate.
+pub fn compile_preload(source: &str, folder: &Path) -> PathBuf {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
+    let library = folder.join(source.file_name().unwrap_or_default()).with_extension("so");
     let output = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
         .arg(&library)

@@ -24,7 +24,7 @@ mod program;
 pub mod table_files;
 
 pub use cluster::{Cluster, Setup, tested_binary, warren_binary};
-pub use disk::{DiskFault, mounts_are_refused};
+pub use disk::{DiskFault, compile_preload, mounts_are_refused};
 pub use load::Load;
 pub use netns::isolated;
 pub use node::{Node, Stop};

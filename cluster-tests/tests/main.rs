@@ -10,6 +10,7 @@ mod channels;
 mod classic;
 mod classic_queues;
 mod clients;
+mod clocks;
 mod command_line;
 mod damage;
 mod definitions;

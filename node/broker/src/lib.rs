@@ -11,6 +11,7 @@ pub mod alarms;
 mod announce;
 pub mod budget;
 mod capabilities;
+pub mod clock;
 pub mod cluster;
 mod config;
 pub mod connections;

@@ -12,6 +12,7 @@ use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
 
 use crate::alarms::Alarms;
+use crate::clock::ClusterClock;
 use crate::cluster::LocalMember;
 use crate::cluster::formation::Peer;
 use crate::cluster::identity_file::Cluster;
@@ -54,6 +55,7 @@ pub struct Broker {
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) hosts: Arc<QueueHosts>,
     pub(crate) member: Arc<LocalMember>,
+    pub(crate) clock: Arc<ClusterClock>,
     pub(crate) classic: Arc<ClassicHost>,
     pub(crate) transport: warren_raft::transport::Transport,
     pub(crate) router: Arc<QueueRouter>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use warren_broker::access::Principal;
-use warren_broker::metadata::now_ms;
+use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{Publisher, Session};
 use warren_metastore::machine::Write;

@@ -40,8 +40,10 @@ pub struct GroupCx<'a> {
     pub term: u64,
     /// The leader that this member knows of.
     pub leader: Option<NodeId>,
-    /// Wall clock in ms as the host read it for this round of work. For effects only: `apply` takes time from its entry.
+    /// The group's time in ms as the host read it for this round of work. For effects only: `apply` takes time from its entry.
     pub now_ms: u64,
+    /// The group's time minus the node's local time.
+    pub offset_ms: i64,
     /// Reads bodies of entries, from memory or from the log.
     pub entries: &'a dyn EntryReader,
 }

@@ -9,7 +9,10 @@ use crate::enqueuer::FIRST_SEQ;
 /// One log entry while it is applied.
 pub(super) struct Round<'a> {
     pub chunk: ChunkBuilder<'a>,
+    /// The entry's time, by which everything ages.
     pub timestamp_ms: u64,
+    /// What a chunk's timestamp is ahead of that.
+    pub wall_offset_ms: i64,
     pub term: u64,
     pub writes: Vec<Effect>,
     pub replies: Vec<Effect>,
@@ -59,8 +62,9 @@ impl Stream {
     }
 
     pub(super) fn close_chunk(&mut self, round: &mut Round<'_>) {
-        if let Some(chunk) = round.chunk.finish(self.extent().next_offset, round.timestamp_ms, round.term) {
-            let after = self.segments.push(&chunk, self.config.segment_bytes);
+        let wall_ms = round.timestamp_ms.saturating_add_signed(round.wall_offset_ms);
+        if let Some(chunk) = round.chunk.finish(self.extent().next_offset, wall_ms, round.term) {
+            let after = self.segments.push(&chunk, self.config.segment_bytes, round.timestamp_ms);
             round.writes.push(Effect::Write { after, chunk });
         }
     }

@@ -1,4 +1,5 @@
-//! The encoding of commands. An append holds consecutive publishes of one session; everything else is protobuf.
+//! The encoding of commands. An append holds consecutive publishes of one session; a wall offset is one number;
+//! everything else is protobuf.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -11,6 +12,7 @@ use crate::wire::{Reader, put_bytes, put_session, put_varint};
 
 pub(super) const APPEND: u8 = 1;
 pub(super) const CONTROL: u8 = 2;
+pub(super) const WALL_OFFSET: u8 = 3;
 
 // Kinds of publishes. Those of frames also begin a head, where they differ from every message format.
 const MESSAGE: u8 = 0;
@@ -32,6 +34,13 @@ pub fn frame_head(reference: &str, filtered: bool) -> Bytes {
 pub fn encode_control(command: &StreamCommand, out: &mut BytesMut) {
     out.put_u8(CONTROL);
     out.extend_from_slice(&command.encode_to_vec());
+}
+
+/// Writes how far the wall clock is ahead of the entry's time. The entry's chunks get their timestamp by it, so it precedes all
+/// appends. Warren 0.2 would skip it and write other chunks.
+pub fn encode_wall_offset(offset_ms: i64, out: &mut BytesMut) {
+    out.put_u8(WALL_OFFSET);
+    out.put_i64_le(offset_ms);
 }
 
 /// Begins an append; [`encode_publish`] adds to it.

@@ -6,6 +6,8 @@
 //! | machine version | change |
 //! |---|---|
 //! | 1 to 3 | the first; streams share their version numbers with quorum queues |
+//!
+//! A leader writes [wall offsets](encode_wall_offset) only with the feature flag `warren_0.3.0`.
 
 mod append;
 mod command;
@@ -16,6 +18,6 @@ mod state;
 mod tests;
 mod tracking;
 
-pub use command::{begin_append, encode_control, encode_publish, frame_head};
+pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, frame_head};
 pub use state::{Effect, Stream};
 pub use warren_proto::peer::stream_command::Operation;

@@ -12,17 +12,21 @@ const MAX_CHUNKS: u64 = 256_000;
 pub(super) struct Segments {
     /// Oldest first. Each has offsets, and the last is never deleted.
     pub list: VecDeque<StreamSegment>,
+    /// For each of them, the time of the log entry that wrote its last chunk. That chunk's timestamp is by the wall clock.
+    pub written_ms: VecDeque<u64>,
     /// All of them as one.
     pub extent: StreamSegment,
 }
 
 impl Segments {
     /// Places a chunk. Returns its segment as it was before.
-    pub fn push(&mut self, chunk: &Chunk, segment_bytes: u64) -> StreamSegment {
+    pub fn push(&mut self, chunk: &Chunk, segment_bytes: u64, now_ms: u64) -> StreamSegment {
         let open = self.list.pop_back_if(|last| last.bytes < segment_bytes && (1..MAX_CHUNKS).contains(&last.chunks));
         let before = open.unwrap_or_else(|| StreamSegment::starting_at(chunk.first_offset()));
         let mut segment = before;
         segment.push(chunk);
+        self.written_ms.truncate(self.list.len());
+        self.written_ms.push_back(now_ms);
         self.list.push_back(segment);
         self.extent.push(chunk);
         before
@@ -39,8 +43,8 @@ impl Segments {
     }
 
     pub fn expires_at(&self, config: &StreamConfig) -> Option<u64> {
-        let oldest = self.list.front().filter(|_| self.list.len() > 1)?;
-        Some(oldest.last_timestamp_ms.saturating_add(config.max_age_ms?))
+        let oldest = self.written_ms.front().filter(|_| self.list.len() > 1)?;
+        Some(oldest.saturating_add(config.max_age_ms?))
     }
 
     /// Drops the segments that retention no longer keeps. Returns whether there were any.
@@ -54,6 +58,7 @@ impl Segments {
                 break;
             }
             self.list.pop_front();
+            self.written_ms.pop_front();
             self.extent.first_offset = oldest.next_offset;
             self.extent.bytes -= oldest.bytes;
             self.extent.chunks -= oldest.chunks;

@@ -13,7 +13,7 @@ use warren_proto::stream::{Chunk, ChunkBuilder};
 
 use super::Operation;
 use super::append::Round;
-use super::command::{APPEND, CONTROL};
+use super::command::{APPEND, CONTROL, WALL_OFFSET};
 use super::consumers::Consumers;
 use super::segments::Segments;
 use super::tracking::Tracking;
@@ -22,6 +22,14 @@ use crate::DecodeError;
 const SNAPSHOT_FORMAT: u8 = 1;
 /// Bytes or chunks in a snapshot's segments, at most. No stream reaches it, and counting on from it cannot overflow.
 const MAX_TOTAL: u128 = 1 << 63;
+
+/// Follows a [`StreamSnapshot`] as further fields of the same message.
+#[derive(prost::Message)]
+struct SnapshotExtension {
+    /// When each segment was last written, in the log's time. Empty if the segments' timestamps say the same.
+    #[prost(uint64, repeated, tag = "7")]
+    written_ms: Vec<u64>,
+}
 
 /// What follows from a log entry. Every member changes its files; the leader tells the sessions.
 #[derive(Debug)]
@@ -90,6 +98,7 @@ impl Stream {
         let mut round = Round {
             chunk: ChunkBuilder::default(),
             timestamp_ms: batch.ts_ms(),
+            wall_offset_ms: 0,
             term,
             writes: Vec::new(),
             replies: Vec::new(),
@@ -98,6 +107,7 @@ impl Stream {
             match &command[..] {
                 [APPEND, append @ ..] => self.append(append, &mut round),
                 [CONTROL, control @ ..] => self.control(StreamCommand::decode(control).unwrap_or_default(), &mut round),
+                [WALL_OFFSET, offset @ ..] => round.wall_offset_ms = offset.try_into().map_or(0, i64::from_le_bytes),
                 _ => {}
             }
         }
@@ -176,7 +186,7 @@ impl Stream {
         self.segments.list.iter().copied().collect()
     }
 
-    /// From when on any log entry deletes the oldest segment for its age, in ms since 1970.
+    /// From when on any log entry deletes the oldest segment for its age, in the log's time.
     pub fn expires_at(&self) -> Option<u64> {
         self.segments.expires_at(&self.config)
     }
@@ -209,7 +219,11 @@ impl Stream {
             sequences: self.sequences.rows(),
             consumers: self.consumers().to_vec(),
         };
-        [vec![SNAPSHOT_FORMAT], snapshot.encode_to_vec()].concat()
+        let mut extension = SnapshotExtension { written_ms: self.segments.written_ms.iter().copied().collect() };
+        if extension.written_ms.iter().eq(snapshot.segments.iter().map(|segment| &segment.last_timestamp_ms)) {
+            extension.written_ms.clear();
+        }
+        [vec![SNAPSHOT_FORMAT], snapshot.encode_to_vec(), extension.encode_to_vec()].concat()
     }
 
     /// Reads a snapshot.
@@ -220,9 +234,19 @@ impl Stream {
         if total > MAX_TOTAL {
             return Err(DecodeError::Value("segment sizes"));
         }
+        let extension = SnapshotExtension::decode(state).map_err(|_| DecodeError::Value("stream snapshot"))?;
+        let written_ms = match extension.written_ms.len() {
+            0 => snapshot.segments.iter().map(|segment| segment.last_timestamp_ms).collect(),
+            count if count == snapshot.segments.len() => extension.written_ms.into(),
+            _ => return Err(DecodeError::Value("segment times")),
+        };
         Ok(Stream {
             config: snapshot.config.ok_or(DecodeError::Truncated)?,
-            segments: Segments { extent: StreamSegment::spanning(&snapshot.segments), list: snapshot.segments.into() },
+            segments: Segments {
+                extent: StreamSegment::spanning(&snapshot.segments),
+                list: snapshot.segments.into(),
+                written_ms,
+            },
             enqueuers: snapshot.enqueuers.iter().map(|enqueuer| (enqueuer.session.into(), enqueuer.next_seq)).collect(),
             sequences: Tracking::from_rows(&snapshot.sequences),
             offsets: Tracking::from_rows(&snapshot.offsets),

@@ -48,6 +48,28 @@ fn a_chunk_has_at_most_65535_entries() {
 }
 
 #[test]
+fn timestamps_follow_the_wall_clock_and_retention_does_not() {
+    const HOUR: i64 = 3_600_000;
+    let stream = &mut Stream::new(StreamConfig { max_age_ms: Some(100), ..Default::default() });
+    let start = 10 * HOUR as u64;
+    for (seq, wall_offset_ms) in [(1, -HOUR), (2, HOUR), (3, 0)] {
+        let mut batch = BatchBuilder::new(MachineVersion(1));
+        batch.push(MachineVersion(1), |out| encode_wall_offset(wall_offset_ms, out)).unwrap();
+        let append = |out: &mut BytesMut| {
+            begin_append(session(1), seq, out);
+            encode_publish(&frame_head("", false), &vec![0; 12].into(), &mut Default::default(), out);
+        };
+        batch.push(MachineVersion(1), append).unwrap();
+        stream.apply(&Batch::parse(batch.finish(start + seq)).unwrap(), 1);
+        assert_eq!(stream.extent().last_timestamp_ms as i64, (start + seq) as i64 + wall_offset_ms);
+    }
+    for (now_ms, first_offset) in [(start + 100, 0), (start + 101, 1), (start + 102, 2)] {
+        apply(stream, now_ms, |_| {});
+        assert_eq!(stream.extent().first_offset, first_offset);
+    }
+}
+
+#[test]
 fn retention_keeps_the_size_limit_and_the_last_segment() {
     let stream = &mut Stream::new(StreamConfig { max_bytes: Some(150), max_age_ms: Some(100), ..Default::default() });
     for seq in 1..=10 {

@@ -332,7 +332,7 @@ impl Metadata {
         let seq = self.next_seq.fetch_add(1, Ordering::Relaxed);
         let mut reply = self.shared.pending.lock().begin(seq);
         let patience = deadline.saturating_duration_since(Instant::now());
-        let time_ms = now_ms().max(self.shared.log_ms.load(Ordering::Relaxed));
+        let time_ms = crate::clock::now_ms().max(self.shared.log_ms.load(Ordering::Relaxed));
         let request = Request {
             id: RequestId { origin: self.shared.origin, seq },
             deadline_ms: time_ms + patience.as_millis() as u64 + DEDUP_MARGIN_MS,
@@ -461,7 +461,7 @@ impl Metadata {
     }
 }
 
-/// Wall clock in milliseconds since 1970.
+/// Wall clock in milliseconds since 1970, for timestamps that are shown. Deadlines use [`crate::clock::now_ms`].
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -17,7 +17,7 @@ use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
 use super::links::Links;
-use crate::metadata::now_ms;
+use crate::clock::now_ms;
 
 /// How long a new connection waits for older ones to end.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

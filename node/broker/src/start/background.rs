@@ -8,6 +8,7 @@ use warren_proto::ids::GroupId;
 
 use super::queues::QueueReports;
 use super::{peers, stores};
+use crate::clock::ClusterClock;
 use crate::cluster::{contacts, removal, voters};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
@@ -26,6 +27,12 @@ pub(super) fn follow_peers(broker: &Arc<Broker>) {
     broker.tasks.spawn("peer status", state, |(broker, events)| async move {
         peers::follow(broker, &mut *events.lock().await).await;
     });
+}
+
+/// Needed before the metadata is available: a node whose time is provisional may win an election.
+pub(super) fn keep_time(broker: &Broker) {
+    broker.tasks.spawn("cluster time", Arc::clone(&broker.clock), ClusterClock::keep_in_step);
+    broker.tasks.spawn("clock file", Arc::clone(&broker.clock), ClusterClock::keep_saved);
 }
 
 /// Must wait until the metadata has caught up: a replayed log names old addresses.

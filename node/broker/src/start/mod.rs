@@ -16,16 +16,17 @@ use tokio::sync::mpsc;
 use warren_proto::ids::NodeId;
 use warren_queues::quorum::Config;
 use warren_raft::log_store::LogStore;
-use warren_raft::transport::{CallHandler, Introduction, Suspicion, Transport, TransportConfig};
+use warren_raft::transport::{CallHandler, CallTarget, Introduction, Suspicion, Transport, TransportConfig};
 
 pub use error::StartError;
 
 use crate::access;
 use crate::alarms::{self, Alarms};
 use crate::budget::Budget;
+use crate::clock::ClusterClock;
 use crate::cluster::hello::HelloService;
 use crate::cluster::identity_file::NodeIdentity;
-use crate::cluster::{LocalMember, formation, removal};
+use crate::cluster::{LocalMember, contacts, formation, removal};
 use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::feature_flags::{FeatureFlags, FlagsError};
@@ -61,7 +62,9 @@ impl Broker {
         let mut boot = Boot::open_peer_port(config, admin)?;
 
         progress("recovering");
-        let (meta_store, queue_store) = stores::open(&boot.config, boot.sessions.budget()).await?;
+        // Before any member of this node can lead a group, and stamp its entries.
+        let (stores, ()) = tokio::join!(stores::open(&boot.config, boot.sessions.budget()), boot.ask_for_the_time());
+        let (meta_store, queue_store) = stores?;
         let flags = Arc::downgrade(&boot.flags);
         queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
@@ -79,9 +82,11 @@ impl Broker {
 
         progress("looking for the cluster");
         let member = membership::join(&mut boot, &meta_host).await?;
+        boot.clock.joined(member.cluster.id);
         let calls = Arc::clone(&boot.calls);
         let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine);
         background::follow_peers(&broker);
+        background::keep_time(&broker);
         broker.start_legacy_store(&calls).await?;
 
         progress(if broker.metadata.is_legacy() {
@@ -90,6 +95,7 @@ impl Broker {
             "waiting for a metadata leader"
         });
         membership::wait_for_metadata(&broker).await?;
+        broker.clock.settle().await;
         broker.metadata.set_current();
         broker.seed_metadata().await?;
         // A node that starts is in service.
@@ -138,6 +144,7 @@ impl Broker {
             tracing::error!(%error, "failed to stop Raft hosts cleanly");
         }
         self.tasks.shutdown().await;
+        self.clock.save().await;
         self.transport.shutdown().await;
     }
 }
@@ -150,6 +157,7 @@ struct Boot {
     transport: Transport,
     calls: Arc<PeerCalls>,
     hello: Arc<HelloService>,
+    clock: Arc<ClusterClock>,
     sessions: Arc<Sessions>,
     metadata: Metadata,
 }
@@ -176,6 +184,8 @@ impl Boot {
         calls.reserve(&[formation::JOIN, removal::STANDING, members::ORDER, visibility::APPLIED, limits::USED]);
         flags.register_calls(&calls);
         let hello = HelloService::register(&identity, Arc::clone(&flags), &calls);
+        let cluster = identity.cluster.as_ref().map(|cluster| cluster.id);
+        let clock = ClusterClock::open(config.data.clone(), cluster, transport.clone(), &calls);
         transport.on_call(calls.clone());
 
         let sessions = Arc::new(Sessions::new(me, random_u64()).with_budget(budget(&config)));
@@ -183,7 +193,13 @@ impl Boot {
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
-        Ok(Boot { config, identity, flags, transport, calls, hello, sessions, metadata })
+        Ok(Boot { config, identity, flags, transport, calls, hello, clock, sessions, metadata })
+    }
+
+    async fn ask_for_the_time(&self) {
+        let others = contacts::contacts(&self.config.data).into_iter().filter(|peer| peer.name != self.config.name);
+        let others: Vec<CallTarget> = others.map(|peer| CallTarget::Address(peer.address)).collect();
+        self.clock.compare(others).await;
     }
 
     /// Builds the broker and registers the remaining peer calls.
@@ -195,7 +211,7 @@ impl Boot {
         stores: [Arc<dyn LogStore>; 2],
         quarantine: Arc<Quarantine>,
     ) -> Arc<Broker> {
-        let Boot { config, identity, flags, transport, calls, sessions, metadata, .. } = self;
+        let Boot { config, identity, flags, transport, calls, clock, sessions, metadata, .. } = self;
         let me = sessions.node();
         let directories = vec![config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
         let connections = Arc::new(Connections::new(Arc::clone(&router.stats), Arc::clone(metadata.events())));
@@ -215,6 +231,7 @@ impl Boot {
             metadata,
             flags,
             member,
+            clock,
             transport,
             stores,
             quarantine,

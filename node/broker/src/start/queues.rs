@@ -65,9 +65,14 @@ pub(super) fn start_hosts(
         }),
     });
     let (directory, budget) = (config.streams_data.join("streams"), sessions.budget().deliveries.clone());
-    let streams = Arc::new(Streams::new(directory, metadata.clone(), transport.clone(), budget, |error| {
-        super::stores::log_write_failed("streams", StoreError::Write(error.to_string()))
-    }));
+    let streams = Arc::new(Streams::new(
+        directory,
+        metadata.clone(),
+        Arc::clone(&boot.flags),
+        transport.clone(),
+        budget,
+        |error| super::stores::log_write_failed("streams", StoreError::Write(error.to_string())),
+    ));
     streams.register_calls(&boot.calls);
     let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups), &streams)?;
     for unopened in quorum.unopened().iter() {

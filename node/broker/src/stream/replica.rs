@@ -18,6 +18,7 @@ use warren_stream_store::{Chunks, Store};
 
 use super::Clients;
 use super::loss::Miss;
+use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
 
 /// Disk reads of about 1 MiB at once; each takes a thread.
@@ -73,6 +74,7 @@ pub struct Streams {
     pub(super) transport: Transport,
     pub(super) runtime: Handle,
     pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
     /// Ends the process.
     pub(crate) write_failed: fn(io::Error) -> !,
     /// The clients of the stream protocol.
@@ -83,6 +85,7 @@ impl Streams {
     pub(crate) fn new(
         directory: PathBuf,
         metadata: Metadata,
+        flags: Arc<FeatureFlags>,
         transport: Transport,
         budget: Meter,
         write_failed: fn(io::Error) -> !,
@@ -100,6 +103,7 @@ impl Streams {
             transport,
             runtime: Handle::current(),
             metadata,
+            flags,
             write_failed,
             clients: Clients::default(),
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
+use warren_broker::clock::to_wall;
 use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
 use warren_broker::session::client_tag;
 use warren_broker::{Broker, ConsumerStatus};
@@ -126,8 +127,8 @@ impl QuorumCounts {
             messages_by_priority: stats.by_priority.iter().copied().collect(),
             messages_active_priorities: stats.by_priority.len(),
             messages_delayed: stats.delayed,
-            next_delayed_at: stats.delayed_until.map(|(next, _)| next),
-            last_delayed_at: stats.delayed_until.map(|(_, last)| last),
+            next_delayed_at: stats.delayed_until.map(|(next, _)| to_wall(next)),
+            last_delayed_at: stats.delayed_until.map(|(_, last)| to_wall(last)),
             messages_dlx: stats.dead,
             message_bytes_dlx: stats.dead_bytes,
             delivery_limit: stats.delivery_limit,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use warren_broker::PublishOptions;
-use warren_broker::metadata::now_ms;
+use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::client_ids::Claim;
 use warren_metastore::machine::Write;
 use warren_proto::amqp091::FrameSink;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
+use warren_broker::clock::now_ms;
 use warren_broker::limits::Admission;
-use warren_broker::metadata::now_ms;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
 use warren_broker::queue_rpc::registry::Sessions;

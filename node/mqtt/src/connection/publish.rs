@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_broker::metadata::now_ms;
+use warren_broker::clock::now_ms;
 use warren_broker::{PublishOptions, QueuedMessage, Route, Traits};
 use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
 use warren_proto::mqtt::properties::id;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use warren_broker::metadata::now_ms;
+use warren_broker::clock::now_ms;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::{Publish, Qos};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_broker::access::Permission;
-use warren_broker::metadata::now_ms;
+use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;

@@ -97,8 +97,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub installed: Option<u64>,
     /// When the machine's timer is due next, in the group's time.
     pub next_machine_tick: u64,
-    /// How far the group's time is ahead of this node's clock, in ms.
-    pub ahead_ms: u64,
+    /// The group's time minus the node's time, in ms. At least the cluster's offset.
+    pub offset_ms: i64,
     /// Leader: how far the log was committed lately.
     pub commit_mark: CommitMark,
     /// Its part of [`Shared::tails`].
@@ -175,7 +175,7 @@ impl<M: StateMachine> Group<M> {
             offered: (0, 0),
             installed: None,
             next_machine_tick: 0,
-            ahead_ms: 0,
+            offset_ms: shared.cluster_offset_ms,
             commit_mark: CommitMark::default(),
             tail_kept: 0,
             last_append: shared.tick,
@@ -231,15 +231,23 @@ impl<M: StateMachine> Group<M> {
         self.raw.raft.raft_log.committed
     }
 
-    /// The group's time, in ms since 1970. The log's never goes back; where a leader's clock was ahead, it goes on from there, so
+    /// The group's time in ms: cluster time, or later. The log's never goes back; where a leader's clock was ahead, it goes on from there, so
     /// that nothing that is to happen later waits until other clocks have caught up.
     pub fn now_ms(&self, shared: &Shared) -> u64 {
-        shared.now_ms + self.ahead_ms
+        shared.now_ms.saturating_add_signed(self.offset_ms)
     }
 
     /// The log has a time of which this node's clock may know nothing.
     pub fn follow_time(&mut self, shared: &Shared) {
-        self.ahead_ms = self.ahead_ms.max(self.state.last_ts.saturating_sub(shared.now_ms));
+        let behind_ms = self.state.last_ts.saturating_sub(self.now_ms(shared));
+        self.offset_ms = self.offset_ms.saturating_add_unsigned(behind_ms);
+    }
+
+    /// Cluster time was set. A member that has led does not go back with it, because its machine has set timers by the old time.
+    pub fn follow_cluster_time(&mut self, shared: &Shared) {
+        let has_led = self.next_machine_tick != 0;
+        self.offset_ms = if has_led { self.offset_ms.max(shared.cluster_offset_ms) } else { shared.cluster_offset_ms };
+        self.follow_time(shared);
     }
 
     pub fn cx<'a>(&self, shared: &'a Shared) -> GroupCx<'a> {
@@ -250,6 +258,7 @@ impl<M: StateMachine> Group<M> {
             term: if self.role == Role::Follower { self.raw.raft.term } else { self.role_term },
             leader: self.leader,
             now_ms: self.now_ms(shared),
+            offset_ms: self.offset_ms,
             entries: &*shared.cache,
         }
     }

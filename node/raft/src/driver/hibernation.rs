@@ -330,7 +330,7 @@ impl<M: StateMachine> Driver<M> {
                 self.awake.push(slot);
             }
         } else if group.role == Role::Leader
-            && let Some(at) = group.state.machine.wake_at().map(|at| at.saturating_sub(group.ahead_ms))
+            && let Some(at) = group.state.machine.wake_at().map(|at| at.saturating_add_signed(-group.offset_ms))
             && group.sleep.timer_ms.is_none_or(|known| at < known)
         {
             group.sleep.timer_ms = Some(at);

@@ -100,6 +100,7 @@ impl<M: StateMachine> Driver<M> {
                 store,
                 cache,
                 now_ms: 0,
+                cluster_offset_ms: 0,
                 tick: 0,
                 stalled: false,
                 congested: false,
@@ -139,6 +140,17 @@ impl<M: StateMachine> Driver<M> {
             for group in std::mem::take(&mut self.shared.lingering) {
                 self.with(group, |_, _| ());
             }
+        }
+    }
+
+    /// Sets how far cluster time, which entries carry, is ahead of the node's time.
+    pub fn set_cluster_offset(&mut self, offset_ms: i64) {
+        if std::mem::replace(&mut self.shared.cluster_offset_ms, offset_ms) != offset_ms {
+            // Marked, so that the timers of sleeping groups are placed again.
+            self.each(|group, shared| {
+                group.follow_cluster_time(shared);
+                true
+            });
         }
     }
 

@@ -128,7 +128,8 @@ impl<M: StateMachine> Driver<M> {
             role: Role::Follower,
             term: record.hard_state.term,
             leader: None,
-            now_ms: self.shared.now_ms,
+            now_ms: self.shared.now_ms.saturating_add_signed(self.shared.cluster_offset_ms),
+            offset_ms: self.shared.cluster_offset_ms,
             entries: &*cache,
         };
         let rebuilt = catch_unwind(AssertUnwindSafe(|| rebuild(&*store, &record, machine, &cx)));

@@ -18,6 +18,8 @@ pub(crate) struct Shared {
     pub cache: Arc<EntryCache>,
     /// The node's time in this round.
     pub now_ms: u64,
+    /// Cluster time minus the node's time.
+    pub cluster_offset_ms: i64,
     /// Ticks since the driver began.
     pub tick: u64,
     /// The disk has not finished a write for too long.

@@ -1,68 +1,48 @@
-//! The time of a node's groups.
+//! The clocks of a process, in ms.
+//!
+//! *Local time* starts at the wall clock and then passes evenly, so setting the wall clock makes no disk seem to stand still.
+//! The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Instant, SystemTime};
 
-/// Of so many ms that pass, one is added or left out to follow the wall clock.
-const FOLLOWS: u64 = 100;
+static START: LazyLock<(Instant, u64)> = LazyLock::new(|| (Instant::now(), wall_ms()));
+static CLUSTER_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 
-/// Time in ms since 1970 that begins with the wall clock and then passes evenly. When somebody sets the wall clock, messages do not
-/// expire at once, no disk seems to stand still, and nothing that is due waits; this time follows slowly.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Clock {
-    at: Instant,
-    ms: u64,
-}
+/// Attempts to read both clocks at the same moment.
+const READ_ATTEMPTS: usize = 4;
 
 fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
-impl Clock {
-    /// A clock that shows what the wall clock does.
-    pub fn new() -> Self {
-        Clock { at: Instant::now(), ms: wall_ms() }
-    }
-
-    /// What it shows now.
-    pub fn now_ms(&self) -> u64 {
-        self.ms + self.at.elapsed().as_millis() as u64
-    }
-
-    /// Follows the wall clock a little, and shows the time.
-    pub fn tick(&mut self) -> u64 {
-        self.follow(self.at.elapsed().as_millis() as u64, wall_ms());
-        self.ms
-    }
-
-    /// After so many ms, with the wall clock at this time.
-    fn follow(&mut self, passed: u64, wall: u64) {
-        self.at += Duration::from_millis(passed);
-        let even = self.ms + passed;
-        let most = passed / FOLLOWS;
-        self.ms = wall.clamp(even - most, even + most);
-    }
+/// Local time. It neither jumps nor goes back.
+pub fn local_ms() -> u64 {
+    let (at, ms) = *START;
+    ms + at.elapsed().as_millis() as u64
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Cluster time minus local time.
+pub fn cluster_offset_ms() -> i64 {
+    CLUSTER_OFFSET_MS.load(Ordering::Relaxed)
+}
 
-    #[test]
-    fn it_passes_evenly_while_the_wall_clock_is_set_and_follows_it_slowly() {
-        let mut clock = Clock { at: Instant::now(), ms: 1_000_000 };
-        clock.follow(100, 1_000_100);
-        assert_eq!(clock.ms, 1_000_100);
-        // An hour ahead, then an hour behind.
-        clock.follow(100, 4_600_100);
-        assert_eq!(clock.ms, 1_000_201);
-        clock.follow(1_000, 0);
-        assert_eq!(clock.ms, 1_001_191);
-        // What it differs by is made up for.
-        let mut wall = 1_001_250;
-        for _ in 0..100 {
-            wall += 100;
-            clock.follow(100, wall);
+/// Sets cluster time. Each shard follows in its next round.
+pub fn set_cluster_offset_ms(offset_ms: i64) {
+    CLUSTER_OFFSET_MS.store(offset_ms, Ordering::Relaxed);
+}
+
+/// The wall clock minus local time: by how much it was set since the process started.
+pub fn wall_offset_ms() -> i64 {
+    let mut offset_ms = 0;
+    for _ in 0..READ_ATTEMPTS {
+        let before = local_ms();
+        offset_ms = wall_ms() as i64 - before as i64;
+        // A thread that was descheduled between the two would see a step.
+        if local_ms() - before <= 1 {
+            break;
         }
-        assert_eq!(clock.ms, wall);
     }
+    offset_ms
 }

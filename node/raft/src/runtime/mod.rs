@@ -2,7 +2,7 @@
 
 mod backlog;
 mod bulk;
-mod clock;
+pub mod clock;
 mod inspect;
 mod mailbox;
 mod registry;
@@ -35,7 +35,6 @@ use crate::log_store::{GroupRecord, LogStore, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
 use backlog::Backlog;
 pub use bulk::perform;
-use clock::Clock;
 use mailbox::{Inbox, Mailbox, SharedCore, Waker};
 use registry::Registry;
 use shard::{Bulk, Core, Mail, Outbox, Pace, Verdicts, Waiting};
@@ -254,7 +253,6 @@ impl<M: StateMachine> Host<M> {
                 peers: peers.clone(),
                 registry: registry.clone(),
                 hooks: hooks.clone(),
-                clock: Clock::new(),
                 waiting: Waiting::default(),
                 pace: Pace::new(config.tick),
                 out: Output::default(),
@@ -623,7 +621,8 @@ fn recover<M: StateMachine>(
 ) -> Vec<Recovered<M>> {
     let open = |records: Vec<GroupRecord>| {
         let mut driver = Driver::new(config.driver.clone(), store.clone(), cache.clone());
-        driver.set_clock(Clock::new().now_ms());
+        driver.set_clock(clock::local_ms());
+        driver.set_cluster_offset(clock::cluster_offset_ms());
         let (began, groups) = (std::time::Instant::now(), records.len());
         let (mut failed, mut replayed) = (Vec::new(), 0);
         for record in records {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage, RaftMessageKind};
 
-use super::clock::Clock;
+use super::clock;
 use super::mailbox::{Inbox, SharedCore};
 use super::registry::Registry;
 use super::writer::{self, Handed};
@@ -116,7 +116,6 @@ pub(super) struct Core<M: StateMachine> {
     pub peers: Arc<dyn PeerSink>,
     pub registry: Arc<Registry>,
     pub hooks: Arc<HostHooks>,
-    pub clock: Clock,
     pub waiting: Waiting,
     pub pace: Pace,
     /// Emptied after each round; their buffers are kept.
@@ -195,7 +194,8 @@ impl<M: StateMachine> Core<M> {
 
     /// Begins a round: mails may be delivered.
     pub fn begin(&mut self) {
-        self.driver.set_clock(self.clock.now_ms());
+        self.driver.set_clock(clock::local_ms());
+        self.driver.set_cluster_offset(clock::cluster_offset_ms());
     }
 
     /// When the shard's thread has to wake by itself.
@@ -220,7 +220,7 @@ impl<M: StateMachine> Core<M> {
         let now = Instant::now();
         let ticks = on_thread && now >= self.pace.next_tick;
         if ticks {
-            self.driver.tick(self.clock.tick());
+            self.driver.tick(clock::local_ms());
             self.pace.next_tick += self.pace.tick;
             if self.pace.next_tick < now {
                 // The thread was held up: time that passed unseen is not caught up, others may have been held up too.
@@ -248,7 +248,7 @@ impl<M: StateMachine> Core<M> {
 
     /// Time until the next tick while all groups sleep: until a machine's timer, in whole ticks, or a while.
     fn rest(&self) -> Duration {
-        let timer = self.driver.next_timer_ms().map(|at| Duration::from_millis(at.saturating_sub(self.clock.now_ms())));
+        let timer = self.driver.next_timer_ms().map(|at| Duration::from_millis(at.saturating_sub(clock::local_ms())));
         timer.unwrap_or(Duration::MAX).clamp(self.pace.tick, self.pace.tick * RESTING_TICKS)
     }
 
@@ -359,7 +359,7 @@ impl<M: StateMachine> Core<M> {
     /// Nothing more is taken in while the writer is full. Once that has lasted, time passes for the groups all the same: a leader whose
     /// disk stands still gives them up.
     fn wait_for_disk(&mut self) {
-        if self.driver.has_stalled(self.clock.now_ms()) {
+        if self.driver.has_stalled(clock::local_ms()) {
             self.begin();
             self.work(true);
         } else {

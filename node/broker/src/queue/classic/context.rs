@@ -1,7 +1,6 @@
 //! What the classic queues of a node share.
 
-use std::sync::{Arc, LazyLock};
-use std::time::Instant;
+use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -23,10 +22,4 @@ pub(crate) struct Context {
     pub runtime: Handle,
     /// Takes the queues whose records are to be deleted: they expired, or lost their last consumer.
     pub abandoned: mpsc::UnboundedSender<GroupId>,
-}
-
-/// Milliseconds since 1970. Passes evenly within a process, so that setting the clock expires nothing.
-pub(super) fn now_ms() -> u64 {
-    static START: LazyLock<(u64, Instant)> = LazyLock::new(|| (crate::metadata::now_ms(), Instant::now()));
-    START.0 + START.1.elapsed().as_millis() as u64
 }

@@ -13,8 +13,9 @@ use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::classic::{Assigned, Config, Machine};
 
-use super::context::{Context, now_ms};
+use super::context::Context;
 use super::queue::{ClassicQueue, State};
+use crate::clock::now_ms;
 use crate::policy;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
@@ -90,6 +91,8 @@ impl ClassicHost {
         }
         let Some(record) = self.cx.metadata.queue_of_group(group) else { return };
         let mut machine = queues.recovered.remove(&group).unwrap_or_else(new_machine);
+        // It was recovered while the node's time was provisional.
+        machine.renew(now_ms());
         machine.configure(now_ms(), self.config_of(&record));
         let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
         queues.running.insert(group, Arc::clone(&queue));

@@ -12,7 +12,8 @@ use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
 
-use super::context::{Context, now_ms};
+use super::context::Context;
+use crate::clock::now_ms;
 use crate::dead_letter::{Outlet, Treatment};
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 

@@ -7,9 +7,9 @@ use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
-use super::context::now_ms;
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::stats;
+use crate::clock::now_ms;
 use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
 
 impl ClassicQueue {

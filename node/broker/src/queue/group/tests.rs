@@ -75,7 +75,7 @@ impl Fixture {
 
     fn cx(&self) -> GroupCx<'static> {
         let leader = Some(if self.role == Role::Leader { self.me } else { LEADER });
-        GroupCx { group: GROUP, role: self.role, term: 1, leader, now_ms: self.now_ms, entries: &NoLog }
+        GroupCx { group: GROUP, role: self.role, term: 1, leader, now_ms: self.now_ms, offset_ms: 0, entries: &NoLog }
     }
 
     fn apply(&mut self, batch: &mut BatchBuilder) {

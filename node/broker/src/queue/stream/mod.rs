@@ -41,13 +41,17 @@ pub struct StreamMachine {
     leader: Leader,
 }
 
-/// What a leader keeps for its term. Times are in ms since 1970.
+/// What a leader keeps for its term. Times are the group's, in ms.
 #[derive(Default)]
 struct Leader {
     /// The configuration at the end of the log, once it was compared with the policies.
     config: Option<StreamConfig>,
     ticked_at: u64,
     pinged_at: u64,
+    /// The wall clock minus the group's time.
+    wall_offset_ms: i64,
+    /// Whether the batch that is being collected has that offset, if it needs it.
+    stamped: bool,
     /// Nodes with sessions that are unreachable, and since when.
     unreachable: BTreeMap<NodeId, u64>,
 }
@@ -109,6 +113,7 @@ impl StateMachine for StreamMachine {
 
     fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
         let staged = std::mem::take(&mut self.staged);
+        self.leader.stamped = false;
         if let Err(why) = outcome {
             self.leader.config = None;
             staged.into_iter().for_each(|to| self.refuse(GroupRequest::Session(to), why, cx));

@@ -5,10 +5,12 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::RecordPrefix;
 use warren_proto::peer::{StreamActivity, StreamCommand, StreamConsumer};
-use warren_queues::stream::{Operation, begin_append, encode_control, encode_publish};
+use warren_queues::stream::{Operation, begin_append, encode_control, encode_publish, encode_wall_offset};
 use warren_raft::machine::GroupCx;
+use warren_raft::runtime::clock::wall_offset_ms;
 
 use super::StreamMachine;
+use crate::clock::WALL_TOLERANCE_MS;
 use crate::queue::protocol::{
     ConsumerStats, ConsumerStatus, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue,
 };
@@ -26,6 +28,9 @@ pub(super) fn append(operation: Operation, out: &mut BatchBuilder) {
 impl StreamMachine {
     pub(super) fn take(&mut self, to: ToQueue, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let before = out.len();
+        if !self.leader.stamped && to.items.iter().any(|item| matches!(item, QueueItem::Publishes { .. })) {
+            self.stamp(out, cx);
+        }
         for item in &to.items {
             match *item {
                 QueueItem::Publishes { first_seq, ref messages } => push(out, |out| {
@@ -47,6 +52,19 @@ impl StreamMachine {
         }
         if out.len() > before {
             self.staged.push(to);
+        }
+    }
+
+    /// Has the batch's chunks stamped with this node's wall clock, where that differs from the group's time.
+    fn stamp(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        self.leader.stamped = true;
+        let measured_ms = wall_offset_ms().saturating_sub(cx.offset_ms);
+        // Jitter in the measurement must not make timestamps go back.
+        if measured_ms.abs_diff(self.leader.wall_offset_ms) > WALL_TOLERANCE_MS {
+            self.leader.wall_offset_ms = measured_ms;
+        }
+        if self.leader.wall_offset_ms != 0 && self.streams.flags.has_warren_0_3() {
+            push(out, |out| encode_wall_offset(self.leader.wall_offset_ms, out));
         }
     }
 

@@ -1,0 +1,250 @@
+//! Keeps cluster time the same on all nodes, and on disk.
+//!
+//! A node that starts cannot know whether its wall clock is right, so its time is *provisional*. It takes the time of any node that
+//! is in service. While all are starting, they take the earliest of their times, by which nothing expires early. Nodes in service
+//! follow the median, which takes care of drift and of a virtual machine that was paused.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, set_cluster_offset_ms};
+use warren_raft::transport::{CallError, CallTarget, Transport};
+
+use super::file::Reading;
+use super::{now_ms, skew_ms};
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+/// The peer call by which two nodes tell each other their [`Time`].
+const TIME: &str = "cluster.time";
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Rounds of calls that a boot waits for a reply.
+const BOOT_ATTEMPTS: usize = 3;
+/// Nodes whose times differ by no more than this agree.
+const TOLERANCE_MS: u64 = 100;
+/// The same for a time whose delay on the way is unknown, and for a step that is worth a sync and a warning.
+const COARSE_TOLERANCE_MS: u64 = 1_000;
+/// Interval between looks at the wall clock, and between comparisons while the time is provisional.
+const TICK: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
+/// After a power loss and a boot with a slow wall clock, cluster time goes on from the last save.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Time {
+    /// The id of the sender's cluster; 0 while it has none.
+    cluster: u64,
+    ms: u64,
+    provisional: bool,
+}
+
+impl Time {
+    /// The offset from local time that is nearest to `own_ms` and fits this reply, which was made between the local times `sent`
+    /// and `received`. A slow reply therefore moves no clock.
+    fn offset_ms(&self, own_ms: i64, sent: u64, received: u64) -> i64 {
+        let from = |local: u64| i64::try_from(self.ms).unwrap_or(i64::MAX) - local as i64;
+        own_ms.clamp(from(received), from(sent))
+    }
+}
+
+/// Of two in the middle, the earlier one.
+fn median(mut offsets: Vec<i64>) -> Option<i64> {
+    offsets.sort_unstable();
+    offsets.get(offsets.len().checked_sub(1)? / 2).copied()
+}
+
+/// Sets this process's cluster time.
+pub(crate) struct ClusterClock {
+    data: PathBuf,
+    transport: Transport,
+    cluster: AtomicU64,
+    /// The last saved time: that much has certainly passed.
+    floor_ms: u64,
+    /// Locked while the time is set.
+    provisional: Mutex<bool>,
+    /// The skew at the last save, and when that was. `None` until the node is in service.
+    saved: Mutex<Option<(i64, Instant)>>,
+}
+
+impl ClusterClock {
+    /// Continues the time of the last process, and serves it to the nodes of `cluster`.
+    pub fn open(data: PathBuf, cluster: Option<u64>, transport: Transport, calls: &PeerCalls) -> Arc<Self> {
+        let saved = Reading::load(&data).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read clock.json, starting from the wall clock");
+            None
+        });
+        if let Some(saved) = &saved {
+            let now = Reading::now();
+            let ahead_ms = saved.continued(&now) as i64 - now.cluster_ms as i64;
+            set_cluster_offset_ms(cluster_offset_ms().saturating_add(ahead_ms));
+        }
+        let clock = Arc::new(ClusterClock {
+            data,
+            transport,
+            cluster: cluster.unwrap_or(0).into(),
+            floor_ms: saved.map_or(0, |saved| saved.cluster_ms),
+            provisional: Mutex::new(true),
+            saved: Mutex::new(None),
+        });
+        calls.register(TIME, Callers::Nodes, Arc::downgrade(&clock), |clock, payload, replies| async move {
+            match serde_json::from_slice(&payload) {
+                Ok(theirs) => reply_json(&clock.answer(theirs), &replies).await,
+                Err(error) => replies.fail("invalid", error.to_string()).await,
+            }
+        });
+        clock
+    }
+
+    /// The node has found its cluster.
+    pub fn joined(&self, cluster: u64) {
+        self.cluster.store(cluster, Ordering::Relaxed);
+    }
+
+    fn time(&self) -> Time {
+        let provisional = self.provisional.lock();
+        Time { cluster: self.cluster.load(Ordering::Relaxed), ms: now_ms(), provisional: *provisional }
+    }
+
+    /// The caller is starting, and may complete a majority before this node asks again. So its time counts at once.
+    fn answer(&self, theirs: Time) -> Time {
+        let own = self.time();
+        if theirs.cluster == own.cluster && theirs.ms.saturating_add(COARSE_TOLERANCE_MS) < own.ms {
+            self.go_back_if_provisional(theirs.ms as i64 - local_ms() as i64);
+        }
+        self.time()
+    }
+
+    fn go_back_if_provisional(&self, offset_ms: i64) {
+        let provisional = self.provisional.lock();
+        let offset_ms = offset_ms.max(self.floor_ms as i64 - local_ms() as i64);
+        if *provisional && offset_ms < cluster_offset_ms() {
+            adjust(offset_ms);
+        }
+    }
+
+    /// Asks `peers` for their time, and follows it. Returns whether there is no need to ask them again.
+    pub async fn compare(&self, peers: impl IntoIterator<Item = CallTarget>) -> bool {
+        let mut calls: FuturesUnordered<_> = peers.into_iter().map(|peer| self.ask(peer)).collect();
+        let (mut answered, mut in_service) = (calls.is_empty(), Vec::new());
+        while let Some(reply) = calls.next().await {
+            // A node of an older version refuses the call.
+            answered |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
+            match reply {
+                Ok(Some((time, offset_ms))) if time.provisional => self.go_back_if_provisional(offset_ms),
+                Ok(Some((_, offset_ms))) => {
+                    let mut provisional = self.provisional.lock();
+                    if std::mem::take(&mut *provisional) {
+                        adjust(offset_ms);
+                        return true;
+                    }
+                    in_service.push(offset_ms);
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let _setting = self.provisional.lock();
+        in_service.push(cluster_offset_ms());
+        median(in_service).into_iter().for_each(adjust);
+        answered
+    }
+
+    /// A peer's time and its offset from local time, if it is of this cluster.
+    async fn ask(&self, peer: CallTarget) -> Result<Option<(Time, i64)>, CallError> {
+        let (own, sent) = (self.time(), local_ms());
+        let payload = bytes::Bytes::from(serde_json::to_vec(&own).unwrap_or_default());
+        let reply = self.transport.call(peer, TIME, payload, CALL_TIMEOUT).await?.one().await?;
+        let time = serde_json::from_slice::<Time>(&reply).ok().filter(|time| time.cluster == own.cluster);
+        Ok(time.map(|time| (time, time.offset_ms(cluster_offset_ms(), sent, local_ms()))))
+    }
+
+    fn running_peers(&self) -> Vec<CallTarget> {
+        let nodes = self.transport.peers().into_iter().map(|(node, ..)| node);
+        nodes.filter(|node| self.transport.is_up(*node)).map(CallTarget::Node).collect()
+    }
+
+    /// Ends the provisional time. The node has to be in contact with a majority.
+    pub async fn settle(self: &Arc<Self>) {
+        for _ in 0..BOOT_ATTEMPTS {
+            if !self.time().provisional || self.compare(self.running_peers()).await {
+                break;
+            }
+        }
+        *self.provisional.lock() = false;
+        *self.saved.lock() = Some((0, Instant::now()));
+        self.save().await;
+    }
+
+    /// Writes the time down, if the node has been in service.
+    pub async fn save(self: &Arc<Self>) {
+        let skew_ms = skew_ms();
+        let Some((before_ms, _)) =
+            self.saved.lock().as_mut().map(|saved| std::mem::replace(saved, (skew_ms, Instant::now())))
+        else {
+            return;
+        };
+        // Without a step, any earlier reading gives the next process the same time.
+        let stepped = skew_ms.abs_diff(before_ms) > COARSE_TOLERANCE_MS;
+        if stepped {
+            tracing::warn!(ahead_ms = skew_ms, "the wall clock differs from cluster time; expiry is not affected");
+        }
+        let data = self.data.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || Reading::now().store(&data, stepped)).await {
+            tracing::warn!(%error, "failed to save clock.json");
+        }
+    }
+
+    /// Saves the time after each step of the wall clock, and now and then.
+    pub async fn keep_saved(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let is_outdated = |(before_ms, at): (i64, Instant)| {
+                at.elapsed() >= SAVE_INTERVAL || skew_ms().abs_diff(before_ms) > COARSE_TOLERANCE_MS
+            };
+            let saved = *self.saved.lock();
+            if saved.is_some_and(is_outdated) {
+                self.save().await;
+            }
+        }
+    }
+
+    /// Compares the time with the running nodes for as long as this one runs.
+    pub async fn keep_in_step(self: Arc<Self>) {
+        loop {
+            let pause = if self.time().provisional { TICK } else { COMPARE_INTERVAL };
+            tokio::time::sleep(pause).await;
+            self.compare(self.running_peers()).await;
+        }
+    }
+}
+
+fn adjust(offset_ms: i64) {
+    let by_ms = offset_ms.saturating_sub(cluster_offset_ms());
+    if by_ms.unsigned_abs() > TOLERANCE_MS {
+        tracing::info!(by_ms, "adjusted cluster time to the other nodes");
+        set_cluster_offset_ms(offset_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_moves_the_clock_only_by_what_its_delay_cannot_explain() {
+        let offset_ms = |ms| Time { cluster: 1, ms, provisional: false }.offset_ms(0, 10_000, 12_000);
+        assert_eq!([10_000, 11_000, 12_000].map(offset_ms), [0, 0, 0]);
+        assert_eq!([9_000, 15_000].map(offset_ms), [-1_000, 3_000]);
+    }
+
+    #[test]
+    fn one_node_cannot_move_the_others_forward() {
+        assert_eq!(median(vec![9_000, 0]), Some(0));
+        assert_eq!(median(vec![0, 9_000, 0]), Some(0));
+        assert_eq!(median(vec![0, -9_000, 0]), Some(0));
+    }
+}
