@@ -51,6 +51,39 @@ fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
 }
 
 #[test]
+fn missing_files_are_reported_with_the_queues_that_lost_messages() {
+    let mut cluster = Cluster::start(1);
+    let reported = |node: &Node, event: &str, queue: &str| {
+        node.log().lines().find(|line| line.contains(event) && line.contains(queue)).map(str::to_owned)
+    };
+    let client = Client::of(&cluster[0]);
+    client.declare("orders", &[]);
+    client.publish(("", "orders"), 0..7, 100, PERSISTENT);
+    let client = restart(&mut cluster, Stop::Terminate);
+    client.declare("intact", &[]);
+    client.publish(("", "intact"), 0..3, 100, PERSISTENT);
+    let small_segments = ("x-stream-max-segment-size-bytes", 100.into());
+    client.declare("events", &[("x-queue-type", text("stream")), small_segments]);
+    (0..2).for_each(|n| client.publish(("", "events"), n..n + 1, 200, PERSISTENT));
+    cluster[0].ctl_ok(&["force_checkpoint"]);
+    cluster[0].stop(Stop::Terminate);
+
+    fs::remove_file(segments(&cluster[0]).into_iter().min().unwrap()).unwrap();
+    let stream = fs::read_dir(cluster[0].database("streams")).unwrap().next().unwrap().unwrap().path();
+    fs::remove_file(stream.join(format!("{:020}.segment", 0))).unwrap();
+    cluster.restart(0);
+    let line = reported(&cluster[0], "classic queue lost messages", "orders").expect("the loss is reported");
+    assert!(line.contains("messages=7"), "{line}");
+    assert!(reported(&cluster[0], "stream segments are missing", "events").is_some());
+    assert_eq!(reported(&cluster[0], "lost messages", "intact"), None);
+
+    cluster[0].stop(Stop::Kill);
+    fs::remove_dir_all(cluster[0].database("classic")).unwrap();
+    cluster.restart(0);
+    assert!(reported(&cluster[0], "may have lost messages", "intact").is_some());
+}
+
+#[test]
 fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or_deleted() {
     let mut cluster = Cluster::start(1);
     let (client, publisher) = (Client::of(&cluster[0]), Client::of(&cluster[0]));

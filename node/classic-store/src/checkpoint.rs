@@ -38,10 +38,21 @@ impl Checkpoint {
 
     /// The checkpoint of a segment that is no longer written, rebuilt if need be.
     pub fn of(directory: &Directory, segment: SegmentId) -> Result<Self> {
+        Self::checked(directory, segment, |_, _| Ok(()))
+    }
+
+    /// The same. If the segment is shorter than its checkpoint says, `shortened` first gets that and the segment's length.
+    pub fn checked(
+        directory: &Directory,
+        segment: SegmentId,
+        shortened: impl FnOnce(&Checkpoint, u64) -> Result<()>,
+    ) -> Result<Self> {
         let (records, path) = (directory.path(segment, Part::Records), directory.path(segment, Part::Checkpoint));
         let bytes = records.metadata().map_err(at(&records))?.len();
-        if let Some(checkpoint) = load::<Checkpoint>(&path).filter(|loaded| u64::from(loaded.bytes) == bytes) {
-            return Ok(checkpoint);
+        match load::<Checkpoint>(&path) {
+            Some(checkpoint) if u64::from(checkpoint.bytes) == bytes => return Ok(checkpoint),
+            Some(checkpoint) if u64::from(checkpoint.bytes) > bytes => shortened(&checkpoint, bytes)?,
+            Some(_) | None => {}
         }
         let checkpoint = segment::scan(directory, segment)?;
         save(&path, &checkpoint)?;
@@ -72,6 +83,9 @@ pub(crate) struct CleanShutdown {
     /// By queue, the ascending ranges of positions that were delivered.
     pub delivered: BTreeMap<u64, Vec<Range<u64>>>,
 }
+
+/// By queue, the number of durable messages. It follows [`CleanShutdown`] in its file, where Warren 0.2 neither writes nor reads it.
+pub(crate) type MessageCounts = BTreeMap<u64, u64>;
 
 pub(crate) fn save(path: &Path, value: &impl Encode) -> Result<()> {
     let write = || {

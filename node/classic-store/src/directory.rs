@@ -17,6 +17,9 @@ const DESCRIPTOR_WAIT: Duration = Duration::from_millis(100);
 /// Attempts after which that counts as a failure of the disk: a minute.
 const DESCRIPTOR_ATTEMPTS: u32 = 600;
 
+/// The file that lists the segments.
+pub(crate) const MANIFEST: &str = "manifest";
+
 /// Segments are numbered from 1.
 pub(crate) type SegmentId = u32;
 
@@ -57,6 +60,10 @@ impl Directory {
 
     pub fn clean_shutdown(&self) -> PathBuf {
         self.0.join("clean")
+    }
+
+    pub fn manifest(&self) -> PathBuf {
+        self.0.join(MANIFEST)
     }
 
     /// The segments, ascending. Finishes deletions that a crash interrupted.

@@ -7,6 +7,7 @@ use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 
 use crate::cache::Cache;
+use crate::checkpoint::MessageCounts;
 use crate::directory::SegmentId;
 use crate::record::{BlockHeader, BodyId, Key, Summary, bit, bits_below};
 use crate::removals::Removal;
@@ -167,6 +168,15 @@ impl Index {
             Some((u64::from(block.live.count_ones()), bytes? as u64))
         });
         cached.fold((0, 0), |sum, block| (sum.0 + block.0, sum.1 + block.1))
+    }
+
+    /// The durable messages on disk.
+    pub fn message_counts(&self) -> MessageCounts {
+        let count = |blocks: &Blocks| -> u64 {
+            let stored = blocks.list.iter().filter(|block| block.durable && block.location.is_on_disk());
+            stored.map(|block| u64::from(block.live.count_ones())).sum()
+        };
+        self.queues.iter().map(|(queue, blocks)| (queue.0, count(blocks))).collect()
     }
 
     /// The segments that hold something of a queue.

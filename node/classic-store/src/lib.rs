@@ -12,9 +12,11 @@
 mod cache;
 mod checkpoint;
 mod compaction;
+mod damage;
 mod directory;
 mod error;
 mod index;
+mod manifest;
 mod reader;
 mod record;
 mod recovery;
@@ -24,6 +26,7 @@ mod store;
 mod traffic;
 mod writer;
 
+pub use damage::Damage;
 pub use error::StoreError;
 pub use reader::Reader;
 pub use record::NewMessage;

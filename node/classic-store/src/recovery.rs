@@ -7,13 +7,14 @@ use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 use warren_queues::classic::Entry;
 
-use crate::checkpoint::{self, Checkpoint, CleanShutdown};
-use crate::directory::{self, Directory, SegmentId};
+use crate::checkpoint::{self, Checkpoint, CleanShutdown, MessageCounts};
+use crate::damage::Damage;
+use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::Result;
 use crate::index::{Block, Index, Usage};
 use crate::record::{self, BLOCK_SPAN, BodyId, Summary};
-use crate::removals;
 use crate::segment::Location;
+use crate::{manifest, removals};
 
 /// What the store has of a queue.
 pub struct Recovered<'a> {
@@ -40,15 +41,28 @@ struct Found {
     queues: BTreeMap<GroupId, FoundQueue>,
     bodies: FxHashMap<BodyId, Location>,
     last_body: u64,
+    damage: Damage,
 }
 
-/// Returns the index and the highest id of a body.
-pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'_>)) -> Result<(Index, u64)> {
+/// Returns the index, the highest id of a body, and what is missing.
+pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'_>)) -> Result<(Index, u64, Damage)> {
     let mut found = Found::default();
+    let (clean, counts) = match checkpoint::load::<(CleanShutdown, MessageCounts)>(&directory.clean_shutdown()) {
+        Some((clean, counts)) => (Some(clean), Some(counts)),
+        None => (checkpoint::load::<CleanShutdown>(&directory.clean_shutdown()), None),
+    };
+    // A stop without counts was by a version that keeps no manifest: after a downgrade, one that is left is out of date.
+    if clean.is_none() || counts.is_some() {
+        for segment in manifest::load(directory) {
+            if !directory.path(segment, Part::Records).exists() {
+                found.damage.missing(directory, segment)?;
+            }
+        }
+    }
     for segment in directory.segments()? {
         found.read_segment(directory, segment)?;
     }
-    let clean = checkpoint::load::<CleanShutdown>(&directory.clean_shutdown());
+    manifest::save(directory, &found.index.segments.keys().copied().collect())?;
     directory::remove(&directory.clean_shutdown())?;
     directory.sync()?;
     for (queue, FoundQueue { mut blocks, tables, next_position }) in std::mem::take(&mut found.queues) {
@@ -72,12 +86,15 @@ pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'
         blocks.shrink_to_fit();
         found.index.restore_blocks(queue, blocks);
     }
-    Ok((found.index, found.last_body))
+    let damage = counts.map_or(found.damage, |counts| Damage::between(&counts, &found.index.message_counts()));
+    Ok((found.index, found.last_body, damage))
 }
 
 impl Found {
     fn read_segment(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
-        let checkpoint = Checkpoint::of(directory, segment)?;
+        let checkpoint = Checkpoint::checked(directory, segment, |old, bytes| {
+            self.damage.shortened(directory, segment, old, bytes)
+        })?;
         let left = removals::load(directory, segment)?;
         self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), live: 0 });
         for (location, summary) in checkpoint.records(segment) {
@@ -135,6 +152,7 @@ impl Found {
             block.live != 0
         });
         let messages = before - blocks.len();
+        self.damage.lose(queue, messages as u64);
         if messages > 0 {
             tracing::warn!(group = %queue, messages, "dropped classic queue messages whose bodies are not on disk");
         }

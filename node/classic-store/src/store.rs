@@ -12,7 +12,8 @@ use warren_proto::ids::GroupId;
 use warren_queues::MsgIds;
 
 use crate::checkpoint::{self, CleanShutdown};
-use crate::directory::Directory;
+use crate::damage::Damage;
+use crate::directory::{Directory, MANIFEST};
 use crate::error::{Result, StoreError, at};
 use crate::index::{Block, Index};
 use crate::reader::Reader;
@@ -87,6 +88,7 @@ pub(crate) struct State {
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     last_body: AtomicU64,
+    damage: Damage,
     writer: Mutex<Option<JoinHandle<bool>>>,
 }
 
@@ -101,13 +103,23 @@ impl Store {
         on_failure: impl FnOnce(StoreError) + Send + 'static,
     ) -> Result<Store> {
         let directory = Directory::create(path)?;
-        let (index, last_body) = recovery::recover(&directory, restore)?;
+        let (index, last_body, damage) = recovery::recover(&directory, restore)?;
         let state = Mutex::new(State { index, ..State::default() });
         let shared = Arc::new(Shared { config, directory, state, work: Condvar::new() });
         let writer = Writer::new(Arc::clone(&shared));
         let thread = std::thread::Builder::new().name("classic-writer".into());
         let writer = thread.spawn(move || writer.run().map_err(on_failure).is_ok()).map_err(at(path))?;
-        Ok(Store { shared, last_body: last_body.into(), writer: Mutex::new(Some(writer)) })
+        Ok(Store { shared, last_body: last_body.into(), damage, writer: Mutex::new(Some(writer)) })
+    }
+
+    /// Whether `path` has the list of segments that [`open`](Self::open) leaves there.
+    pub fn has_manifest(path: &Path) -> bool {
+        path.join(MANIFEST).exists()
+    }
+
+    /// What was missing when the store was opened.
+    pub fn damage(&self) -> &Damage {
+        &self.damage
     }
 
     /// Adds messages, in ascending order of position. They can be read at once.
@@ -248,7 +260,8 @@ impl Store {
             ranges.sort_unstable_by_key(|range| range.start);
             clean.delivered.insert(queue.0, ranges);
         }
-        checkpoint::save(&self.shared.directory.clean_shutdown(), &clean)
+        let counts = self.shared.state.lock().index.message_counts();
+        checkpoint::save(&self.shared.directory.clean_shutdown(), &(clean, counts))
     }
 
     /// Whether it was running, and wrote everything.

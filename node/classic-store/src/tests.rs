@@ -173,6 +173,7 @@ proptest! {
                 _ => f.append(queue, n, n as u32 * 7 % 500, durable),
             }
             f.check();
+            prop_assert_eq!(f.store.damage(), &Damage { exact: f.store.damage().exact, ..Damage::default() });
         }
         (1..4).for_each(|queue| f.store.delete_queue(GroupId(queue)));
         f.store.close([]).unwrap();
@@ -358,6 +359,64 @@ fn a_torn_checkpoint_is_rebuilt_and_a_torn_removal_brings_its_message_back() {
     assert_eq!(f.positions(), [1, 2]);
     f.remove(1, |position| position == 2);
     assert_eq!(f.restart().positions(), [1]);
+}
+
+/// A closed store. Its first segment holds three messages of queue 1, one of them removed, and then two of queue 2. The second
+/// holds one of queue 3.
+fn two_segments() -> TempDir {
+    let mut f = Fixture::new(plain());
+    f.append(1, 3, 100, true);
+    f.append(2, 2, 100, true);
+    f.flush();
+    f.remove(1, |position| position == 0);
+    let mut f = f.restart();
+    f.append(3, 1, 100, true);
+    f.store.close([]).unwrap();
+    f.directory
+}
+
+fn by_queue<const N: usize>(counts: [(u64, u64); N]) -> BTreeMap<GroupId, u64> {
+    counts.into_iter().map(|(queue, count)| (GroupId(queue), count)).collect()
+}
+
+#[test]
+fn a_missing_or_shortened_segment_is_reported_once_with_its_queues() {
+    for exact in [true, false] {
+        let damage = |harm: &dyn Fn(&TempDir)| {
+            let directory = two_segments();
+            if !exact {
+                fs::remove_file(directory.path().join("clean")).unwrap();
+            }
+            harm(&directory);
+            let f = Fixture::open(directory, plain());
+            assert_eq!(Fixture::open(f.crash_image(), plain()).store.damage(), &Damage::default());
+            f.store.damage().clone()
+        };
+        let remove = |directory: &TempDir, extension| fs::remove_file(first(directory, extension)).unwrap();
+        let both = Damage { lost: by_queue([(1, 2), (2, 2)]), exact, ..Damage::default() };
+        assert_eq!(damage(&|directory| remove(directory, "seg")), both);
+        let shortened = damage(&|directory| edit(&first(directory, "seg"), |data| data.truncate(data.len() - 1)));
+        assert_eq!(shortened, Damage { lost: by_queue([(2, 2)]), ..both.clone() });
+        let traceless = damage(&|directory| ["seg", "idx", "ack"].into_iter().for_each(|part| remove(directory, part)));
+        assert_eq!(traceless, if exact { both } else { Damage { unattributed: true, ..Damage::default() } });
+    }
+}
+
+#[test]
+fn missing_removals_are_reported_after_an_orderly_stop() {
+    let directory = two_segments();
+    fs::remove_file(first(&directory, "ack")).unwrap();
+    assert_eq!(Fixture::open(directory, plain()).store.damage().returned, by_queue([(1, 1)]));
+}
+
+#[test]
+fn a_segment_that_an_older_version_deleted_is_not_reported() {
+    let directory = two_segments();
+    let clean = directory.path().join("clean");
+    let read_by_older: checkpoint::CleanShutdown = checkpoint::load(&clean).unwrap();
+    checkpoint::save(&clean, &read_by_older).unwrap();
+    fs::remove_file(first(&directory, "seg")).unwrap();
+    assert_eq!(Fixture::open(directory, plain()).store.damage(), &Damage::default());
 }
 
 #[test]

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::checkpoint;
 use crate::compaction::Compaction;
 use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
@@ -15,6 +14,7 @@ use crate::record::Summary;
 use crate::removals::{self, Removal};
 use crate::segment::ActiveSegment;
 use crate::store::{Callback, Shared};
+use crate::{checkpoint, manifest};
 
 /// How long removals are gathered. Those that a crash loses cause redeliveries.
 const REMOVAL_DELAY: Duration = Duration::from_millis(20);
@@ -42,6 +42,8 @@ pub(crate) struct Writer {
     shared: Arc<Shared>,
     active: Option<ActiveSegment>,
     last_segment: SegmentId,
+    /// The segments in the manifest.
+    listed: BTreeSet<SegmentId>,
     compaction: Compaction,
     /// Segments with copies that have to be synced before the originals are deleted.
     copies: BTreeSet<SegmentId>,
@@ -52,12 +54,14 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let last_segment = shared.state.lock().index.segments.keys().next_back().copied().unwrap_or(0);
+        let listed: BTreeSet<SegmentId> = shared.state.lock().index.segments.keys().copied().collect();
+        let last_segment = listed.last().copied().unwrap_or(0);
         let (compaction, copies, now) = (Compaction::default(), BTreeSet::new(), Instant::now());
         Writer {
             shared,
             active: None,
             last_segment,
+            listed,
             compaction,
             copies,
             after_removals: Vec::new(),
@@ -132,6 +136,12 @@ impl Writer {
             }
             directory.sync()?;
         }
+        if !garbage.segments.is_empty() {
+            for segment in &garbage.segments {
+                self.listed.remove(segment);
+            }
+            manifest::save(directory, &self.listed)?;
+        }
         garbage.segments.into_iter().try_for_each(|segment| directory.delete(segment))?;
         if sync { directory.sync() } else { Ok(()) }
     }
@@ -160,6 +170,8 @@ impl Writer {
             vacant => {
                 self.last_segment += 1;
                 let active = ActiveSegment::create(&self.shared.directory, self.last_segment)?;
+                self.listed.insert(self.last_segment);
+                manifest::save(&self.shared.directory, &self.listed)?;
                 if self.shared.config.fsync {
                     self.shared.directory.sync()?;
                 }

@@ -35,6 +35,7 @@ use crate::metadata::{Metadata, visibility};
 use crate::node::Broker;
 use crate::operations::members;
 use crate::peer_calls::PeerCalls;
+use crate::queue::classic;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_rpc::router::QueueRouter;
@@ -67,7 +68,10 @@ impl Broker {
         let (meta_store, queue_store) = stores?;
         let flags = Arc::downgrade(&boot.flags);
         queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
+        let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
+        let mut damage = classic_store.0.damage().clone();
+        damage.unattributed |= vanished && !damage.exact;
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
@@ -97,6 +101,8 @@ impl Broker {
         membership::wait_for_metadata(&broker).await?;
         broker.clock.settle().await;
         broker.metadata.set_current();
+        classic::report_damage(&damage, &broker.metadata, broker.me);
+        broker.hosts.streams.report_incomplete();
         broker.seed_metadata().await?;
         // A node that starts is in service.
         if broker.is_in_maintenance() {

@@ -14,6 +14,7 @@ use crate::budget::{Budget, Part};
 use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
+use crate::feature_flags::FeatureFlags;
 use crate::queue::classic;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_supervisor::QueueChange;
@@ -68,6 +69,17 @@ fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
     metadata.block_cache = metadata.block_cache.min(queues.block_cache);
     metadata.segment_bytes = metadata.segment_bytes.min(4 * queues.block_cache);
     (metadata, queues)
+}
+
+/// Whether the files are gone that an earlier run with these feature flags must have left in the store of classic queues.
+pub(super) fn classic_store_vanished(identity: &NodeIdentity, config: &NodeConfig, flags: &FeatureFlags) -> bool {
+    let path = config.data.join("classic");
+    let emptied = flags.has_warren_0_3() && !classic_store::Store::has_manifest(&path);
+    let vanished = identity.has_databases && (emptied || flags.has_warren_0_2() && !path.exists());
+    if vanished {
+        tracing::error!(path = %path.display(), "the classic queue store or its manifest is missing");
+    }
+    vanished
 }
 
 /// Opens the store of classic queues and recovers them.

@@ -13,6 +13,29 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Streams {
+    /// Notes the segments that a replica lacks at boot. Its repair may end before its stream's name is known.
+    pub(crate) fn note_incomplete(&self, replica: &Replica) {
+        let segments = replica.store.marked().len();
+        if segments > 0 {
+            self.incomplete_at_boot.lock().insert(replica.group, segments);
+        }
+    }
+
+    /// Logs those replicas. The metadata has to be current.
+    pub(crate) fn report_incomplete(&self) {
+        let incomplete = std::mem::take(&mut *self.incomplete_at_boot.lock());
+        for (group, segments) in incomplete {
+            let Some(record) = self.metadata.queue_of_group(group) else { continue };
+            let (stream, vhost) = (&*record.name, &*record.vhost);
+            tracing::warn!(
+                stream,
+                vhost,
+                segments,
+                "stream segments are missing or incomplete; only another replica can supply them"
+            );
+        }
+    }
+
     /// Starts repairing the replica's marked segments, unless that is under way.
     pub(crate) fn repair(self: &Arc<Self>, replica: &Arc<Replica>) {
         if replica.store.marked().is_empty() || replica.repairing.swap(true, SeqCst) {

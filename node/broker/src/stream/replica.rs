@@ -71,6 +71,8 @@ pub struct Streams {
     pub(super) budget: Meter,
     pub(super) readers: Mutex<FxHashMap<GroupId, u64>>,
     pub(super) copied_bytes: AtomicU64,
+    /// How many segments each replica lacked when it was recovered, until that is logged.
+    pub(super) incomplete_at_boot: Mutex<FxHashMap<GroupId, usize>>,
     pub(super) transport: Transport,
     pub(super) runtime: Handle,
     pub(crate) metadata: Metadata,
@@ -100,6 +102,7 @@ impl Streams {
             budget,
             readers: Mutex::default(),
             copied_bytes: AtomicU64::new(0),
+            incomplete_at_boot: Mutex::default(),
             transport,
             runtime: Handle::current(),
             metadata,

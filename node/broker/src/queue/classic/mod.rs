@@ -5,6 +5,7 @@
 //! of what it has written. A message that is not in the store's cache is read by the receiving side, when its turn comes.
 
 mod context;
+mod damage;
 mod deliveries;
 mod host;
 mod publish;
@@ -13,5 +14,6 @@ mod requests;
 mod stats;
 
 pub(crate) use context::Context;
+pub(crate) use damage::report_damage;
 pub use host::ClassicHost;
 pub(crate) use host::{Machines, recover};

@@ -191,6 +191,10 @@ impl StateMachine for StreamMachine {
         let replica = self.replica(cx);
         replica.store.restore(self.stream.segments()).unwrap_or_else(|error| (self.streams.write_failed)(error));
         self.streams.trim(&replica, self.stream.extent().first_offset);
+        // A snapshot that comes from a leader names segments that this member never had.
+        if cx.leader.is_none() {
+            self.streams.note_incomplete(&replica);
+        }
         self.streams.repair(&replica);
         self.wake_readers(&replica);
         Ok(())

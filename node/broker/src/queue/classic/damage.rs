@@ -1,0 +1,28 @@
+//! Reports by name the queues that the store found damaged.
+
+use warren_classic_store::Damage;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::NodeId;
+
+use crate::metadata::Metadata;
+
+/// The metadata has to be current. Queues that were deleted meanwhile are left out.
+pub(crate) fn report_damage(damage: &Damage, metadata: &Metadata, me: NodeId) {
+    let named = |(group, messages): (&_, &u64)| Some((metadata.queue_of_group(*group)?, *messages));
+    for (record, messages) in damage.lost.iter().filter_map(named) {
+        let (queue, vhost) = (&*record.name, &*record.vhost);
+        tracing::error!(queue, vhost, messages, "classic queue lost messages: files are missing or damaged");
+    }
+    for (record, messages) in damage.returned.iter().filter_map(named) {
+        let (queue, vhost) = (&*record.name, &*record.vhost);
+        tracing::warn!(queue, vhost, messages, "classic queue lost acknowledgements: messages will be redelivered");
+    }
+    if damage.unattributed {
+        for record in metadata.queues() {
+            if record.kind == QueueKind::Classic && record.durable && record.home == me {
+                let (queue, vhost) = (&*record.name, &*record.vhost);
+                tracing::error!(queue, vhost, "classic queue may have lost messages: files are missing");
+            }
+        }
+    }
+}
