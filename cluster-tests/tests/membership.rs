@@ -306,6 +306,49 @@ fn a_node_that_is_reset_leaves_its_cluster_and_is_blank() {
 }
 
 #[test]
+fn a_node_that_lost_its_disk_rejoins_the_cluster_that_calls_it_unless_it_has_left() {
+    let mut cluster = strangers(Setup::new(), 3);
+    cluster.start_all();
+    let seed = reached_at(&cluster[0]);
+    for node in &cluster[1..] {
+        node.ctl_ok(&["join_cluster", &seed]);
+    }
+    wait_cluster(&cluster.iter().collect::<Vec<_>>());
+    cluster[0].ctl_ok(&["add_vhost", "shared"]);
+    let replace_disk = |cluster: &mut Cluster, index: usize| {
+        cluster[index].stop(Stop::Kill);
+        cluster[index].wipe();
+        cluster.restart(index);
+    };
+
+    // A cluster that calls too late is reported.
+    cluster[..2].iter().for_each(Node::suspend);
+    replace_disk(&mut cluster, 2);
+    cluster[..2].iter().for_each(Node::resume);
+    wait_for("the node to name the remedy", SOON, || cluster[2].log().contains("run join_cluster here").then_some(()));
+    assert_eq!(vhosts(&cluster[2]), ["/"]);
+
+    // On a busy machine a call may be late again.
+    wait_for("the node to rejoin", SOON, || {
+        replace_disk(&mut cluster, 2);
+        (vhosts(&cluster[2]) == ["/", "shared"]).then_some(())
+    });
+    wait_cluster(&cluster.iter().collect::<Vec<_>>());
+
+    // After a restart, a node dials the cluster's first member although that has left.
+    cluster[0].stop(Stop::Terminate);
+    let first = cluster[0].name().to_owned();
+    wait_for("the node to be forgotten", SOON, || {
+        cluster[1].ctl(&["forget_cluster_node", &first]).status.success().then_some(())
+    });
+    cluster[1].stop(Stop::Terminate);
+    cluster.restart(1);
+    cluster[0].wipe();
+    cluster.restart(0);
+    wait_cluster(&[&cluster[0]]);
+}
+
+#[test]
 fn the_first_node_of_a_cluster_that_grew_by_joins_knows_the_others_without_the_metadata() {
     let mut cluster = strangers(Setup::new(), 2);
     cluster.start_all();

@@ -17,6 +17,11 @@ pub fn contacts(data: &Path) -> Vec<Peer> {
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
+/// Whether a node that belongs to no cluster was reset, which leaves an empty list. A new data directory has none.
+pub(crate) fn was_reset(data: &Path) -> bool {
+    data.join(CONTACTS).exists()
+}
+
 /// Notes nodes of the cluster.
 pub(super) fn store_contacts(data: &Path, contacts: &[Peer]) -> Result<(), IdentityError> {
     write(data, CONTACTS, &contacts)

@@ -3,6 +3,7 @@
 use warren_proto::ids::NodeId;
 use warren_raft::transport::Transport;
 
+use super::callers::Callers;
 use super::dns;
 use super::formation::{Hello, Peer};
 
@@ -25,11 +26,13 @@ pub enum Discovery {
 }
 
 /// The list of peers during formation. The transport dials exactly these.
-pub struct Candidates<'a> {
+pub(crate) struct Candidates<'a> {
     /// Where they come from.
     pub discovery: &'a Discovery,
     /// May include this node.
     pub peers: &'a mut Vec<Peer>,
+    /// The nodes that dial this one. `None` after a reset: an operator wants the node out of its cluster.
+    pub callers: Option<&'a Callers>,
 }
 
 impl Candidates<'_> {
@@ -56,6 +59,19 @@ impl Candidates<'_> {
         }
         let mut others = self.peers.iter().filter(|peer| peer.name != me.name);
         others.all(|peer| me.name < peer.name && has_replied(peer, hellos)).then_some(hellos)
+    }
+
+    /// Adds the callers whose cluster has this node as a member. Returns whether there are any.
+    pub(super) async fn add_callers(&mut self, me: &Peer, transport: &Transport) -> bool {
+        let Some(callers) = self.callers else { return false };
+        callers.listen().await;
+        let found = callers.that_know_this_node(transport).await;
+        for caller in found.iter().filter(|caller| !self.peers.contains(caller)) {
+            tracing::warn!(peer = caller.name, "this node has no data but is a member of a cluster, rejoining it");
+        }
+        let others = self.peers.iter().filter(|peer| found.iter().all(|caller| caller.name != peer.name));
+        self.replace(others.chain(&found).cloned().collect(), me, transport);
+        !found.is_empty()
     }
 
     /// The nodes that formation waits for.

@@ -64,6 +64,9 @@ pub struct Hello {
     /// The feature flags that its cluster has enabled.
     #[serde(default)]
     pub enabled: Option<BTreeSet<String>>,
+    /// The names of its cluster's nodes, as far as it knows.
+    #[serde(default)]
+    pub nodes: BTreeSet<String>,
 }
 
 /// A node asks to become a member.
@@ -116,7 +119,7 @@ const ROUNDS_A_WORD: u32 = 10;
 
 /// Finds or founds the cluster; logs what it waits for. It waits for as long as it takes, for the nodes that have to found the
 /// cluster and for a majority of one that is there, which it needs to be taken in.
-pub async fn find_cluster(
+pub(crate) async fn find_cluster(
     identity: &NodeIdentity,
     me: &Peer,
     mut candidates: Candidates<'_>,
@@ -156,6 +159,10 @@ pub async fn find_cluster(
         } else if let Some(why) = flags.incompatibility() {
             return Err(FlagsError::Incompatible(why));
         } else if let Some(cofounders) = candidates.cofounders(me, &hellos) {
+            if cofounders.is_empty() && candidates.add_callers(me, transport).await {
+                tokio::time::sleep(pause.min(QUICK_PAUSE)).await;
+                continue;
+            }
             let begin: Vec<BTreeSet<String>> = hellos.iter().map(|hello| hello.begins_with.clone()).collect();
             flags.found(forced, &begin)?;
             let cluster = found(identity, me, &others, cofounders);

@@ -28,6 +28,7 @@ impl HelloService {
             metadata_version: 0,
             begins_with: flags.could_begin_with(),
             enabled: None,
+            nodes: Default::default(),
         };
         let service = Arc::new(HelloService { hello: Mutex::new(hello), flags, metadata: OnceLock::new() });
         calls.register(HELLO, Callers::Any, Arc::downgrade(&service), |service, _, replies| async move {
@@ -47,6 +48,13 @@ impl HelloService {
         let status = self.metadata.get().and_then(|metadata| metadata.host()?.status(GroupId::METADATA));
         hello.metadata_version = status.map_or(0, |status| status.version.0);
         hello.enabled = hello.cluster.is_some().then(|| self.flags.enabled());
+        hello.nodes = self
+            .metadata
+            .get()
+            .iter()
+            .flat_map(|metadata| metadata.nodes())
+            .map(|node| node.name.to_string())
+            .collect();
         hello
     }
 }

@@ -162,6 +162,7 @@ mod tests {
             metadata_version,
             begins_with: Default::default(),
             enabled: None,
+            nodes: Default::default(),
         };
         check_compatible(&hello(supported)).unwrap();
         assert!(matches!(check_compatible(&hello(supported + 1)), Err(JoinError::Incompatible(_))));

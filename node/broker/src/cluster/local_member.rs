@@ -23,6 +23,7 @@ pub(crate) struct LocalMember {
     pub metadata: Metadata,
     pub transport: Transport,
     pub hello: Arc<HelloService>,
+    pub callers: Arc<super::callers::Callers>,
 }
 
 impl LocalMember {

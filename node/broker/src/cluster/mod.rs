@@ -1,6 +1,7 @@
 //! Which nodes there are, and how this one became one of them.
 
 mod admission;
+pub(crate) mod callers;
 pub mod contacts;
 pub mod discovery;
 pub mod dns;

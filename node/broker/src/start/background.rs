@@ -9,7 +9,7 @@ use warren_proto::ids::GroupId;
 use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::clock::ClusterClock;
-use crate::cluster::{contacts, removal, voters};
+use crate::cluster::{callers, contacts, removal, voters};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue::policies;
@@ -65,6 +65,7 @@ pub(super) fn spawn(
     tasks.spawn("URI encryption", weak(), crate::operations::uri_encryption::run);
     tasks.spawn("statistics", weak(), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
+    tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);
     tasks.spawn("maintenance mode", weak(), maintenance::watch);
     tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));
     let state = (weak(), inbox(reports.abandoned), leftovers);

@@ -13,7 +13,7 @@ use super::{Boot, StartError};
 use crate::cluster::discovery::Candidates;
 use crate::cluster::formation::{self, Membership, Peer};
 use crate::cluster::identity_file::{Cluster, NodeIdentity};
-use crate::cluster::{LocalMember, known_peers, voters};
+use crate::cluster::{LocalMember, contacts, known_peers, voters};
 use crate::config::NodeConfig;
 use crate::feature_flags::FlagsError;
 use crate::legacy_store;
@@ -38,7 +38,7 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
         boot.transport.set_peer(NodeId::of_name(&peer.name), &peer.name, &peer.address);
     }
     let cluster = join_or_form(boot, &own, host).await?;
-    let Boot { identity, config, transport, metadata, hello, .. } = boot;
+    let Boot { identity, config, transport, metadata, hello, callers, .. } = boot;
     if !identity.has_databases {
         if cluster.formed_on_legacy_store && cluster.founders.iter().any(|founder| founder.uid == cluster.uid) {
             legacy_store::create(&config.data, cluster.founders.iter().map(|founder| founder.name.clone()).collect())?;
@@ -59,12 +59,14 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
         metadata: metadata.clone(),
         transport: transport.clone(),
         hello: Arc::clone(hello),
+        callers: Arc::clone(callers),
     }))
 }
 
 /// Finds or forms the cluster, and creates this node's member of the metadata group if it has none.
 async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> Result<Cluster, StartError> {
-    let Boot { identity, config, transport, metadata, flags, .. } = boot;
+    let Boot { identity, config, transport, metadata, flags, callers, .. } = boot;
+    let callers = Some(&**callers).filter(|_| !contacts::was_reset(&config.data));
     let known = identity.cluster.clone();
     let returns = known.is_some();
     let (cluster, joined) = match known {
@@ -81,7 +83,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         None => match formation::find_cluster(
             identity,
             own,
-            Candidates { discovery: &config.discovery, peers: &mut config.peers },
+            Candidates { discovery: &config.discovery, peers: &mut config.peers, callers },
             config.discovery_pause,
             &config.flags.forced,
             transport,

@@ -24,6 +24,8 @@ use crate::access;
 use crate::alarms::{self, Alarms};
 use crate::budget::Budget;
 use crate::clock::ClusterClock;
+use crate::cluster::callers::Callers;
+use crate::cluster::formation::Peer;
 use crate::cluster::hello::HelloService;
 use crate::cluster::identity_file::NodeIdentity;
 use crate::cluster::{LocalMember, contacts, formation, removal};
@@ -163,6 +165,7 @@ struct Boot {
     transport: Transport,
     calls: Arc<PeerCalls>,
     hello: Arc<HelloService>,
+    callers: Arc<Callers>,
     clock: Arc<ClusterClock>,
     sessions: Arc<Sessions>,
     metadata: Metadata,
@@ -174,6 +177,8 @@ impl Boot {
         let mut identity = NodeIdentity::load_or_create(&config.data, &config.name)?;
         stores::check_databases(&mut identity, &config)?;
         let flags = Arc::new(open_flags(&identity, &config)?);
+        let own = Peer { name: config.name.clone(), address: config.peer_address.clone() };
+        let callers = Arc::new(Callers::new(Arc::clone(&flags) as Arc<dyn Introduction>, own));
         let transport = Transport::start(TransportConfig {
             me,
             name: config.name.clone(),
@@ -183,7 +188,7 @@ impl Boot {
             secret: config.secret.clone(),
             tls: config.peer_tls.clone(),
             suspicion: Suspicion::default(),
-            introduction: Some(Arc::clone(&flags) as Arc<dyn Introduction>),
+            introduction: Some(Arc::clone(&callers) as Arc<dyn Introduction>),
         })?;
         flags.set_transport(&transport);
         let calls = Arc::new(PeerCalls::new(admin));
@@ -199,7 +204,7 @@ impl Boot {
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
-        Ok(Boot { config, identity, flags, transport, calls, hello, clock, sessions, metadata })
+        Ok(Boot { config, identity, flags, transport, calls, hello, callers, clock, sessions, metadata })
     }
 
     async fn ask_for_the_time(&self) {

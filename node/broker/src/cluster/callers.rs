@@ -1,0 +1,132 @@
+//! A node that lost its disk, and has no list of peers, learns of its cluster only because the members keep dialling it.
+//!
+//! So every node says at the handshake where it is reached, and remembers who said so. Being dialled proves no membership: nodes
+//! also dial configured peers and initial members that have left. The caller's cluster is asked for its nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::{Map, Value};
+use warren_proto::ids::NodeId;
+use warren_raft::transport::{Introduction, Transport};
+
+use super::LocalMember;
+use super::formation::{self, Peer};
+use super::identity_file::random_u64;
+use super::removal::{self, Question};
+
+/// The field of the introduction with the node's peer address.
+const ADDRESS: &str = "address";
+/// How long the peer port is open before a new node forms a cluster alone. A member redials every 500 ms at the latest.
+const LISTEN_TIME: Duration = Duration::from_millis(700);
+/// Callers that are remembered; one that knows this node is enough.
+const MAX_CALLERS: usize = 16;
+/// Interval between looks at the callers of a running node, and the pause after it has asked some.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const ASK_PAUSE: Duration = Duration::from_secs(30);
+
+/// Adds this node's address to its introduction, and notes the nodes that pass the handshake.
+#[derive(Debug)]
+pub(crate) struct Callers {
+    inner: Arc<dyn Introduction>,
+    own: Peer,
+    opened: Instant,
+    /// Addresses by name.
+    heard: Mutex<BTreeMap<String, String>>,
+}
+
+impl Callers {
+    pub fn new(inner: Arc<dyn Introduction>, own: Peer) -> Self {
+        Callers { inner, own, opened: Instant::now(), heard: Mutex::default() }
+    }
+
+    /// Waits until a running member has had the time to call.
+    pub(super) async fn listen(&self) {
+        tokio::time::sleep_until((self.opened + LISTEN_TIME).into()).await;
+    }
+
+    /// The callers whose cluster has a node of this name. The others are forgotten until they call again.
+    pub(super) async fn that_know_this_node(&self, transport: &Transport) -> Vec<Peer> {
+        let heard = self.heard.lock().clone();
+        let asked = heard.into_iter().map(|(name, address)| async move {
+            let caller = Peer { name, address };
+            let knows = self.is_known_to(&caller, transport).await;
+            if !knows {
+                self.heard.lock().remove(&caller.name);
+            }
+            knows.then_some(caller)
+        });
+        futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn is_known_to(&self, caller: &Peer, transport: &Transport) -> bool {
+        let Ok(hello) = formation::ask(caller, transport).await else { return false };
+        let Some(cluster) = hello.cluster else { return false };
+        let question = Question { cluster: cluster.id, member: random_u64(), from: self.own.clone() };
+        let payload = Bytes::from(serde_json::to_vec(&question).unwrap_or_default());
+        match removal::ask(caller, payload, transport).await {
+            Ok(Some(standing)) => standing.nodes.iter().any(|node| node.name == self.own.name),
+            // Without a majority the caller cannot be sure, but what it last knew is no reason to form a second cluster.
+            Ok(None) | Err(_) => hello.nodes.contains(&self.own.name),
+        }
+    }
+}
+
+impl Introduction for Callers {
+    fn version(&self) -> String {
+        self.inner.version()
+    }
+
+    fn say(&self) -> Bytes {
+        let said = self.inner.say();
+        let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&said) else { return said };
+        fields.insert(ADDRESS.to_owned(), self.own.address.clone().into());
+        serde_json::to_vec(&fields).map_or(said, Bytes::from)
+    }
+
+    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String> {
+        self.inner.judge(name, version, said)?;
+        let fields: Value = serde_json::from_slice(said).unwrap_or_default();
+        // Warren 0.2 does not say it. Nodes on different hosts mostly have the same port.
+        let guess = || Some(format!("{}:{}", name.split_once('@')?.1, self.own.address.rsplit_once(':')?.1));
+        let mut heard = self.heard.lock();
+        if let Some(address) = fields[ADDRESS].as_str().map(str::to_owned).or_else(guess)
+            && name != self.own.name
+            && heard.len() < MAX_CALLERS
+        {
+            heard.insert(name.to_owned(), address);
+        }
+        Ok(())
+    }
+
+    fn refused(&self, reason: &str) {
+        self.inner.refused(reason);
+    }
+}
+
+/// Reports a cluster that calls only after this node has formed its own. Joining deletes what clients may have stored here
+/// since, so that is left to the operator.
+pub(crate) async fn watch(member: Arc<LocalMember>) {
+    let LocalMember { callers, metadata, transport, .. } = &*member;
+    loop {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        callers.heard.lock().retain(|name, _| !metadata.has_node(NodeId::of_name(name)));
+        if metadata.nodes().len() > 1 || callers.heard.lock().is_empty() {
+            continue;
+        }
+        let knowing = callers.that_know_this_node(transport).await;
+        // A node that has just joined this one knows it, too.
+        if let Some(caller) = knowing.iter().find(|caller| !metadata.has_node(NodeId::of_name(&caller.name))) {
+            tracing::error!(
+                peer = caller.name,
+                address = caller.address,
+                "another cluster counts this node as a member, but it runs alone; run join_cluster here, which deletes this \
+                 node's data, or forget_cluster_node there"
+            );
+        }
+        tokio::time::sleep(ASK_PAUSE).await;
+    }
+}
