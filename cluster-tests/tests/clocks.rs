@@ -155,7 +155,13 @@ fn steps_of_a_nodes_clock_expire_nothing_early_and_timestamps_follow_them() {
     cluster.start_all();
     publish(&cluster[0], 0);
     Device::retain_and_leave(mqtt.amqp(0));
+    let quarantined = cluster[0].database("quarantine").join("file");
+    fs::create_dir_all(cluster[0].database("quarantine")).unwrap();
+    fs::File::create(&quarantined).unwrap().set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
     set_clock(&cluster[0], 0);
+    wait_for("a quarantined file to stay young", SOON, || {
+        (quarantined.metadata().ok()?.modified().ok()?.elapsed().ok()?.as_secs() < 3600).then_some(())
+    });
     publish(&cluster[0], 1);
     assert_eq!(first_from(&cluster[0], half_an_hour_ago()), 1);
     cluster[0].ctl_ok(&["force_checkpoint"]);

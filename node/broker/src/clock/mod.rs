@@ -5,10 +5,12 @@
 //! wall clocks are set. What clients and operators see or send is wall time: [`to_wall`] and [`from_wall`] convert.
 
 mod file;
+mod file_ages;
 mod sync;
 
 use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, wall_offset_ms};
 
+pub(crate) use file_ages::restart_ages_after_steps;
 pub(crate) use sync::ClusterClock;
 
 /// A wall clock that differs from cluster time by no more than this counts as equal to it.

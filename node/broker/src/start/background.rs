@@ -8,7 +8,7 @@ use warren_proto::ids::GroupId;
 
 use super::queues::QueueReports;
 use super::{peers, stores};
-use crate::clock::ClusterClock;
+use crate::clock::{ClusterClock, restart_ages_after_steps};
 use crate::cluster::{callers, contacts, removal, voters};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
@@ -33,6 +33,8 @@ pub(super) fn follow_peers(broker: &Arc<Broker>) {
 pub(super) fn keep_time(broker: &Broker) {
     broker.tasks.spawn("cluster time", Arc::clone(&broker.clock), ClusterClock::keep_in_step);
     broker.tasks.spawn("clock file", Arc::clone(&broker.clock), ClusterClock::keep_saved);
+    let quarantines = [broker.config.queues_data.join("quarantine"), broker.classic.quarantine_path()];
+    broker.tasks.spawn("quarantine ages", quarantines, restart_ages_after_steps);
 }
 
 /// Must wait until the metadata has caught up: a replayed log names old addresses.
