@@ -125,6 +125,33 @@ fn a_bit_in_the_records_or_the_snapshots_of_the_queues_is_refused_or_costs_the_g
 }
 
 #[test]
+fn a_missing_or_shortened_write_ahead_log_is_reported_with_its_queues() {
+    let mut cluster = Cluster::start(1);
+    let reports = |node: &Node| {
+        node.log().lines().filter(|line| line.contains("may have lost") && line.contains("orders")).count()
+    };
+    for (round, how) in [Stop::Terminate, Stop::Kill].into_iter().enumerate() {
+        runtime().block_on(async {
+            let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+            let queue = format!("orders-{round}");
+            amqp::declare_quorum(&channel, &queue).await.unwrap();
+            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        });
+        cluster[0].stop(how);
+        let before = reports(&cluster[0]);
+        let files = fs::read_dir(cluster[0].database("queues")).unwrap().map(|file| file.unwrap().path());
+        for log in files.filter(|path| path.extension().is_some_and(|end| end == "log")) {
+            if round == 0 { fs::write(log, "") } else { fs::remove_file(log) }.unwrap();
+        }
+        cluster.restart(0);
+        assert_eq!(reports(&cluster[0]), before + round + 1);
+        cluster[0].stop(Stop::Terminate);
+        cluster.restart(0);
+        assert_eq!(reports(&cluster[0]), before + round + 1, "a start without a loss reports none");
+    }
+}
+
+#[test]
 fn a_bit_in_entries_that_a_start_replays_costs_the_member_which_is_replaced() {
     let (queue, count) = ("replayed", 300);
     let mut cluster = with_table_files(queue, count);

@@ -215,6 +215,9 @@ pub trait LogStore: Send + Sync + 'static {
         0
     }
 
+    /// The process is stopping in good order: the next one may check that it finds all that was written.
+    fn note_stop(&self) {}
+
     /// Work that may be done now and then off the hot path: dropping dead segments, closing an idle open one.
     fn maintain(&self) -> Result<(), StoreError> {
         Ok(())

@@ -99,6 +99,9 @@ impl Disk {
             ErrorKind::Corruption => corrupt(&error),
             _ => StoreError::Read(error.to_string()),
         };
+        if warren_raft::storage::lacks_wal(&path) {
+            tracing::error!(database = %path.display(), "the write-ahead log is missing; synced writes are lost");
+        }
         let db = self.db().map_err(failed)?;
         let stored = db.get(HEADER_KEY).map_err(failed)?.unwrap_or_else(|| FORMAT.to_vec());
         let newer = || StoreError::Newer(format!("{} has an unknown format", path.display()));

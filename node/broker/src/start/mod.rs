@@ -68,6 +68,7 @@ impl Broker {
         // Before any member of this node can lead a group, and stamp its entries.
         let (stores, ()) = tokio::join!(stores::open(&boot.config, boot.sessions.budget()), boot.ask_for_the_time());
         let (meta_store, queue_store) = stores?;
+        let lost_writes = queue_store.has_lost_writes();
         let flags = Arc::downgrade(&boot.flags);
         queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
@@ -105,6 +106,9 @@ impl Broker {
         broker.metadata.set_current();
         classic::report_damage(&damage, &broker.metadata, broker.me);
         broker.hosts.streams.report_incomplete();
+        if lost_writes {
+            stores::report_lost_writes(&broker.metadata, broker.me);
+        }
         broker.seed_metadata().await?;
         // A node that starts is in service.
         if broker.is_in_maintenance() {
@@ -142,11 +146,13 @@ impl Broker {
         self.dead_letters().drain().await;
         self.leave_legacy_store().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
+        let stores = self.stores.clone();
         let ended = tokio::task::spawn_blocking(move || {
             queues.shutdown();
             if let Some(metadata) = metadata {
                 metadata.shutdown();
             }
+            stores.iter().for_each(|store| store.note_stop());
         });
         if let Err(error) = ended.await {
             tracing::error!(%error, "failed to stop Raft hosts cleanly");

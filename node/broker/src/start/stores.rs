@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use warren_classic_store as classic_store;
+use warren_proto::ids::NodeId;
 use warren_raft::log_store::{LogStore, StoreError};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
@@ -15,6 +16,7 @@ use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths}
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
 use crate::feature_flags::FeatureFlags;
+use crate::metadata::Metadata;
 use crate::queue::classic;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_supervisor::QueueChange;
@@ -99,6 +101,14 @@ pub(super) async fn open_classic(
         classic_store::StoreError::Corrupt { .. } => StoreError::Corrupt(error.to_string()),
         classic_store::StoreError::UnknownFormat { .. } => StoreError::Newer(error.to_string()),
     })
+}
+
+/// Names the queues and streams that have a replica in a database that lost writes. The metadata has to be current.
+pub(super) fn report_lost_writes(metadata: &Metadata, me: NodeId) {
+    for record in metadata.queues().iter().filter(|record| record.members.iter().any(|member| member.node == me)) {
+        let (queue, vhost, replicas) = (&*record.name, &*record.vhost, record.members.len());
+        tracing::error!(queue, vhost, replicas, "replica may have lost messages; only another replica can supply them");
+    }
 }
 
 /// Has members with corrupt data stopped and replaced. Corrupt metadata exits the process.

@@ -25,6 +25,7 @@ mod recovery;
 mod split;
 mod upkeep;
 mod values;
+mod wal_loss;
 mod wal_room;
 mod wal_tail;
 
@@ -48,6 +49,7 @@ use warren_proto::ids::GroupId;
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, StoreFigures, Write};
 use index::Index;
 pub use quarantine::Quarantined;
+pub use wal_loss::lacks_wal;
 use wal_room::Room;
 
 /// What an operator does about a damaged store of queues.
@@ -154,6 +156,7 @@ pub struct RocksStore {
     upkeep: Mutex<()>,
     on_damage: OnceLock<OnDamage>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    lost_writes: bool,
     db: DB,
     /// Given back once the database is closed.
     _lock: File,
@@ -183,7 +186,13 @@ impl RocksStore {
     pub fn open(path: impl AsRef<Path>, config: StoreConfig) -> Result<RocksStore, StoreError> {
         let path = path.as_ref();
         let lock = lock(path)?;
-        let opened = open_database(path, &config);
+        let mut lost_writes = lacks_wal(path);
+        let opened = open_database(path, &config).inspect(|db| {
+            lost_writes |= wal_loss::take_stop(path).is_some_and(|stopped| db.latest_sequence_number() < stopped);
+            if lost_writes {
+                tracing::error!(database = %path.display(), "the write-ahead log is missing or too short; synced writes are lost");
+            }
+        });
         let opened = opened.and_then(|db| recovery::recover(&db).map(|recovered| (db, recovered)));
         let (db, recovered) = opened.map_err(|error| with_repair(path, &config, error))?;
         let now = Instant::now();
@@ -206,10 +215,16 @@ impl RocksStore {
             upkeep: Mutex::new(()),
             on_damage: OnceLock::new(),
             may_split: OnceLock::new(),
+            lost_writes,
             db,
             _lock: lock,
         };
         Ok(store)
+    }
+
+    /// Whether the end of the write-ahead log was found missing when the store was opened.
+    pub fn has_lost_writes(&self) -> bool {
+        self.lost_writes
     }
 
     /// From now on `hook` hears of every group that has data which cannot be read, each time that somebody wants it. It is
@@ -448,6 +463,12 @@ impl LogStore for RocksStore {
     fn segments_of(&self, group: GroupId) -> u64 {
         let Some(index) = self.index(group) else { return 0 };
         index.runs.iter().map(|run| run.segment).collect::<FxHashSet<_>>().len() as u64
+    }
+
+    fn note_stop(&self) {
+        if self.config.sync {
+            wal_loss::note_stop(&self.path, self.db.latest_sequence_number());
+        }
     }
 
     fn maintain(&self) -> Result<(), StoreError> {
