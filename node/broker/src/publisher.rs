@@ -3,6 +3,8 @@
 //! A frontend asks its [`Publisher`] for a [`Route`] and hands route and message to
 //! [`Session::submit`](crate::Session::submit).
 
+mod put;
+
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -14,6 +16,8 @@ use crate::direct_reply::ReplyAddress;
 use crate::error::{BrokerError, no_exchange};
 use crate::node::Broker;
 use crate::route::{Route, Traced};
+
+pub use put::adopt_deaths;
 
 /// Exchanges in a publisher's permission cache. It is searched linearly.
 const CACHED_EXCHANGES: usize = 12;

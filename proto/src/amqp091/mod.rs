@@ -14,6 +14,7 @@ mod method;
 mod negotiation;
 pub(crate) mod octets;
 mod properties;
+mod put;
 mod reply;
 mod short_str;
 mod transfer;
@@ -29,6 +30,7 @@ pub use method::*;
 pub use negotiation::{Credentials, HEADER_0_9_1, HEADER_1_0_SASL, Mistake, Opening, Tuning};
 pub use octets::{MalformedArguments, Reserved};
 pub use properties::{Properties, PropertiesRef, Property};
+pub use put::{Original, PUT_EXCHANGE};
 pub use reply::{ProtocolError, ReplyCode, Scope};
 pub use short_str::{ShortStr, ShortStrError};
 pub use transfer::{

@@ -6,6 +6,7 @@ mod consume;
 mod deliver;
 mod publish;
 mod publish_cache;
+mod put;
 mod reply_to;
 mod topology;
 mod wait;

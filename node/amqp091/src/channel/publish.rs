@@ -5,8 +5,8 @@ use smallvec::SmallVec;
 use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::{PublishOptions, QueuedMessage, Traits};
 use warren_proto::amqp091::{
-    BasicPublish, Content, Egress, FrameSink, OutgoingContent, PropertiesRef, Property, ProtocolError, PublishRef,
-    ReplyCode, TableRef, write_return,
+    BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
+    PublishRef, ReplyCode, TableRef, write_return,
 };
 use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_expiration};
 
@@ -50,6 +50,9 @@ impl Channel {
     fn publish_uncached(&mut self, content: Content<Pending>, arena: &mut BytesMut) -> Result<(), ProtocolError> {
         let publish = PublishRef::decode(&content.method.payload)?;
         let properties = PropertiesRef::locate(&content.properties)?;
+        if publish.exchange == PUT_EXCHANGE {
+            return self.put(publish.routing_key, &properties, content.body, arena);
+        }
         let headers = properties.headers();
         let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key.as_bytes()]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;

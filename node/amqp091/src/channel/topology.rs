@@ -7,8 +7,9 @@ use warren_broker::operations::{BindingSpec, ExchangeSpec, QueueSpec};
 use warren_metastore::records::DestinationKind;
 use warren_proto::amqp091::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk, ExchangeUnbind,
-    ExchangeUnbindOk, FieldTable, Method, ProtocolError, QueueBind, QueueBindOk, QueueDeclare, QueueDeclareOk,
-    QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, QueueUnbind, QueueUnbindOk, ReplyCode, ShortStr,
+    ExchangeUnbindOk, FieldTable, Method, PUT_EXCHANGE, ProtocolError, QueueBind, QueueBindOk, QueueDeclare,
+    QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, QueueUnbind, QueueUnbindOk, ReplyCode,
+    ShortStr,
 };
 
 use super::{Answer, Channel, Context};
@@ -26,6 +27,9 @@ impl Channel {
     /// Runs a method of the exchange or queue class.
     pub(super) async fn topology(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
         match method {
+            Method::ExchangeDeclare(declare) if declare.passive && &*declare.exchange == PUT_EXCHANGE => {
+                self.offer_puts(&declare)
+            }
             Method::ExchangeDeclare(declare) => exchange_declare(declare, context).await,
             Method::ExchangeDelete(delete) => exchange_delete(delete, context).await,
             Method::ExchangeBind(bind) => exchange_bind(bind, context).await,

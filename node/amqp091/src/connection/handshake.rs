@@ -230,6 +230,7 @@ fn start(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {
         .with("platform", identity::PRODUCT)
         .with("product", identity::CLIENT_PRODUCT)
         .with("version", identity::CLIENT_VERSION)
+        .with("warren_max_message_size", i64::try_from(settings.max_message_size).unwrap_or(i64::MAX))
         .with("warren_version", identity::VERSION);
     for (name, value) in settings.server_properties.iter() {
         properties.set(name, value.clone());

@@ -1,0 +1,62 @@
+//! Puts a message that another broker held into one queue, as it was: no routing, and no check of its `user_id`.
+
+use warren_proto::amqp091::{FieldTable, FieldValue, MalformedArguments};
+use warren_proto::message::{Format, Message, annotations};
+
+use super::Publisher;
+use crate::error::{BrokerError, no_queue};
+use crate::route::Route;
+
+/// Such a user can give itself every permission and the tag `impersonator`, so a put grants it nothing new.
+const REQUIRED_TAG: &str = "administrator";
+const DEATHS: &str = "x-death";
+
+impl Publisher {
+    /// Checks that the user may put messages. Fails with `AccessRefused` unless it is an administrator now.
+    pub fn check_put(&self) -> Result<(), BrokerError> {
+        if self.user.has_current_tag(self.broker.metadata(), REQUIRED_TAG) {
+            return Ok(());
+        }
+        let user = &self.user.name;
+        Err(BrokerError::AccessRefused(format!("user '{user}' needs the tag {REQUIRED_TAG} to put messages")))
+    }
+
+    /// The route of a put. It also needs the permission to publish to the default exchange, and fails with `NotFound`
+    /// for a missing queue.
+    pub fn route_put(&mut self, queue: &str) -> Result<Route, BrokerError> {
+        self.check_put()?;
+        let mut route = self.route("", &[queue.as_bytes()], None)?;
+        route.replies.clear();
+        if route.is_empty() { Err(no_queue(&self.vhost, queue)) } else { Ok(route) }
+    }
+}
+
+/// Makes the death headers of a delivered message this broker's own record, which its next death continues. Those of
+/// an ordinary publish are dropped then.
+pub fn adopt_deaths(message: Message) -> Result<Message, MalformedArguments> {
+    if message.headers().is_none_or(|headers| headers.get(DEATHS).is_none()) {
+        return Ok(message);
+    }
+    let mut properties = message.properties().to_properties()?;
+    let dead =
+        |block: &[u8]| Message::dead_lettered(message.exchange(), message.routing_key(), block, message.body().clone());
+    if message.format() == Format::Legacy {
+        return Ok(dead(message.property_block()));
+    }
+    let is_record =
+        |name: &str| name == DEATHS || name.starts_with("x-first-death-") || name.starts_with("x-last-death-");
+    let headers = properties.headers.take().unwrap_or_default();
+    let (mut records, kept) = (FieldTable::new(), properties.headers.insert(Default::default()));
+    for (name, value) in headers.iter() {
+        if is_record(name) { records.push(name, value.clone()) } else { kept.push(name, value.clone()) }
+    }
+    // A header has only the second of the first death, which stands for the last one too.
+    let time_ms = |death: &FieldValue| match death.as_table().and_then(|death| death.get("time")) {
+        Some(FieldValue::Timestamp(seconds)) => i64::try_from(seconds.saturating_mul(1000)).unwrap_or(i64::MAX),
+        _ => 0,
+    };
+    let deaths = headers.get(DEATHS).and_then(FieldValue::as_array).unwrap_or_default();
+    let times = deaths.iter().flat_map(|death| [time_ms(death); 2]).map(FieldValue::I64);
+    records.push(annotations::DEATH_TIMES, FieldValue::Array(times.collect()));
+    Ok(dead(&properties.to_bytes()).with_annotations(&records))
+}
