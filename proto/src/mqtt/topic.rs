@@ -5,6 +5,8 @@
 
 /// The prefix of a shared subscription (section 4.8.2).
 pub const SHARE: &str = "$share/";
+/// Before the topic of an administrator's retained publish, it makes Warren store the message without routing it.
+pub const RETAIN_ONLY: &str = "$warren/retain/";
 
 /// Whether a client may publish to it.
 #[inline]

@@ -11,6 +11,7 @@ mod publish;
 mod queues;
 mod replay;
 mod resume;
+mod retain_only;
 mod run;
 mod shares;
 mod subscribe;

@@ -55,7 +55,9 @@ impl Connection {
     pub(super) fn publish(&mut self, publish: &Publish<'_>, buffer: &Bytes) -> Result<(), Fault> {
         self.has_published = true;
         let aliased = self.resolve_alias(publish)?;
-        let publish = &Publish { topic: aliased.as_deref().unwrap_or(publish.topic), ..*publish };
+        let topic = aliased.as_deref().unwrap_or(publish.topic);
+        let retain_only = self.retain_only(publish, topic);
+        let publish = &Publish { topic: retain_only.unwrap_or(topic), ..*publish };
         let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
         let payload = buffer.slice_ref(publish.payload);
         let mut prepared = match self.prepare(publish, attributes, &payload) {
@@ -66,6 +68,9 @@ impl Connection {
                 return Ok(());
             }
         };
+        if retain_only.is_some() {
+            prepared.route.queues.clear();
+        }
         let token = self.acks.owe(publish, None);
         let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);
         if publish.retain && !partial && self.mqtt.settings.retain {
