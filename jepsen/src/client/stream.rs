@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::time::timeout;
-use warren_perf::{StreamClient, Uri};
+use warren_perf::{StreamClient, Uri, connect_stream};
 use warren_proto::amqp10::Sections;
 use warren_proto::stream::{Code, Entry, FrameWriter, key};
 
@@ -22,7 +22,7 @@ const ENTRIES: usize = 49;
 
 async fn connect(node: IpAddr) -> io::Result<StreamClient> {
     let uri = Uri::parse(&format!("amqp://{node}:{STREAM_PORT}")).map_err(io::Error::other)?;
-    timeout(TIMEOUT, StreamClient::open(&uri)).await?
+    timeout(TIMEOUT, connect_stream(&uri)).await?
 }
 
 /// A connection with one unnamed publisher.

@@ -1,22 +1,27 @@
-//! A pipelining AMQP 0-9-1 client with one channel.
+//! A pipelining AMQP 0-9-1 client with one channel, on a connection of its own or on a shared [`Connection`].
+
+mod shared;
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
 use warren_net::Socket;
 use warren_proto::amqp091::{
-    Assembly, BasicDeliver, BasicReturn, ChannelCloseOk, ChannelOpen, ConnectionClose, ConnectionCloseOk,
-    ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Content, FRAME_END, FieldTable, FrameKind, FrameLimits,
-    Method, OutgoingContent, ProtocolError, PublishRef, ShortStr, write_publish,
+    Assembly, BasicDeliver, BasicGetOk, BasicReturn, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose,
+    ConnectionCloseOk, ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Content, FRAME_END, FieldTable, Frame,
+    FrameKind, FrameLimits, Method, OutgoingContent, ProtocolError, PublishRef, ShortStr, write_publish,
 };
 
 use crate::wire::Wire;
 use crate::{Uri, lower_limit};
+pub use shared::Connection;
+use shared::Lane;
 
-/// The channel that is used.
+/// The channel that is used on a connection of its own.
 pub const CHANNEL: u16 = 1;
 /// How long a broker may take to reply. Declaring a queue on a loaded cluster takes seconds.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +54,7 @@ pub enum Error {
 /// What the broker sent unasked.
 #[derive(Debug)]
 pub enum Event {
-    /// A message for a consumer.
+    /// A message for a consumer, or without a consumer tag the one of a `basic.get-ok`.
     Delivery(Content<BasicDeliver>),
     /// The outcome of publishes.
     Confirm {
@@ -66,9 +71,38 @@ pub enum Event {
     Cancelled,
 }
 
-/// A connection. Methods that are not `async` only buffer frames.
+/// Where a client's frames go.
+enum Transport {
+    Socket(Box<Wire>),
+    Lane(Lane),
+}
+
+impl Transport {
+    fn channel(&self) -> u16 {
+        match self {
+            Transport::Socket(_) => CHANNEL,
+            Transport::Lane(lane) => lane.channel(),
+        }
+    }
+
+    fn output(&mut self) -> &mut BytesMut {
+        match self {
+            Transport::Socket(wire) => &mut wire.output,
+            Transport::Lane(lane) => &mut lane.output,
+        }
+    }
+
+    fn next_frame(&mut self) -> Result<Option<Frame>, ProtocolError> {
+        match self {
+            Transport::Socket(wire) => FrameLimits::new(FRAME_MAX).decode(&mut wire.input),
+            Transport::Lane(lane) => Ok(lane.next_frame()),
+        }
+    }
+}
+
+/// A channel. Methods that are not `async` only buffer frames.
 pub struct Client {
-    wire: Wire,
+    transport: Transport,
     frame_max: u32,
     server_properties: FieldTable,
     blocked: bool,
@@ -80,25 +114,43 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects under a connection name, logs in and opens the channel.
-    pub async fn open(uri: &Uri, name: &str) -> Result<Self, Error> {
-        let wire = Wire::new(uri.dial().await?, BytesMut::from(&b"AMQP\x00\x00\x09\x01"[..]), HEARTBEAT);
-        let mut client = Client {
-            wire,
+    fn new(transport: Transport) -> Self {
+        Client {
+            transport,
             frame_max: FRAME_MAX,
             server_properties: FieldTable::new(),
             blocked: false,
             assembly: Assembly::default(),
-            awaited: 1,
+            awaited: 0,
             replies: VecDeque::new(),
             events: VecDeque::new(),
-        };
-        timeout(uri.timeout, client.login(uri, name)).await.map_err(io::Error::from)??;
+        }
+    }
+
+    /// Connects under a connection name, logs in and opens the channel.
+    pub async fn open(uri: &Uri, name: &str) -> Result<Self, Error> {
+        let (mut client, _) = Client::connect(uri, name).await?;
         client.open_channel().await?;
         Ok(client)
     }
 
-    async fn login(&mut self, uri: &Uri, name: &str) -> Result<(), Error> {
+    /// [`open`](Self::open) for callers with a loop of their own. Returns the socket and the frame size.
+    pub async fn open_socket(uri: &Uri, name: &str) -> Result<(Socket, u32), Error> {
+        match Client::open(uri, name).await? {
+            Client { transport: Transport::Socket(wire), frame_max, .. } => Ok((wire.socket, frame_max)),
+            Client { transport: Transport::Lane(_), .. } => Err(Error::Unexpected),
+        }
+    }
+
+    /// Also returns the limit on channels.
+    async fn connect(uri: &Uri, name: &str) -> Result<(Self, u16), Error> {
+        let wire = Wire::new(uri.dial().await?, BytesMut::from(&b"AMQP\x00\x00\x09\x01"[..]), HEARTBEAT);
+        let mut client = Client { awaited: 1, ..Client::new(Transport::Socket(Box::new(wire))) };
+        let channel_max = timeout(uri.timeout, client.login(uri, name)).await.map_err(io::Error::from)??;
+        Ok((client, channel_max))
+    }
+
+    async fn login(&mut self, uri: &Uri, name: &str) -> Result<u16, Error> {
         let Method::ConnectionStart(start) = self.reply().await? else { return Err(Error::Unexpected) };
         let (mechanism, response) =
             uri.sasl(|name| start.mechanisms.split(|byte| *byte == b' ').any(|m| m == name.as_bytes()))?;
@@ -117,21 +169,33 @@ impl Client {
         self.frame_max = lower_limit(lower_limit(tune.frame_max, uri.frame_max), FRAME_MAX).max(MIN_FRAME_MAX);
         let channel_max = lower_limit(tune.channel_max.into(), uri.channel_max.into()) as u16;
         let heartbeat = uri.heartbeat.unwrap_or(0);
-        ConnectionTuneOk { channel_max, frame_max: self.frame_max, heartbeat }.write_frame(0, &mut self.wire.output);
-        if heartbeat > 0 {
+        ConnectionTuneOk { channel_max, frame_max: self.frame_max, heartbeat }.write_frame(0, self.transport.output());
+        if let (1.., Transport::Socket(wire)) = (heartbeat, &mut self.transport) {
             let period = Duration::from_secs(heartbeat.into());
-            (self.wire.heartbeat_interval, self.wire.idle_timeout) = (Some(period / 2), Some(period * 2));
+            (wire.heartbeat_interval, wire.idle_timeout) = (Some(period / 2), Some(period * 2));
         }
         self.request_on(
             0,
             &ConnectionOpen { virtual_host: ShortStr::truncated(&uri.vhost), ..Default::default() }.into(),
         );
-        self.reply().await.map(drop)
+        self.reply().await.map(|_| channel_max)
     }
 
     /// Opens the channel after the broker has closed it.
     pub async fn open_channel(&mut self) -> Result<(), Error> {
+        if let Transport::Lane(lane) = &mut self.transport {
+            *lane = Lane::open(Arc::clone(&lane.connection)).await?;
+        }
+        self.request_channel().await
+    }
+
+    async fn request_channel(&mut self) -> Result<(), Error> {
         self.call(ChannelOpen::default()).await.map(drop)
+    }
+
+    /// The largest frame that may be sent.
+    pub fn frame_max(&self) -> u32 {
+        self.frame_max
     }
 
     /// What the broker said about itself.
@@ -139,23 +203,19 @@ impl Client {
         &self.server_properties
     }
 
-    /// The socket and frame size of a connection that was just opened, for callers with a loop of their own.
-    pub fn into_socket(self) -> (Socket, u32) {
-        (self.wire.socket, self.frame_max)
-    }
-
     /// Sends a method that has no reply.
     pub fn send(&mut self, method: impl Into<Method>) {
-        method.into().write_frame(CHANNEL, &mut self.wire.output);
+        let channel = self.transport.channel();
+        method.into().write_frame(channel, self.transport.output());
     }
 
     /// Sends a method whose [`reply`](Self::reply) is taken later.
     pub fn request(&mut self, method: &Method) {
-        self.request_on(CHANNEL, method);
+        self.request_on(self.transport.channel(), method);
     }
 
     fn request_on(&mut self, channel: u16, method: &Method) {
-        method.write_frame(channel, &mut self.wire.output);
+        method.write_frame(channel, self.transport.output());
         self.awaited += 1;
     }
 
@@ -186,26 +246,30 @@ impl Client {
 
     /// Whether the broker and the output buffer take another message.
     pub fn can_publish(&self) -> bool {
-        !self.blocked && self.wire.output.len() < MAX_OUTPUT
+        !self.blocked && !matches!(&self.transport, Transport::Socket(wire) if wire.output.len() >= MAX_OUTPUT)
     }
 
     /// Publishes a message whose property block `properties` writes.
     pub fn publish(&mut self, publish: PublishRef<'_>, properties: impl FnOnce(&mut BytesMut), body: &Bytes) {
-        write_publish(
-            &mut self.wire.output,
-            publish,
-            OutgoingContent { channel: CHANNEL, frame_max: self.frame_max, properties, body },
-        );
+        let content =
+            OutgoingContent { channel: self.transport.channel(), frame_max: self.frame_max, properties, body };
+        write_publish(self.transport.output(), publish, content);
     }
 
     /// Stops or resumes reading. Heartbeats are still sent.
     pub fn pause(&mut self, paused: bool) {
-        self.wire.paused = paused;
+        match &mut self.transport {
+            Transport::Socket(wire) => wire.paused = paused,
+            Transport::Lane(lane) => lane.paused = paused,
+        }
     }
 
     /// Writes what the socket takes now.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.wire.flush()
+        match &mut self.transport {
+            Transport::Socket(wire) => wire.flush(),
+            Transport::Lane(lane) => lane.flush(),
+        }
     }
 
     /// The events that have arrived, oldest first.
@@ -215,8 +279,11 @@ impl Client {
 
     /// Writes and reads once. Cancel safe.
     pub async fn exchange(&mut self) -> Result<(), Error> {
-        self.wire.exchange(FRAME_MAX as usize).await?;
-        while let Some(frame) = FrameLimits::new(FRAME_MAX).decode(&mut self.wire.input)? {
+        match &mut self.transport {
+            Transport::Socket(wire) => wire.exchange(FRAME_MAX as usize).await?,
+            Transport::Lane(lane) => lane.exchange().await?,
+        }
+        while let Some(frame) = self.transport.next_frame()? {
             match frame.kind {
                 FrameKind::Heartbeat => {}
                 FrameKind::Method => self.handle(Method::decode(&frame.payload)?)?,
@@ -240,6 +307,13 @@ impl Client {
         }
         match method {
             Method::BasicDeliver(deliver) => self.assembly.begin(Some(deliver), BasicDeliver::IDS),
+            Method::BasicGetOk(got) => {
+                let BasicGetOk { delivery_tag, redelivered, exchange, routing_key, .. } = got.clone();
+                let deliver = BasicDeliver { delivery_tag, redelivered, exchange, routing_key, ..Default::default() };
+                self.assembly.begin(Some(deliver), BasicGetOk::IDS);
+                self.awaited = self.awaited.checked_sub(1).ok_or(Error::Unexpected)?;
+                self.replies.push_back(got.into());
+            }
             Method::BasicReturn(_) => self.assembly.begin(None, BasicReturn::IDS),
             Method::BasicAck(ack) => {
                 self.events.push_back(Event::Confirm { tag: ack.delivery_tag, multiple: ack.multiple, accepted: true })
@@ -259,7 +333,7 @@ impl Client {
                 return Err(Error::ChannelClosed(close.reply_code, close.reply_text));
             }
             Method::ConnectionClose(close) => {
-                ConnectionCloseOk {}.write_frame(0, &mut self.wire.output);
+                ConnectionCloseOk {}.write_frame(0, self.transport.output());
                 let _ = self.flush();
                 return Err(Error::ConnectionClosed(close.reply_code, close.reply_text));
             }
@@ -271,8 +345,19 @@ impl Client {
         Ok(())
     }
 
-    /// Sends what is buffered, and closes the connection.
+    /// Ends the channel before [`close`](Self::close): RabbitMQ may drop the last acknowledgements of a channel that
+    /// ends with its connection. A shared connection does this itself.
+    pub async fn close_channel(&mut self) {
+        if let Transport::Socket(_) = self.transport {
+            let _ = self.call(ChannelClose { reply_code: 200, ..Default::default() }).await;
+        }
+    }
+
+    /// Sends what is buffered, and closes the connection unless it is shared.
     pub async fn close(mut self) {
+        if let Transport::Lane(_) = self.transport {
+            return;
+        }
         self.request_on(0, &ConnectionClose { reply_code: 200, ..Default::default() }.into());
         while self.reply().await.is_ok_and(|reply| !matches!(reply, Method::ConnectionCloseOk(_))) {}
     }

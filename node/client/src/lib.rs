@@ -1,11 +1,13 @@
 //! Clients that dial other brokers, for shovels, federation, migration and load tests.
 //!
-//! A [`Uri`] says where to connect. [`amqp091::Client`] and [`amqp10::Client`] spawn no task: their methods buffer
-//! frames, and the owner drives the socket with `exchange`, so one read or write serves many messages.
+//! A [`Uri`] says where to connect. The clients spawn no task: their methods buffer frames, and the owner drives the
+//! socket, so one read or write serves many messages. Only a shared [`amqp091::Connection`] has a task.
 
 pub mod amqp091;
 pub mod amqp10;
+pub mod mqtt;
 mod redact;
+pub mod stream;
 mod uri;
 mod wire;
 

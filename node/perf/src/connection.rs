@@ -37,7 +37,7 @@ impl Connection {
     pub async fn open(uri: &Uri) -> io::Result<Self> {
         // No heartbeats: a load run notices a dead broker by its missing progress.
         let uri = Uri { heartbeat: None, ..uri.clone() };
-        let (stream, frame_max) = Client::open(&uri, "warren perf").await.map_err(io::Error::other)?.into_socket();
+        let (stream, frame_max) = Client::open_socket(&uri, "warren perf").await.map_err(io::Error::other)?;
         Ok(Connection { stream, inbox: Inbox::new(), frame_max, out: BytesMut::new() })
     }
 

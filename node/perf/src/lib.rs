@@ -34,8 +34,9 @@ use measure::{Run, Snapshot};
 pub use options::Options;
 use options::Plan;
 use publication::Bodies;
-pub use stream::Client as StreamClient;
+pub use stream::connect as connect_stream;
 pub use warren_client::Uri;
+pub use warren_client::stream::Client as StreamClient;
 
 /// How often the end of the run is looked for.
 const POLL: Duration = Duration::from_millis(20);

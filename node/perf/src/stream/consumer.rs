@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use warren_proto::amqp10::Sections;
 use warren_proto::stream::{Code, Entry, FrameWriter, key};
 
-use super::client::Client;
+use super::connect;
 use crate::Uri;
 use crate::consumer::{ConsumerPlan, IDLE};
 use crate::measure::{Latencies, Run};
@@ -17,7 +17,7 @@ const FIRST: u16 = 1;
 const BEFORE_ENTRIES: usize = 1 + 48;
 
 pub async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Latencies) -> io::Result<()> {
-    let mut client = Client::open(uri).await?;
+    let mut client = connect(uri).await?;
     for (id, stream) in plan.queues.iter().enumerate() {
         client.call(key::SUBSCRIBE, Code::Ok, |frame| frame.u8(id as u8).string(stream).u16(FIRST).u16(0)).await?;
     }

@@ -1,6 +1,5 @@
 //! Load over the stream protocol.
 
-mod client;
 pub mod consumer;
 pub mod producer;
 
@@ -8,11 +7,12 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use warren_client::stream::Client;
 use warren_proto::stream::{Code, key};
 
+use crate::Uri;
 use crate::measure::{Run, Snapshot};
 use crate::options::{Options, Plan, QueueKind};
-pub use client::Client;
 
 /// The resolution of a replay's duration.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
@@ -27,11 +27,19 @@ pub fn plan(mut options: Options) -> Result<Plan, String> {
     options.plan()
 }
 
+/// The default port of AMQP stands for 5552.
+pub async fn connect(uri: &Uri) -> io::Result<Client> {
+    if uri.tls.is_some() {
+        return Err(io::Error::other("warren perf stream has no TLS"));
+    }
+    Client::open(&Uri { port: if uri.port == 5672 { 5552 } else { uri.port }, ..uri.clone() }, "warren perf").await
+}
+
 pub async fn prepare(plan: &Plan) -> io::Result<()> {
     if plan.delete_before {
         delete(plan).await?;
     }
-    let mut client = Client::open(&plan.uris[0]).await?;
+    let mut client = connect(&plan.uris[0]).await?;
     for stream in &plan.queues {
         client.call(key::CREATE, Code::StreamAlreadyExists, |frame| frame.string(stream).map(&[])).await?;
     }
@@ -39,7 +47,7 @@ pub async fn prepare(plan: &Plan) -> io::Result<()> {
 }
 
 pub async fn delete(plan: &Plan) -> io::Result<()> {
-    let mut client = Client::open(&plan.uris[0]).await?;
+    let mut client = connect(&plan.uris[0]).await?;
     for stream in &plan.queues {
         client.call(key::DELETE, Code::StreamDoesNotExist, |frame| frame.string(stream)).await?;
     }

@@ -3,10 +3,11 @@
 use std::io;
 
 use bytes::{Buf, BytesMut};
+use warren_client::stream::Client;
 use warren_proto::amqp10::Sections;
 use warren_proto::stream::{Code, FrameWriter, key};
 
-use super::client::Client;
+use super::connect;
 use crate::Uri;
 use crate::producer::{Outcome, Producer};
 use crate::publication::STAMP;
@@ -17,7 +18,7 @@ const BATCH_BYTES: usize = 512 << 10;
 
 pub async fn session(uri: &Uri, producer: &mut Producer<'_>) -> io::Result<()> {
     let plan = producer.plan;
-    let mut client = Client::open(uri).await?;
+    let mut client = connect(uri).await?;
     for (id, stream) in plan.queues.iter().enumerate() {
         client.call(key::DECLARE_PUBLISHER, Code::Ok, |frame| frame.u8(id as u8).string("").string(stream)).await?;
     }

@@ -4,33 +4,27 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use warren_proto::stream::{Code, FrameWriter, RESPONSE, key, split_frame};
 
 use crate::Uri;
+use crate::wire::Wire;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 256 << 10;
 
 /// An open connection. Its owner drives the socket.
 pub struct Client {
-    socket: TcpStream,
-    input: BytesMut,
-    output: BytesMut,
+    wire: Wire,
 }
 
 impl Client {
-    /// Connects and logs in. The default port of AMQP stands for 5552.
-    pub async fn open(uri: &Uri) -> io::Result<Self> {
-        if uri.tls.is_some() {
-            return Err(io::Error::other("warren perf stream has no TLS"));
-        }
-        let socket = TcpStream::connect((uri.host.as_str(), if uri.port == 5672 { 5552 } else { uri.port })).await?;
-        socket.set_nodelay(true)?;
-        let mut client = Client { socket, input: BytesMut::new(), output: BytesMut::new() };
+    /// Connects to the URI's host and port under a connection name, and logs in.
+    pub async fn open(uri: &Uri, name: &str) -> io::Result<Self> {
+        let mut client = Client { wire: Wire::new(uri.dial().await?, BytesMut::new(), &[]) };
         let login = format!("\0{}\0{}", uri.user, uri.password);
-        client.call(key::PEER_PROPERTIES, Code::Ok, |frame| frame.map(&[("product", "warren perf")])).await?;
+        client
+            .call(key::PEER_PROPERTIES, Code::Ok, |frame| frame.map(&[("product", name), ("connection_name", name)]))
+            .await?;
         client.call(key::SASL_HANDSHAKE, Code::Ok, |frame| frame).await?;
         client
             .call(key::SASL_AUTHENTICATE, Code::Ok, |frame| {
@@ -45,21 +39,21 @@ impl Client {
 
     /// Buffers a frame.
     pub fn send(&mut self, frame: FrameWriter) {
-        self.output.extend_from_slice(&frame.finish());
+        self.wire.output.extend_from_slice(&frame.finish());
     }
 
-    /// Fails unless the response has `Ok` or the `tolerated` code.
+    /// Fails unless the response has `Ok` or the `tolerated` code. Returns its further fields.
     pub async fn call(
         &mut self,
         key: u16,
         tolerated: Code,
         fields: impl FnOnce(FrameWriter) -> FrameWriter,
-    ) -> io::Result<()> {
+    ) -> io::Result<Bytes> {
         self.send(fields(FrameWriter::new(key).u32(1)));
         let mut response = self.expect(key | RESPONSE).await?;
         let (_correlation, code) = (response.try_get_u32()?, response.try_get_u16()?);
         if code == Code::Ok as u16 || code == tolerated as u16 {
-            return Ok(());
+            return Ok(response);
         }
         Err(io::Error::other(format!("command {key} was refused with code {code}")))
     }
@@ -77,7 +71,7 @@ impl Client {
 
     /// The key and content of the next frame that has been read.
     pub fn frame(&mut self) -> io::Result<Option<(u16, Bytes)>> {
-        let Some(mut frame) = split_frame(&mut self.input, usize::MAX).map_err(io::Error::other)? else {
+        let Some(mut frame) = split_frame(&mut self.wire.input, usize::MAX).map_err(io::Error::other)? else {
             return Ok(None);
         };
         match (frame.try_get_u16()?, frame.try_get_u16()?) {
@@ -87,15 +81,8 @@ impl Client {
         }
     }
 
-    /// Reads or writes once, or gives up after `wait`.
+    /// Writes and reads once, or gives up after `wait`.
     pub async fn exchange(&mut self, wait: Duration) -> io::Result<()> {
-        self.input.reserve(READ_BYTES);
-        let ((mut reader, mut writer), writes) = (self.socket.split(), !self.output.is_empty());
-        let bytes = tokio::select! {
-            written = writer.write_buf(&mut self.output), if writes => written?,
-            read = reader.read_buf(&mut self.input) => read?,
-            () = tokio::time::sleep(wait) => return Ok(()),
-        };
-        if bytes == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+        tokio::time::timeout(wait, self.wire.exchange(READ_BYTES)).await.unwrap_or(Ok(()))
     }
 }
