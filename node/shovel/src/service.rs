@@ -244,6 +244,14 @@ impl Extension for Service {
     }
 
     fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
+        if component != SHOVEL && crate::federation::asks_to_move(value) {
+            if !author.is_administrator {
+                return vec!["only an administrator may set the key move".to_owned()];
+            }
+            if let Err(error) = self.broker.feature_flags().require_warren_0_3("the upstream key move") {
+                return vec![error.to_string()];
+            }
+        }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
         let (Ok(problems) | Err(problems)) = match component {

@@ -164,6 +164,7 @@ impl Worker {
         let run = match task {
             Task::Shovel(definition) => shovel::run(self, definition, slot).boxed(),
             Task::Exchange(upstream) => federation::exchange::run(self, upstream, slot).boxed(),
+            Task::Queue(upstream) if upstream.moves => federation::moving::run(self, upstream, slot).boxed(),
             Task::Queue(upstream) => federation::queue::run(self, upstream, slot).boxed(),
         };
         let outcome = AssertUnwindSafe(run).catch_unwind().await.unwrap_or(Err(Error::Panicked));

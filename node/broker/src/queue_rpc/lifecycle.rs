@@ -16,11 +16,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl QueueRouter {
     /// Tells a queue that it was declared, and returns its stats; `None` if it is deleted or about to be.
-    pub(crate) async fn renew(
-        &self,
-        target: &QueueTarget,
-        timeout: Duration,
-    ) -> Result<Option<QueueStats>, BrokerError> {
+    pub async fn renew(&self, target: &QueueTarget, timeout: Duration) -> Result<Option<QueueStats>, BrokerError> {
         let renew = self.speaks_0_2(target);
         let reply = self
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew })

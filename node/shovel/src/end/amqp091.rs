@@ -5,8 +5,8 @@ use bytes::BytesMut;
 use warren_client::Uri;
 use warren_client::amqp091::{self as client, Client};
 use warren_proto::amqp091::{
-    BasicAck, BasicCancel, BasicConsume, BasicNack, BasicQos, ChannelClose, ConfirmSelect, Content, FieldTable, Method,
-    PublishRef, QueueDeclareOk, ShortStr,
+    BasicAck, BasicCancel, BasicConsume, BasicNack, BasicQos, ConfirmSelect, Content, FieldTable, Method, PublishRef,
+    QueueDeclareOk, ShortStr,
 };
 use warren_proto::message::{DeliveryCounts, Format, Message};
 
@@ -23,17 +23,31 @@ pub struct Remote {
     consumer: Option<ShortStr>,
     mandatory: bool,
     published: u64,
+    max_body: usize,
+    /// The first delivery that was over `max_body`. Those stay unacknowledged.
+    first_left: u64,
 }
 
 impl Remote {
     pub async fn open(uri: &Uri, name: &str) -> Result<Self> {
-        Ok(Remote {
-            client: Client::open(uri, name).await?,
+        Ok(Remote::new(Client::open(uri, name).await?))
+    }
+
+    pub fn new(client: Client) -> Self {
+        Remote {
+            client,
             arena: BytesMut::new(),
             consumer: None,
             mandatory: false,
             published: 0,
-        })
+            max_body: usize::MAX,
+            first_left: u64::MAX,
+        }
+    }
+
+    /// Leaves larger messages at the broker, so that they hold up no others.
+    pub fn leaving_above(self, max_body: usize) -> Self {
+        Remote { max_body, ..self }
     }
 
     fn translate(&mut self, event: client::Event) -> Result<Event> {
@@ -100,7 +114,7 @@ impl End for Remote {
     }
 
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64) {
-        acks(tags, oldest_kept)
+        acks(tags, oldest_kept.min(self.first_left))
             .for_each(|(delivery_tag, multiple)| self.client.send(BasicAck { delivery_tag, multiple }));
     }
 
@@ -144,6 +158,13 @@ impl End for Remote {
     async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
         let exchanged = if self.client.events().is_empty() { self.client.exchange().await } else { Ok(()) };
         while let Some(event) = self.client.events().pop_front() {
+            if let client::Event::Delivery(Content { method, body, .. }) = &event
+                && body.len() > self.max_body
+            {
+                tracing::warn!(size = body.len(), "message left at the upstream: it is larger than max_message_size");
+                self.first_left = self.first_left.min(method.delivery_tag);
+                continue;
+            }
             events.push(self.translate(event)?);
         }
         Ok(exchanged?)
@@ -153,8 +174,7 @@ impl End for Remote {
         if self.consumer.is_some() && self.unsubscribe().await.is_ok() {
             // Unlike a lost consumer, a nack does not count towards Warren's delivery limit.
             self.client.send(BasicNack { delivery_tag: 0, multiple: true, requeue: true });
-            // RabbitMQ may drop the last acknowledgements of a channel that ends with its connection.
-            let _ = self.client.call(ChannelClose { reply_code: 200, ..Default::default() }).await;
+            self.client.close_channel().await;
         }
         self.client.close().await;
     }

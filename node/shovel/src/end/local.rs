@@ -63,6 +63,8 @@ pub struct Local {
     cached: (Bytes, Route, Traits),
     max_message_size: usize,
     mandatory: bool,
+    /// The queue of [`Sink::Put`].
+    put_into: Option<String>,
     published: u64,
 }
 
@@ -87,6 +89,7 @@ impl Local {
             cached: Default::default(),
             max_message_size: worker.settings.max_message_size,
             mandatory: false,
+            put_into: None,
             published: 0,
             broker,
         })
@@ -97,7 +100,10 @@ impl Local {
         if !self.mandatory {
             keys.extend(message.keys_in(KeysHeader::Cc).into_iter().flatten());
         }
-        let route = self.publisher.route(message.exchange(), &keys, Some(message))?;
+        let route = match &self.put_into {
+            Some(queue) => self.publisher.route_put(queue)?,
+            None => self.publisher.route(message.exchange(), &keys, Some(message))?,
+        };
         if self.mandatory && route.is_empty() {
             return Err(Error::Unroutable);
         }
@@ -265,7 +271,8 @@ impl End for Local {
     }
 
     async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
-        self.mandatory = matches!(sink, Sink::Queue);
+        self.mandatory = matches!(sink, Sink::Queue | Sink::Put(_));
+        self.put_into = if let Sink::Put(queue) = sink { Some(queue.to_owned()) } else { None };
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! One end of a shovel or link: a connection to another broker, or a session in this node.
 
-mod amqp091;
+pub mod amqp091;
 mod amqp10;
 mod local;
 pub mod topology;
@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::worker::Worker;
 
 /// Heartbeat timeout in seconds, unless the URI sets one.
-const HEARTBEAT: u16 = 10;
+pub const HEARTBEAT: u16 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Protocol {
@@ -67,6 +67,8 @@ pub struct Subscription<'a> {
 pub enum Sink<'a> {
     /// The queue that each message's routing key names. It is an error if there is none.
     Queue,
+    /// This queue of this node's cluster, whatever each message's exchange and key are.
+    Put(&'a str),
     /// Each message's exchange, which may drop it.
     Exchange,
     /// An AMQP 1.0 address.

@@ -18,11 +18,11 @@ use crate::rewrite;
 use crate::worker::Worker;
 
 /// Interval between checks of the demand while messages move. It doubles while none do.
-const MIN_POLL: Duration = Duration::from_millis(10);
-const MAX_POLL: Duration = Duration::from_millis(500);
-const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MIN_POLL: Duration = Duration::from_millis(10);
+pub(super) const MAX_POLL: Duration = Duration::from_millis(500);
+pub(super) const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below that of the upstream's own consumers. It also tells a link's consumer from a client's.
-const PRIORITY: i64 = -1;
+pub(super) const PRIORITY: i64 = -1;
 
 pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
     let key = &worker.key;
@@ -57,7 +57,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
 }
 
 /// Pumps for `time`, or until `limit` messages have moved. Returns how many have.
-async fn forward(pump: &mut Pump, time: Duration, limit: u64) -> Result<u64> {
+pub(super) async fn forward(pump: &mut Pump, time: Duration, limit: u64) -> Result<u64> {
     let (deadline, before) = (Instant::now() + time, pump.progress().forwarded);
     while pump.progress().forwarded - before < limit
         && let Ok(turned) = timeout_at(deadline, pump.turn()).await
@@ -72,7 +72,7 @@ fn require_priorities(server: &FieldTable) -> Result {
     if offered == Some(true) { Ok(()) } else { Err(Error::Unsupported("consumer priorities")) }
 }
 
-fn has_demand(stats: &QueueStats) -> bool {
+pub(super) fn has_demand(stats: &QueueStats) -> bool {
     let active = |status| matches!(status, ConsumerStatus::Up | ConsumerStatus::SingleActive);
     stats.ready == 0 && stats.consumers.iter().any(|consumer| consumer.priority >= 0 && active(consumer.status))
 }

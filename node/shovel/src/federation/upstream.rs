@@ -14,12 +14,17 @@ use super::INTERNAL_PURPOSE;
 use crate::fields::{Fields, Parsed};
 use crate::pump::AckMode;
 
+/// The key of an upstream whose queue links keep messages as they are.
+const MOVE: &str = "move";
+
 pub struct Upstream {
     pub uris: Vec<Uri>,
     pub prefetch: u16,
     pub reconnect_delay: Duration,
     pub ack_mode: AckMode,
     pub trust_user_id: bool,
+    /// Its queue links are those of a cutover.
+    pub moves: bool,
     pub max_hops: i64,
     /// The arguments of an exchange link's queue at the upstream.
     pub queue_arguments: FieldTable,
@@ -46,6 +51,7 @@ impl Upstream {
             reconnect_delay: fields.reconnect_delay(),
             ack_mode: fields.ack_mode(),
             trust_user_id: fields.flag("trust-user-id").unwrap_or(false),
+            moves: fields.flag(MOVE).unwrap_or(false),
             max_hops: fields.number("max-hops", 1, i16::MAX.into()).unwrap_or(1),
             queue_arguments: queue_arguments(&mut fields),
             clean_up: fields.word("resource-cleanup-mode", &["default", "never"]) != Some("never"),
@@ -76,6 +82,11 @@ fn queue_arguments(fields: &mut Fields) -> FieldTable {
 fn overridden(definition: &Value, element: &Value) -> Value {
     let fields = [definition, element].into_iter().filter_map(Value::as_object).flatten();
     fields.filter(|(key, _)| *key != "upstream").map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+/// Whether an upstream, or an element of a set, asks for the links of a cutover.
+pub fn asks_to_move(value: &Value) -> bool {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().any(|part| part.get(MOVE).is_some())
 }
 
 /// Checks an upstream set, and returns the URIs in it.
