@@ -34,6 +34,8 @@ END
   if [ -n "${BENCH_RABBITMQ_PLUGINS:-}" ]; then
     echo "[$BENCH_RABBITMQ_PLUGINS]." >"$home/plugins"
     printf 'management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = %s\n' $((port + 4)) >>"$home/rabbitmq.conf"
+    [[ $BENCH_RABBITMQ_PLUGINS != *stream* ]] ||
+      printf 'stream.listeners.tcp.1 = 127.0.0.1:%s\nstream.advertised_host = 127.0.0.1\n' $((port - 3100)) >>"$home/rabbitmq.conf"
     [[ $BENCH_RABBITMQ_PLUGINS != *prometheus* ]] ||
       printf 'prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = %s\n' $((port + 40)) >>"$home/rabbitmq.conf"
   else

@@ -11,10 +11,39 @@ use crate::rabbitmq::RabbitMq;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn start(name: &str, nodes: usize) -> Cluster {
+fn setup(name: &str) -> Setup {
     let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("event_exchange.vhost = /");
     let setup = setup.line("shovel.min_delete_after_duration = 15");
-    setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000").start(nodes)
+    setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000")
+}
+
+fn start(name: &str, nodes: usize) -> Cluster {
+    setup(name).start(nodes)
+}
+
+/// A node that also serves MQTT and streams, and its description.
+fn start_with_all_protocols(name: &str, max_message_size: usize) -> (Cluster, Value, Claim) {
+    let ports = Claim::new();
+    let (mqtt, stream) = (ports.amqp(0), ports.amqp(1));
+    let lines = format!(
+        "mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
+         stream.listeners.tcp.1 = 127.0.0.1:{stream}
+         stream.advertised_host = 127.0.0.1
+         max_message_size = {max_message_size}"
+    );
+    let cluster = setup(name).line(&lines).start(1);
+    let mut nodes = describe(&cluster);
+    for (key, value) in
+        [("mqtt", json!(mqtt)), ("stream", json!(stream)), ("max_message_size", json!(max_message_size))]
+    {
+        nodes[0][key] = value;
+    }
+    (cluster, nodes, ports)
+}
+
+fn move_from(peer: Value, modules: &str) {
+    let (home, nodes, _ports) = start_with_all_protocols("home", 100_000);
+    suite_at(&home, nodes, peer, modules);
 }
 
 fn describe(cluster: &Cluster) -> Value {
@@ -28,9 +57,13 @@ fn describe(cluster: &Cluster) -> Value {
 }
 
 fn suite(home: &Cluster, peer: Value, modules: &str) {
+    suite_at(home, describe(home), peer, modules);
+}
+
+fn suite_at(home: &Cluster, nodes: Value, peer: Value, modules: &str) {
     Program::python("forwarding_suite.py")
         .arg("--ports", home.ports())
-        .arg("--home", describe(home))
+        .arg("--home", nodes)
         .arg("--peer", peer)
         .arg("--modules", modules)
         .arg("--limit", 900)
@@ -62,6 +95,12 @@ fn shovels_and_links_forward_messages() {
 #[test]
 fn transfer_and_cutover_lose_nothing() {
     suite(&start("same", 1), describe(&start("same", 1)), "transfer,cutover");
+}
+
+#[test]
+fn a_move_changes_no_message_and_harms_no_source() {
+    let (_peer, nodes, _ports) = start_with_all_protocols("peer", 1_000_000);
+    move_from(nodes, "moves");
 }
 
 #[test]
@@ -208,4 +247,16 @@ fn rabbitmq_3_13_is_cut_over() {
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_the_other_side() {
     suite(&start("home", 1), RabbitMq::start("4.2.5", "rabbit1").describe(), "shovels,federation,transfer,cutover");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_3_13_is_moved_field_by_field() {
+    move_from(RabbitMq::start("3.13.7", "rabbit1").describe(), "moves");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_4_2_is_moved_field_by_field() {
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "moves");
 }

@@ -27,7 +27,7 @@ impl RabbitMq {
             .env("BENCH_RABBITMQ_VERSION", self.version)
             .env("BENCH_RABBITMQ_DATA", self.data.path())
             .env("BENCH_RABBITMQ_PORT", self.ports.amqp(0).to_string())
-            .env("BENCH_RABBITMQ_PLUGINS", "rabbitmq_shovel_management,rabbitmq_federation_management");
+            .env("BENCH_RABBITMQ_PLUGINS", "rabbitmq_shovel_management,rabbitmq_federation_management,rabbitmq_stream_management,rabbitmq_mqtt");
         command
     }
 
@@ -38,7 +38,7 @@ impl RabbitMq {
     }
 
     pub fn describe(&self) -> Value {
-        json!([{"amqp": self.ports.amqp(0), "http": self.ports.amqp(0) + 4}])
+        json!([{"amqp": self.ports.amqp(0), "http": self.ports.amqp(0) + 4, "mqtt": self.ports.amqp(0) - 3000, "stream": self.ports.amqp(0) - 3100}])
     }
 }
 

@@ -1,7 +1,11 @@
 //! A cluster as an AMQP client sees it. Unlike the HTTP API's statistics, its counts do not lag.
 
+use std::rc::Rc;
+use std::time::Duration;
+
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 use warren_client::Uri;
 use warren_client::amqp091::{self, Client};
 use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclare, QueueDeclareOk, ShortStr};
@@ -9,24 +13,95 @@ use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclare, QueueD
 use crate::api::{Name, path};
 use crate::error::{Error, Result};
 
+/// The name of this command's connections.
+pub const CONNECTION_NAME: &str = "warren transfer";
+/// How long a broker may be silent while it owes something.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A connection with one channel, whose methods block. A channel that the broker closes is opened again.
+pub struct Channel {
+    pub client: Client,
+    runtime: Rc<Runtime>,
+}
+
+impl Channel {
+    pub fn call(&mut self, method: impl Into<Method>) -> Result<Method, amqp091::Error> {
+        self.client.request(&method.into());
+        self.reply()
+    }
+
+    pub fn reply(&mut self) -> Result<Method, amqp091::Error> {
+        let reply = self.runtime.block_on(self.client.reply());
+        self.reopen_after(reply)
+    }
+
+    /// Writes and reads once. Returns false if that was not possible within `wait`.
+    pub fn exchange(&mut self, wait: Duration) -> Result<bool, amqp091::Error> {
+        let exchanged = self.runtime.block_on(async { timeout(wait, self.client.exchange()).await });
+        self.reopen_after(exchanged.map_or(Ok(false), |outcome| outcome.map(|()| true)))
+    }
+
+    fn reopen_after<T>(&mut self, outcome: Result<T, amqp091::Error>) -> Result<T, amqp091::Error> {
+        if let Err(amqp091::Error::ChannelClosed(..)) = outcome {
+            self.runtime.block_on(self.client.open_channel())?;
+        }
+        outcome
+    }
+
+    /// `None` if a passive declare finds nothing.
+    fn declare(&mut self, declare: QueueDeclare) -> Result<Option<QueueDeclareOk>, amqp091::Error> {
+        let passive = declare.passive;
+        match self.call(declare) {
+            Ok(Method::QueueDeclareOk(reply)) => Ok(Some(reply)),
+            Ok(_) => Err(amqp091::Error::Unexpected),
+            Err(amqp091::Error::ChannelClosed(404, _)) if passive => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The ready messages and the consumers of a queue, if it exists.
+    pub fn count(&mut self, queue: &str) -> Result<Option<QueueDeclareOk>, amqp091::Error> {
+        self.declare(QueueDeclare { queue: ShortStr::truncated(queue), passive: true, ..Default::default() })
+    }
+
+    pub fn close(self) {
+        let Channel { mut client, runtime } = self;
+        let close = async {
+            client.close_channel().await;
+            client.close().await;
+        };
+        let _ = runtime.block_on(async { timeout(CLOSE_TIMEOUT, close).await });
+    }
+}
+
 pub struct Amqp {
     /// With credentials.
     text: String,
-    uri: Uri,
+    pub uri: Uri,
     /// To the virtual host in `uri`.
-    client: Option<Client>,
-    runtime: Runtime,
+    channel: Option<Channel>,
+    runtime: Rc<Runtime>,
+}
+
+/// The copy has a connection of its own.
+impl Clone for Amqp {
+    fn clone(&self) -> Self {
+        Amqp { text: self.text.clone(), uri: self.uri.clone(), channel: None, runtime: Rc::clone(&self.runtime) }
+    }
 }
 
 impl Amqp {
     /// Connects on first use. `option` names the URI in errors.
     pub fn new(text: &str, option: &'static str) -> Result<Self> {
-        let uri = Uri::parse(text).map_err(|problem| Error::usage(option, problem))?;
+        let mut uri = Uri::parse(text).map_err(|problem| Error::usage(option, problem))?;
         if !uri.given.address || uri.given.vhost {
             return Err(Error::usage(option, "expected amqp[s]://USER:PASSWORD@HOST[:PORT], without a virtual host"));
         }
+        // Nothing drives a connection between its uses.
+        uri.heartbeat = None;
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| failed(&uri, error.into()))?;
-        Ok(Amqp { text: text.to_owned(), uri, client: None, runtime })
+        Ok(Amqp { text: text.to_owned(), uri, channel: None, runtime: Rc::new(runtime) })
     }
 
     /// The URI of a virtual host, with credentials.
@@ -35,62 +110,58 @@ impl Amqp {
         format!("{}/{}{query}", base.trim_end_matches('/'), path(&[vhost]))
     }
 
+    /// Runs a client of another protocol.
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
+    }
+
+    /// Opens a further connection.
+    pub fn open(&self, vhost: &str) -> Result<Channel> {
+        let uri = Uri { vhost: vhost.to_owned(), ..self.uri.clone() };
+        let client = self.runtime.block_on(Client::open(&uri, CONNECTION_NAME)).map_err(|error| failed(&uri, error))?;
+        Ok(Channel { client, runtime: Rc::clone(&self.runtime) })
+    }
+
     pub fn disconnect(&mut self) {
-        if let Some(client) = self.client.take() {
-            self.runtime.block_on(client.close());
+        if let Some(channel) = self.channel.take() {
+            channel.close();
         }
     }
 
-    fn take_client(&mut self, vhost: &str) -> Result<Client> {
+    /// Acts on the connection that is kept, which is dropped if it fails.
+    pub fn with<T>(&mut self, vhost: &str, act: impl FnOnce(&mut Channel) -> Result<T, amqp091::Error>) -> Result<T> {
         if self.uri.vhost != vhost {
             self.disconnect();
             vhost.clone_into(&mut self.uri.vhost);
         }
-        let open = || self.runtime.block_on(Client::open(&self.uri, "warren transfer"));
-        self.client.take().map_or_else(open, Ok).map_err(|error| failed(&self.uri, error))
+        let mut channel = self.channel.take().map_or_else(|| self.open(vhost), Ok)?;
+        let outcome = act(&mut channel);
+        if let Ok(_) | Err(amqp091::Error::ChannelClosed(..)) = outcome {
+            self.channel = Some(channel);
+        }
+        outcome.map_err(|error| failed(&self.uri, error))
     }
 
-    pub fn cluster_name(&mut self, vhost: &str) -> Result<String> {
-        let client = self.take_client(vhost)?;
-        let name = self.client.insert(client).server_properties().get("cluster_name");
-        Ok(name.and_then(FieldValue::as_str).unwrap_or_default().to_owned())
+    pub fn server_property(&mut self, vhost: &str, name: &str) -> Result<Option<FieldValue>> {
+        self.with(vhost, |channel| Ok(channel.client.server_properties().get(name).cloned()))
     }
 
-    /// `None` if a passive declare finds nothing.
-    pub fn declare(&mut self, vhost: &str, declare: QueueDeclare) -> Result<Option<QueueDeclareOk>> {
-        let mut client = self.take_client(vhost)?;
-        let passive = declare.passive;
-        let declared = match self.runtime.block_on(client.call(declare)) {
-            Ok(Method::QueueDeclareOk(reply)) => Ok(Some(reply)),
-            Ok(_) => return Err(failed(&self.uri, amqp091::Error::Unexpected)),
-            Err(error @ amqp091::Error::ChannelClosed(code, _)) => {
-                self.runtime.block_on(client.open_channel()).map_err(|error| failed(&self.uri, error))?;
-                if passive && code == 404 { Ok(None) } else { Err(failed(&self.uri, error)) }
-            }
-            Err(error) => return Err(failed(&self.uri, error)),
-        };
-        self.client = Some(client);
-        declared
+    /// Declares a queue that lasts as long as the connection, and returns its name.
+    pub fn probe(&mut self, vhost: &str) -> Result<String> {
+        let probe = QueueDeclare { exclusive: true, ..Default::default() };
+        Ok(self.with(vhost, |channel| channel.declare(probe))?.unwrap_or_default().queue.to_string())
     }
 
     /// The ready messages of a queue, if it exists.
     pub fn depth(&mut self, (vhost, name): &Name) -> Result<Option<u64>> {
-        let declare = QueueDeclare { queue: ShortStr::truncated(name), passive: true, ..Default::default() };
-        Ok(self.declare(vhost, declare)?.map(|reply| reply.message_count.into()))
+        Ok(self.with(vhost, |channel| channel.count(name))?.map(|reply| reply.message_count.into()))
     }
 
-    /// Declares a durable queue with arguments from the HTTP API.
-    pub fn create(&mut self, (vhost, name): &Name, arguments: &Value) -> Result<()> {
-        self.declare(
-            vhost,
-            QueueDeclare {
-                queue: ShortStr::truncated(name),
-                durable: true,
-                arguments: table(arguments),
-                ..Default::default()
-            },
-        )
-        .map(drop)
+    /// Declares a queue with arguments from the HTTP API.
+    pub fn create(&mut self, (vhost, name): &Name, durable: bool, auto_delete: bool, arguments: &Value) -> Result<()> {
+        let (queue, arguments) = (ShortStr::truncated(name), table(arguments));
+        let declare = QueueDeclare { queue, durable, auto_delete, arguments, ..Default::default() };
+        self.with(vhost, |channel| channel.declare(declare)).map(drop)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reading and changing a cluster through the HTTP API that RabbitMQ and Warren share.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -10,6 +11,7 @@ use crate::http;
 
 pub const SHOVEL: &str = "shovel";
 pub const UPSTREAM: &str = "federation-upstream";
+pub const UPSTREAM_SET: &str = "federation-upstream-set";
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -35,7 +37,7 @@ pub fn parameter(component: &str, (vhost, name): &Name) -> String {
 }
 
 /// An administrator's JSON requests.
-pub struct Api(http::Api);
+pub struct Api(pub http::Api);
 
 impl Api {
     /// Checks that the user is an administrator.
@@ -98,17 +100,49 @@ impl Api {
         }
     }
 
-    /// All queues of the cluster.
+    /// All queues of the cluster. One that exists throughout the call is among them, whatever happens to others.
     pub fn queues(&self) -> Result<Vec<Value>> {
-        let mut all = Vec::new();
+        let mut all = BTreeMap::new();
         for page in 1.. {
-            let mut reply = self.get(&format!("queues?page={page}&page_size=500"))?;
-            all.extend(self.items("queues", reply.get_mut("items").map(Value::take).unwrap_or_default())?);
+            let mut reply = match self.get(&format!("queues?page={page}&page_size=500")) {
+                // The last page may have gone with its queues.
+                Err(Error::Request { .. }) if page > 1 => break,
+                reply => reply?,
+            };
+            let items = self.items("queues", reply.get_mut("items").map(Value::take).unwrap_or_default())?;
+            all.extend(items.into_iter().map(|queue| (name_of(&queue), queue)));
             if reply["page_count"].as_u64() <= Some(page) {
+                if page == 1 {
+                    return Ok(all.into_values().collect());
+                }
                 break;
             }
         }
-        Ok(all)
+        // A deletion moves queues to pages that were read already. The names alone are cheap enough for one request.
+        for name in self.list("queues?disable_stats=true&columns=vhost,name")?.iter().map(name_of) {
+            if !all.contains_key(&name)
+                && let Some(queue) = self.find(&path(&["queues", &name.0, &name.1]))?
+            {
+                all.insert(name, queue);
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// Whether the cluster is a Warren.
+    pub fn is_warren(&self) -> Result<bool> {
+        Ok(self.get("overview")?["product_name"] == "Warren")
+    }
+
+    /// The ports on which the cluster serves a protocol, first that of the node which answers.
+    pub fn ports(&self, protocol: &str) -> Result<Vec<u16>> {
+        let overview = self.get("overview")?;
+        let listeners = overview["listeners"].as_array().into_iter().flatten();
+        let mut listeners: Vec<_> = listeners.filter(|listener| listener["protocol"] == protocol).collect();
+        listeners.sort_by_key(|listener| listener["node"] != overview["node"]);
+        let mut ports: Vec<u16> = listeners.iter().filter_map(|at| at["port"].as_u64()?.try_into().ok()).collect();
+        ports.dedup();
+        Ok(ports)
     }
 
     pub fn put(&self, path: &str, body: &Value) -> Result<()> {

@@ -90,6 +90,8 @@ pub enum Error {
     SameCluster,
     #[error("a target queue differs from its source: {0}; to use it anyway, pass --allow-different-queues")]
     DifferentQueue(String),
+    #[error("cannot reach the source over AMQP ({0}); give its address with --source-amqp")]
+    NoSourceAmqp(String),
     #[error("gave up with {0} messages left")]
     GaveUp(u64),
     #[error("/api/{0} still lists what was deleted")]
@@ -117,7 +119,11 @@ impl Error {
             | Error::FederatesExchanges(_)
             | Error::DifferentQueue(_)
             | Error::SameCluster => Status::Refused,
-            Error::Request { .. } | Error::Amqp { .. } | Error::GaveUp(_) | Error::StillRunning(_) => Status::Failed,
+            Error::Request { .. }
+            | Error::Amqp { .. }
+            | Error::NoSourceAmqp(_)
+            | Error::GaveUp(_)
+            | Error::StillRunning(_) => Status::Failed,
             Error::Read { .. }
             | Error::NotMnesia(_)
             | Error::NoMetadata(_)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::Value;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
 
@@ -85,6 +85,18 @@ impl Api {
         }
         let authorization = authorization(flags, credentials, password_file)?;
         Ok(Api { url, authorization, agent: config.build().into() })
+    }
+
+    /// The host that it talks to, as in a URI.
+    pub fn host(&self) -> String {
+        self.url.parse::<ureq::http::Uri>().ok().and_then(|uri| uri.host().map(str::to_owned)).unwrap_or_default()
+    }
+
+    /// `USER:PASSWORD`, as in a URI.
+    pub fn credentials(&self) -> String {
+        let pair = STANDARD.decode(self.authorization.trim_start_matches("Basic ")).unwrap_or_default();
+        let parts = pair.splitn(2, |byte| *byte == b':').map(|part| percent_encode(part, NON_ALPHANUMERIC).to_string());
+        parts.collect::<Vec<_>>().join(":")
     }
 
     pub fn fetch(&self) -> Result<Definitions> {

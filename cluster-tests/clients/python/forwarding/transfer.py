@@ -1,13 +1,16 @@
 """`warren transfer` from the peer, which may be a RabbitMQ."""
 
+import base64
 import json
 import subprocess
 import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from scenario import HOST, consume_within
 
-from .site import TIMEOUT, Site, until
+from .site import TIMEOUT, Site, alone, refusing_port, until
 
 
 def pace(source: Site) -> list[str]:
@@ -32,7 +35,8 @@ def orphan(site: Site, upstream: Site, *queues: str) -> dict:
 
 
 def saved(site: Site, upstreams: dict) -> bool:
-    return upstreams["up"] in [item["value"] for item in site.api("GET", "global-parameters")]
+    assert "amqp://" not in json.dumps(site.api("GET", "global-parameters"))
+    return upstreams["up"]["uri"] in json.dumps(site.parameters("federation-upstream-set"))
 
 
 def assert_restored(site: Site, upstreams: dict) -> None:
@@ -54,39 +58,53 @@ def test_federated_queues_are_drained(home: Site, peer: Site) -> None:
         assert not home.api("GET", f"queues/{home.v}")
         *rounds, summary = home.warren(*words, "--progress", "json").splitlines()
         assert max(json.loads(line)["active"] for line in rounds) == 2 and "grew by 400, of which 0 " in summary
-        assert "forwarded 400" in summary or "warren" not in peer.node, summary
+        assert "forwarded 400" in summary, summary
         for name in names:
             home.expect(name, range(100))
         assert (renamed.depth("f"), up.depth("f 1"), peer.depth("plain")) == (100, 7, 3)
         assert_restored(peer, upstreams)
 
 
-def test_it_may_be_killed_after_every_change(home: Site, peer: Site) -> None:
-    upstreams = orphan(peer, home, "f1", "f2")
-    seen = set()
+@contextmanager
+def proxy(site: Site, may_answer: Callable[[str, str], bool]) -> Iterator[str]:
+    """A `--source` for the site's API. `may_answer` gets each method and path once the site has replied."""
 
     class Proxy(BaseHTTPRequestHandler):
         def relay(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers.get("content-length", 0))) or "null")
-            status, reply = peer.request(self.command, self.path.removeprefix("/api/"), body)
-            if self.command != "GET" and (self.command, self.path) not in seen:
-                seen.add((self.command, self.path))
-                process.kill()
-                return
-            self.send_response_only(status)
-            self.send_header("connection", "close")
-            self.end_headers()
-            self.wfile.write(b"" if reply is None else json.dumps(reply).encode())
+            status, reply = site.request(self.command, self.path.removeprefix("/api/"), body)
+            if may_answer(self.command, self.path):
+                self.send_response_only(status)
+                self.send_header("connection", "close")
+                self.end_headers()
+                self.wfile.write(b"" if reply is None else json.dumps(reply).encode())
 
         do_GET = do_PUT = do_DELETE = relay
 
-    with HTTPServer((HOST, 0), Proxy) as proxy:
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        words = command(home, peer, "--progress", "none", source=f"guest:guest@{HOST}:{proxy.server_port}")
+    with HTTPServer((HOST, 0), Proxy) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"guest:guest@{HOST}:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def test_it_may_be_killed_after_every_change(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f1", "f2")
+    seen = set()
+
+    def kill_at_a_new_change(method: str, path: str) -> bool:
+        if method == "GET" or (method, path) in seen:
+            return True
+        seen.add((method, path))
+        process.kill()
+        return False
+
+    with proxy(peer, kill_at_a_new_change) as source:
+        words = command(home, peer, "--progress", "none", source=source)
         while (process := subprocess.Popen(home.node["warren"] + words)).wait() < 0:
             assert peer.parameters("federation-upstream") or saved(peer, upstreams)
-        proxy.shutdown()
-    assert (process.returncode, len(seen)) == (0, 8)
+    assert (process.returncode, len(seen)) == (0, 4)
     home.expect("f1", range(100))
     home.expect("f2", range(100))
     assert_restored(peer, upstreams)
@@ -156,9 +174,41 @@ def test_a_consumer_at_the_source_keeps_its_share(home: Site, peer: Site) -> Non
 def test_it_outlasts_a_failure_of_the_target(home: Site, peer: Site) -> None:
     upstreams = orphan(peer, home, "f")
     home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": "^$", "read": ".*"})
-    with subprocess.Popen(home.node["warren"] + command(home, peer, "--progress", "none", "--attempts", "200")) as run:
-        peer.shovel_status("transfer-f", state="terminated")
+    words = home.node["warren"] + command(home, peer, "--attempts", "200")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as run:
+        assert any("the target failed: 403" in line for line in run.stdout)
         home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": ".*", "read": ".*"})
+        run.communicate()
     assert run.returncode == 0
     home.expect("f", range(100))
     assert_restored(peer, upstreams)
+
+
+@alone
+def test_it_finishes_what_release_0_2_began(home: Site, peer: Site) -> None:
+    upstreams = orphan(peer, home, "f")
+    name = ".".join(base64.urlsafe_b64encode(part.encode()).decode().rstrip("=") for part in [peer.vhost, "up"])
+    peer.api("PUT", f"global-parameters/warren-transfer-saved.{name}", {"value": upstreams["up"]})
+    peer.api("DELETE", f"parameters/federation-upstream/{peer.v}/up")
+    with refusing_port() as port:
+        source = f"{peer.local}?hostname=warren-transfer"
+        peer.shovel("transfer-f", src_uri=source, src_queue="f", dest_uri=f"amqp://{HOST}:{port}", dest_queue="f")
+        home.warren(*command(home, peer))
+    home.expect("f", range(100))
+    assert_restored(peer, upstreams)
+
+
+@alone
+def test_no_queue_slips_between_two_pages(home: Site, peer: Site) -> None:
+    empty = [{"vhost": peer.vhost, "name": f"a{number:03}", "durable": True} for number in range(500)]
+    peer.api("POST", "definitions", {"queues": [queue | {"auto_delete": False, "arguments": {}} for queue in empty]})
+    peer.fill("orders", 5)
+
+    def delete_one(_: str, path: str) -> bool:
+        if path.startswith("/api/queues?page=1&"):
+            peer.request("DELETE", f"queues/{peer.v}/a000")
+        return True
+
+    with proxy(peer, delete_one) as source:
+        home.warren(*command(home, peer, "--all-queues", "--queue-pattern", "^orders$", source=source))
+    home.expect("orders", range(5))

@@ -7,16 +7,23 @@ use serde_json::Value;
 use super::federation::NAME;
 use super::plan::Count;
 use super::{Cutover, Step};
+use crate::amqp::CONNECTION_NAME;
 use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, text};
 use crate::definitions::diff;
 use crate::error::Result;
 use crate::report::Report;
 use crate::sync;
-use crate::transfer::{Skip, depth, show};
+use crate::transfer::{Skip, depth, setting, show};
 
 fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
     let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
     Ok(queues.map(|queue| (name_of(&queue), queue)).collect())
+}
+
+/// Whether a listed connection is neither this command's nor a link's.
+pub fn is_client(connection: &Value) -> bool {
+    let name = text(&connection["client_properties"], "connection_name");
+    !name.contains(NAME) && name != CONNECTION_NAME
 }
 
 impl Cutover<'_, '_> {
@@ -26,10 +33,7 @@ impl Cutover<'_, '_> {
             format!("the link of queue {queue} has the status {} {}", link["status"], text(link, "error"))
         };
         Ok(match step {
-            Step::Definitions => {
-                let (wanted, found) = (self.definitions(&mut Report::default())?, sync::export(self.node)?);
-                diff::unmatched(&wanted, &found).filter(|line| line.starts_with('+')).collect()
-            }
+            Step::Definitions => self.missing_definitions()?,
             Step::Federation => self.links()?.iter().filter(|link| link["status"] != "running").map(link).collect(),
             Step::Consumers => {
                 let clients =
@@ -51,9 +55,26 @@ impl Cutover<'_, '_> {
         })
     }
 
+    pub(super) fn missing_definitions(&mut self) -> Result<Vec<String>> {
+        let (wanted, found) = (self.definitions(&mut Report::default())?, sync::export(self.node)?);
+        Ok(diff::unmatched(&wanted, &found).filter(|line| line.starts_with('+')).collect())
+    }
+
+    /// All that the target does not have.
+    pub(super) fn remains(&mut self) -> Result<Vec<String>> {
+        let mut lines = self.left_in_source()?;
+        for queue in self.source.api.queues()?.iter().filter(|queue| Skip::of(queue) == Some(Skip::Exclusive)) {
+            lines.push(format!("the exclusive queue {} has {} messages", show(&name_of(queue)), queue["messages"]));
+        }
+        lines.extend(self.missing_definitions()?.iter().map(|line| format!("the target lacks the{}", &line[1..])));
+        let accepted = self.state.accepted.values().flatten().filter(|line| !lines.contains(line));
+        lines.extend(accepted.cloned().collect::<Vec<_>>());
+        lines.extend(self.unlisted_retained()?);
+        Ok(lines)
+    }
+
     /// Any connection may publish, and so may shovels and links.
     fn publishers(&self) -> Result<Vec<String>> {
-        let is_client = |connection: &Value| !text(&connection["client_properties"], "connection_name").contains(NAME);
         let clients = self.source.api.list("connections")?.into_iter().filter(is_client);
         let parameters = self
             .source
@@ -78,9 +99,8 @@ impl Cutover<'_, '_> {
     }
 
     /// The depth of a source queue's counterpart, and how many messages were published to it.
-    fn at_target(&self, queues: &BTreeMap<Name, Value>, (vhost, name): &Name) -> (u64, u64) {
-        let queue =
-            queues.get(&(self.state.vhosts.get(vhost).unwrap_or(vhost).clone(), name.clone())).unwrap_or(&Value::Null);
+    fn at_target(&self, queues: &BTreeMap<Name, Value>, name: &Name) -> (u64, u64) {
+        let queue = queues.get(&self.counterpart(name)).unwrap_or(&Value::Null);
         (depth(queue).unwrap_or(0), queue["message_stats"]["publish"].as_u64().unwrap_or(0))
     }
 
@@ -99,16 +119,23 @@ impl Cutover<'_, '_> {
 
     /// For each drained queue, whether at least its messages arrived, and a line with the counts.
     pub(super) fn compare(&self) -> Result<Vec<(bool, String)>> {
-        let targets = by_name(&self.target.api)?;
+        let (sources, targets) = (by_name(&self.source.api)?, by_name(&self.target.api)?);
         let compare = |count: &Count| {
             let (depth, published) = self.at_target(&targets, &count.queue);
             // Consumers lower the depth, and a node's restart the counter.
             let arrived =
                 depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published));
-            (
-                arrived >= count.ready,
-                format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready),
-            )
+            let line =
+                format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready);
+            // Only if the queue is still there: one that has disappeared took its messages with it.
+            let expires =
+                |queue| ["message-ttl", "dead-letter-exchange"].iter().any(|key| setting(queue, key).is_some());
+            match sources.get(&count.queue) {
+                _ if arrived >= count.ready => (true, line),
+                Some(queue) if expires(queue) => (true, format!("{line}; the others expired in the source")),
+                Some(_) => (false, line),
+                None => (false, format!("{line}; the source's queue has disappeared")),
+            }
         };
         Ok(self.state.counts.iter().flatten().map(compare).collect())
     }

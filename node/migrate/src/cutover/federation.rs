@@ -49,7 +49,7 @@ impl Cutover<'_, '_> {
             }
             api.set(
                 &path(&["parameters", UPSTREAM, new, NAME]),
-                &json!({"uri": self.source.amqp.uri_of(old), "consumer-tag": NAME, "trust-user-id": true}),
+                &json!({"uri": self.source.amqp.uri_of(old), "consumer-tag": NAME, "move": true}),
             )?;
         }
         Ok(())

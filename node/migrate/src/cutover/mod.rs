@@ -3,14 +3,19 @@
 mod checks;
 mod federation;
 mod plan;
+mod preflight;
+mod retained;
+mod streams;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use warren_client::Uri;
 
-use crate::api::{SHOVEL, UPSTREAM, name_of, parameter, text};
+use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
 use crate::definitions::{Definitions, Key, Kind, Transform};
 use crate::error::{Error, Result, Status};
@@ -95,7 +100,9 @@ impl CutoverOptions {
         }
         let mut import = HttpTarget::from(import);
         let node: &mut dyn Target = if self.target.to.is_some() { node } else { &mut import };
-        let mut cutover = Cutover { options: self, source, target, export, node, state, stop, console };
+        let retained_topics = plan.retained_topics;
+        let mut cutover =
+            Cutover { options: self, source, target, retained_topics, export, node, state, stop, console };
         match self.undo {
             Some(step) => cutover.back_to(step).map(|()| Status::Ok),
             None if self.status => cutover.status().map(|()| Status::Ok),
@@ -112,6 +119,7 @@ struct Cutover<'a, 'c> {
     options: &'a CutoverOptions,
     source: Cluster,
     target: Cluster,
+    retained_topics: BTreeMap<String, Vec<String>>,
     export: http::Api,
     node: &'a mut dyn Target,
     state: State,
@@ -129,12 +137,33 @@ impl Cutover<'_, '_> {
         self.save()
     }
 
+    fn counterpart(&self, (vhost, name): &Name) -> Name {
+        (self.state.vhosts.get(vhost).unwrap_or(vhost).clone(), name.clone())
+    }
+
+    /// Where source and target serve `mqtt` or `stream`. Neither is believed if both seem to be at one address.
+    fn endpoints(&self, protocol: &str) -> Result<(Option<Uri>, Option<Uri>)> {
+        Ok(match (self.source.endpoint(protocol)?, self.target.endpoint(protocol)?) {
+            (Some(source), Some(target)) if (&source.host, source.port) == (&target.host, target.port) => (None, None),
+            both => both,
+        })
+    }
+
     fn forward(&mut self) -> Result<Status> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
+        // Until the drain, which does it anyway, each run brings the streams up to date.
+        if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
+            self.refresh_streams()?;
+        }
         for &step in Step::value_variants().iter().skip(self.state.done).filter(|step| **step <= last) {
             self.console.print(&format!("{} ...", step.name()));
             self.reach(step as usize, true)?;
-            let problems = [self.act(step)?, self.await_check(step)?].concat();
+            let mut problems = self.act(step)?;
+            if problems.is_empty() || self.options.accept.contains(&step) {
+                problems.extend(self.await_check(step)?);
+            } else if step >= Step::Drain {
+                problems.extend(self.check(step)?);
+            }
             problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
             if !problems.is_empty() && !self.options.accept.contains(&step) {
                 self.console.note(&format!("{}, then repeat the command.", step.advice()));
@@ -143,10 +172,34 @@ impl Cutover<'_, '_> {
             if step == Step::Verify {
                 self.compare()?.iter().for_each(|(_, line)| self.console.print(&format!("  {line}")));
             }
+            if step >= Step::Drain {
+                self.state.accepted.insert(step.name(), problems);
+            }
             self.reach(step as usize + 1, false)?;
             self.console.print(&format!("{}: done", step.name()));
+            if step == Step::Cleanup {
+                self.list_remains();
+            }
         }
         Ok(Status::Ok)
+    }
+
+    /// The cutover is complete by now, so a failure here is no error.
+    fn list_remains(&mut self) {
+        match self.remains() {
+            Ok(lines) if lines.is_empty() => self.console.print("Nothing remains in the source."),
+            Ok(lines) => {
+                self.console.print("Remaining in the source:");
+                lines.iter().for_each(|line| self.console.print(&format!("  {line}")));
+            }
+            Err(error) => self.console.note(&format!("Warning: cannot list what remains in the source: {error}")),
+        }
+    }
+
+    /// What is not copied holds up only the drain.
+    fn refresh_streams(&mut self) -> Result<()> {
+        self.copy_streams()?.iter().for_each(|problem| self.console.note(&format!("Warning: {problem}")));
+        Ok(())
     }
 
     fn await_check(&mut self, step: Step) -> Result<Vec<String>> {
@@ -186,9 +239,16 @@ impl Cutover<'_, '_> {
                 let mut report = Report::default();
                 let definitions = self.definitions(&mut report)?;
                 self.save()?;
-                self.sync(&definitions, report)?;
+                self.sync(&definitions, self.options.on_conflict, report)?;
             }
-            Step::Federation => self.federate()?,
+            Step::Federation => {
+                let problems = self.preflight()?;
+                if problems.is_empty() || self.options.accept.contains(&step) {
+                    self.federate()?;
+                    self.refresh_streams()?;
+                }
+                return Ok(problems);
+            }
             Step::Consumers | Step::Publishers => {}
             // Again, for what a late client has published.
             Step::Verify if !self.check(Step::Drain)?.is_empty() => return self.drain(),
@@ -224,6 +284,7 @@ impl Cutover<'_, '_> {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
                 self.state.counts = None;
+                self.state.accepted.clear();
             }
             Step::Publishers | Step::Consumers => {
                 self.console.note(&format!("Move the {} back to the source.", step.name()))
@@ -233,9 +294,10 @@ impl Cutover<'_, '_> {
                 self.unfederate()?;
                 let back =
                     self.transfer(self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect());
-                Transfer::new(&self.target.api, &back, self.stop, self.console).run(&mut self.source.amqp)?;
+                let from = Some(self.target.amqp.clone());
+                Transfer::new(&self.target.api, &back, self.stop, self.console).run(from, &mut self.source.amqp)?;
             }
-            Step::Definitions => self.sync(&Definitions::new(), Report::default())?,
+            Step::Definitions => self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?,
         }
         Ok(())
     }
@@ -260,9 +322,9 @@ impl Cutover<'_, '_> {
     }
 
     /// Imports definitions, and deletes the unused objects that an earlier import created and these lack.
-    fn sync(&mut self, definitions: &Definitions, mut report: Report) -> Result<()> {
+    fn sync(&mut self, definitions: &Definitions, on_conflict: OnConflict, mut report: Report) -> Result<()> {
         let ledger = self.options.file("created");
-        let mut follower = Follower::new(&self.options.transform, self.options.on_conflict, Some(&ledger))?;
+        let mut follower = Follower::new(&self.options.transform, on_conflict, Some(&ledger))?;
         // It deletes what two polls lack.
         let polls = if definitions.is_empty() { 2 } else { 1 };
         let outcome = (0..polls).try_for_each(|_| {
@@ -272,7 +334,7 @@ impl Cutover<'_, '_> {
         outcome
     }
 
-    fn transfer(&self, vhosts: std::collections::BTreeMap<String, String>) -> transfer::Options {
+    fn transfer(&self, vhosts: BTreeMap<String, String>) -> transfer::Options {
         transfer::Options {
             vhost: vhosts.keys().cloned().collect(),
             target_vhost_map: vhosts.into_iter().collect(),
@@ -284,19 +346,36 @@ impl Cutover<'_, '_> {
         }
     }
 
+    /// Imports the topology that the source has gained or the target has lost since the first step. Users and their
+    /// rights are left alone: one that the target lacks may have been deleted on purpose.
+    fn restore_topology(&mut self) -> Result<()> {
+        let mut topology = self.definitions(&mut Report::default())?;
+        topology.retain(|key, _| matches!(key.kind, Kind::Vhost | Kind::Exchange | Kind::Queue | Kind::Binding));
+        self.save()?;
+        match self.sync(&topology, OnConflict::Skip, Report::default()) {
+            // The closing list names them.
+            Err(Error::Rejected(_)) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     fn drain(&mut self) -> Result<Vec<String>> {
+        self.restore_topology()?;
         if self.state.counts.is_none() {
             self.state.counts = Some(self.count()?);
             self.save()?;
         }
-        let options = self.transfer(self.state.vhosts.clone());
-        let drained = Transfer::new(&self.source.api, &options, self.stop, self.console).run(&mut self.target.amqp);
+        let options = transfer::Options { ignore_streams: true, ..self.transfer(self.state.vhosts.clone()) };
+        let from = Some(self.source.amqp.clone());
+        let drained =
+            Transfer::new(&self.source.api, &options, self.stop, self.console).run(from, &mut self.target.amqp);
         self.target.amqp.disconnect();
-        match drained {
-            Ok(Status::Ok) => Ok(Vec::new()),
-            Ok(_) => Ok(vec!["queues were skipped".to_owned()]),
-            Err(error @ Error::GaveUp(_)) => Ok(vec![error.to_string()]),
-            Err(error) => Err(error),
-        }
+        let problem = match drained {
+            Ok(Status::Ok) => None,
+            Ok(_) => Some("queues were skipped or have disappeared".to_owned()),
+            Err(error @ Error::GaveUp(_)) => Some(error.to_string()),
+            Err(error) => return Err(error),
+        };
+        Ok([Vec::from_iter(problem), self.copy_streams()?, self.copy_retained()?].concat())
     }
 }

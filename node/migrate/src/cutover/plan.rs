@@ -7,7 +7,9 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use warren_client::Uri;
 
+use super::streams::Progress;
 use crate::amqp::Amqp;
 use crate::api::{Api, Name, TIMEOUT};
 use crate::error::{Error, Result};
@@ -19,6 +21,9 @@ use crate::http::{self, Flags};
 pub struct Plan {
     pub source: Addresses,
     pub target: Addresses,
+    /// By virtual host of the source, topics whose retained messages a wildcard does not find.
+    #[serde(default)]
+    pub retained_topics: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -26,6 +31,9 @@ pub struct Plan {
 pub struct Addresses {
     api: String,
     amqp: String,
+    /// `HOST:PORT`, where the API's listeners do not tell it.
+    mqtt: Option<String>,
+    stream: Option<String>,
     password_file: Option<PathBuf>,
     ca_file: Option<PathBuf>,
 }
@@ -33,6 +41,22 @@ pub struct Addresses {
 pub struct Cluster {
     pub api: Api,
     pub amqp: Amqp,
+    /// The addresses that the plan names, by protocol.
+    named: BTreeMap<&'static str, Uri>,
+}
+
+impl Cluster {
+    /// Where it serves `mqtt` or `stream`, with the user and the TLS options of its AMQP URI. Its listeners are
+    /// believed only if they have that URI's port: otherwise ports are mapped, and may be another broker's.
+    pub fn endpoint(&self, protocol: &str) -> Result<Option<Uri>> {
+        if let Some(uri) = self.named.get(protocol) {
+            return Ok(Some(uri.clone()));
+        }
+        let uri = &self.amqp.uri;
+        let ports = |protocol: &str| self.api.ports(&format!("{protocol}{}", if uri.secure { "/ssl" } else { "" }));
+        let port = if ports("amqp")?.contains(&uri.port) { ports(protocol)?.first().copied() } else { None };
+        Ok(port.map(|port| Uri { port, ..uri.clone() }))
+    }
 }
 
 impl Addresses {
@@ -43,7 +67,14 @@ impl Addresses {
     }
 
     pub fn connect(&self, name: &'static str) -> Result<Cluster> {
-        Ok(Cluster { amqp: Amqp::new(&self.amqp, name)?, api: Api::connect(self.http(name, TIMEOUT)?)? })
+        let (amqp, mut named) = (Amqp::new(&self.amqp, name)?, BTreeMap::new());
+        for (protocol, address) in [("mqtt", &self.mqtt), ("stream", &self.stream)] {
+            let Some(address) = address else { continue };
+            let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+            let (host, port) = parts.ok_or_else(|| Error::usage(protocol, "expected HOST:PORT"))?;
+            named.insert(protocol, Uri { host: host.trim_matches(['[', ']']).into(), port, ..amqp.uri.clone() });
+        }
+        Ok(Cluster { amqp, api: Api::connect(self.http(name, TIMEOUT)?)?, named })
     }
 }
 
@@ -60,6 +91,12 @@ pub struct State {
     /// The source's shovels and upstreams, by API path. They must not run in both clusters at once.
     pub held_back: BTreeMap<String, Value>,
     pub counts: Option<Vec<Count>>,
+    /// By `VHOST/NAME`, as in an API path.
+    #[serde(default)]
+    pub streams: BTreeMap<String, Progress>,
+    /// What was accepted as staying in the source, by step.
+    #[serde(default)]
+    pub accepted: BTreeMap<String, Vec<String>>,
 }
 
 /// A source queue and its counterpart when the drain began.

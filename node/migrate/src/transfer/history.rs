@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::mover::Outcome;
 use super::snapshot::Snapshot;
 use crate::api::Name;
 
@@ -14,12 +15,13 @@ pub struct Trend {
     pub initial: Option<u64>,
     /// Messages per second by which the queue shrank in the last round.
     pub rate: f64,
-    /// Messages per second that its shovel forwarded. RabbitMQ 3 does not count them.
-    pub forward_rate: Option<f64>,
-    forwarded: u64,
+    /// The round of its last turn; 0 before the first.
+    pub last_turn: u32,
+    pub problem: Option<String>,
+    /// The messages that were left after its last turn, or before that the ready ones in the statistics.
+    pub left: u64,
     messages: Option<u64>,
     empty_since: Option<Instant>,
-    problem: Option<String>,
     failing_rounds: u32,
     stalled_rounds: u32,
 }
@@ -38,8 +40,10 @@ impl Trend {
 pub struct History {
     pub rounds: u32,
     pub queues: BTreeMap<Name, Trend>,
-    /// Messages that shovels forwarded since the first round, if the source counts them.
-    pub forwarded: Option<u64>,
+    /// Messages that the target has confirmed.
+    pub forwarded: u64,
+    /// The queues that disappeared, and the messages that they had when last seen.
+    pub vanished: BTreeMap<Name, u64>,
     read_at: Option<Instant>,
 }
 
@@ -48,34 +52,39 @@ impl History {
         let now = Instant::now();
         let seconds = self.read_at.replace(now).map_or(1.0, |before| (now - before).as_secs_f64());
         self.rounds += 1;
-        self.queues.retain(|name, _| snapshot.queues.contains_key(name));
+        let gone = self.queues.extract_if(.., |name, _| !snapshot.queues.contains_key(name));
+        self.vanished.extend(gone.map(|(name, trend)| (name, trend.left)).filter(|(_, left)| *left > 0));
         for (name, queue) in &snapshot.queues {
-            let (trend, shovel) = (self.queues.entry(name.clone()).or_default(), snapshot.shovels.get(name));
+            let trend = self.queues.entry(name.clone()).or_default();
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
-            (trend.messages, trend.initial) = (queue.messages, trend.initial.max(queue.messages));
-            trend.forward_rate = None;
-            match shovel.map(|shovel| shovel.status["forwarded"].as_u64()) {
-                Some(Some(count)) if self.rounds == 1 => trend.forwarded = count,
-                Some(Some(count)) => {
-                    // A restart resets the count.
-                    let more = count.checked_sub(trend.forwarded).unwrap_or(count);
-                    *self.forwarded.get_or_insert(0) += more;
-                    (trend.forwarded, trend.forward_rate) = (count, Some(more as f64 / seconds));
-                }
-                Some(None) => {}
-                None => trend.forwarded = 0,
+            // The statistics lag, so they overrule the count of a turn only after they have shown the queue empty.
+            if let Some(messages) = queue.messages
+                && (trend.last_turn == 0 || trend.messages == Some(0))
+            {
+                trend.left = messages.saturating_sub(queue.unacknowledged);
             }
+            (trend.messages, trend.initial) = (queue.messages, trend.initial.max(queue.messages));
             trend.empty_since = (queue.messages == Some(0)).then(|| trend.empty_since.unwrap_or(now));
-            trend.problem = match queue.messages {
-                None => Some("the source reports no message count".to_owned()),
-                Some(0) => None,
-                Some(_) => shovel.and_then(|shovel| shovel.problem()),
-            };
+            match queue.messages {
+                None => trend.problem = Some("the source reports no message count".to_owned()),
+                Some(0) => trend.problem = None,
+                Some(_) => {}
+            }
             trend.failing_rounds = if trend.problem.is_some() { trend.failing_rounds + 1 } else { 0 };
             let stalled =
-                shovel.is_some() && trend.problem.is_none() && trend.empty_since.is_none() && trend.rate <= 0.0;
+                trend.last_turn > 0 && trend.problem.is_none() && trend.empty_since.is_none() && trend.rate <= 0.0;
             trend.stalled_rounds = if stalled { trend.stalled_rounds + 1 } else { 0 };
+        }
+    }
+
+    pub fn record_turn(&mut self, name: &Name, outcome: Outcome) {
+        self.forwarded += outcome.moved;
+        let trend = self.queues.entry(name.clone()).or_default();
+        trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
+        (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
+        if outcome.moved > 0 {
+            trend.failing_rounds = 0;
         }
     }
 

@@ -1,12 +1,15 @@
-//! `warren transfer`: drains queues into another cluster, with shovels that the source runs.
+//! `warren transfer`: drains queues into another cluster.
 //!
-//! A shovel is a consumer, and would make a federated queue refill from its upstreams, so those are disabled first. All
-//! that a new run needs is in the source cluster: each round reads it, and takes the next steps.
+//! A federated queue's upstreams are disabled first, or it could refill for ever. All that a new run needs is in the
+//! source cluster: each round reads it, and gives some queues a turn with the `mover`.
 
+mod destination;
 mod history;
+mod mover;
 mod options;
 mod report;
 mod snapshot;
+mod source;
 mod target;
 mod upstreams;
 
@@ -21,16 +24,20 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
+pub use destination::has_puts;
 use history::History;
+use mover::Mover;
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
 use report::Round;
 pub use report::show;
-pub use snapshot::{Skip, depth};
-use snapshot::{Snapshot, shovel_definition, shovel_name};
+pub use snapshot::{Skip, depth, setting};
+use snapshot::{Snapshot, shovel_name};
 
 /// How long deleted shovels and links may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time for which a round may move, however short the interval is.
+const MIN_ROUND: Duration = Duration::from_secs(1);
 const STOP_POLL: Duration = Duration::from_millis(200);
 
 pub struct Transfer<'a, 'c> {
@@ -42,8 +49,9 @@ pub struct Transfer<'a, 'c> {
     same_cluster: Option<bool>,
     /// The target's queues that were checked, and their depths then.
     target_depths: BTreeMap<Name, u64>,
-    /// Whether the source may be left with shovels or disabled upstreams.
+    /// Whether the source may be left with disabled upstreams.
     under_way: bool,
+    warned_of_changes: bool,
 }
 
 impl<'a, 'c> Transfer<'a, 'c> {
@@ -57,17 +65,19 @@ impl<'a, 'c> Transfer<'a, 'c> {
             same_cluster: None,
             target_depths: BTreeMap::new(),
             under_way: false,
+            warned_of_changes: false,
         }
     }
 
-    pub fn run(&mut self, target: &mut Amqp) -> Result<Status> {
+    /// Without `source`, it looks for the source's AMQP listener.
+    pub fn run(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
         let vhosts = self.api.list("vhosts")?;
         if let Some(missing) =
             self.options.vhost.iter().find(|name| !vhosts.iter().any(|vhost| vhost["name"] == **name))
         {
             return Err(Error::usage("--vhost", format!("the source has no virtual host {missing:?}")));
         }
-        let outcome = self.rounds(target);
+        let outcome = self.rounds(source, target);
         if self.under_way && !self.options.dry_run {
             self.console
                 .note("Federation stays disabled. Repeat the command to go on, or run `warren transfer restore`.");
@@ -75,37 +85,56 @@ impl<'a, 'c> Transfer<'a, 'c> {
         outcome
     }
 
-    fn rounds(&mut self, target: &mut Amqp) -> Result<Status> {
+    fn rounds(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
         let (pace, started, mut stuck) = (&self.options.pace, Instant::now(), 0);
+        let new_mover = |source, target: &Amqp| Mover::new(source, target.clone(), pace.allow_changed_messages);
+        let mut mover = source.map(|source| new_mover(source, target));
         loop {
             let mut snapshot = self.read()?;
+            if mover.is_none() {
+                mover = self.look_for_source(&snapshot)?.map(|source| new_mover(source, target));
+            }
+            if let Some(mover) = mover.as_mut().filter(|_| snapshot.remaining() == 0) {
+                recount(&mut snapshot, mover);
+            }
             self.avoid_loops(&mut snapshot, target)?;
             self.history.record(&snapshot);
-            self.round(&snapshot, target)?;
-            target.disconnect();
+            let forwarded = self.history.forwarded;
+            self.round(&snapshot, mover.as_mut(), target)?;
             if self.options.dry_run {
-                return Ok(self.skipped(&snapshot));
+                return Ok(self.unaccounted(&snapshot));
             }
             if snapshot.queues.keys().all(|name| self.history.is_drained(name, pace.settle)) {
                 self.clean_up(&snapshot)?;
                 self.summarise(target);
-                return Ok(self.skipped(&snapshot));
+                return Ok(self.unaccounted(&snapshot));
             }
             stuck = if self.is_stuck(&snapshot) { stuck + 1 } else { 0 };
             if stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline) {
+                self.unaccounted(&snapshot);
                 return Err(Error::GaveUp(snapshot.remaining()));
             }
             if self.options.once && snapshot.queues.values().any(|queue| queue.messages != Some(0)) {
+                self.unaccounted(&snapshot);
                 return Ok(Status::Unfinished);
             }
-            pause(self.stop, pace.interval)?;
+            let is_busy = self.history.forwarded > forwarded
+                && self.history.queues.values().any(|trend| trend.left > 0 && trend.problem.is_none());
+            pause(self.stop, if is_busy { Duration::ZERO } else { pace.interval })?;
+        }
+    }
+
+    /// Not finding it is an error only if there are messages to move.
+    fn look_for_source(&self, snapshot: &Snapshot) -> Result<Option<Amqp>> {
+        match (snapshot.orphaned().next(), snapshot.queues.keys().next()) {
+            (Some(((vhost, _), _)), _) => self.find_source(vhost).map(Some),
+            (None, first) => Ok(first.and_then(|(vhost, _)| self.find_source(vhost).ok())),
         }
     }
 
     fn read(&mut self) -> Result<Snapshot> {
         let snapshot = Snapshot::read(self.api, self.options)?;
-        self.under_way =
-            !snapshot.shovels.is_empty() || snapshot.upstreams.values().any(|upstream| upstream.copy().is_some());
+        self.under_way = snapshot.upstreams.values().any(|upstream| upstream.copy().is_some());
         snapshot.check_conflicts(self.options)?;
         for name in snapshot
             .upstreams
@@ -118,49 +147,61 @@ impl<'a, 'c> Transfer<'a, 'c> {
         Ok(snapshot)
     }
 
-    /// Whether the queues that are left are all failing, or wait for the place of a failing shovel.
+    /// Whether the queues that are left are all failing.
     fn is_stuck(&self, snapshot: &Snapshot) -> bool {
         let failing = |name: &Name| self.history.queues.get(name).is_some_and(|trend| trend.failure().is_some());
-        let full = snapshot.shovels.len() >= self.options.pace.max_active();
-        snapshot.queues.keys().any(failing)
-            && snapshot.shovels.keys().all(failing)
-            && (full || snapshot.orphaned().all(|(name, _)| failing(name)))
+        snapshot.queues.keys().any(failing) && snapshot.orphaned().all(|(name, _)| failing(name))
     }
 
-    fn round(&mut self, snapshot: &Snapshot, target: &mut Amqp) -> Result<()> {
-        let (api, options) = (self.api, self.options);
+    fn round(&mut self, snapshot: &Snapshot, mover: Option<&mut Mover>, target: &mut Amqp) -> Result<()> {
         self.prepare(snapshot, target)?;
+        target.disconnect();
         if snapshot.remaining() > 0 {
             self.disable(snapshot)?;
         }
-        let definition = |name: &Name| {
-            let (vhost, queue) = options.target_of(name);
-            shovel_definition(name, &target.uri_of(&vhost), &queue)
-        };
-        let mut deleted = Vec::new();
-        for (name, shovel) in &snapshot.shovels {
-            let outdated = ["dest-uri", "dest-queue"].iter().any(|key| shovel.definition[key] != definition(name)[key]);
-            if outdated || self.history.is_drained(name, options.pace.settle) {
-                self.change(format!("delete shovel {}", show(&shovel_name(name))), || {
-                    api.delete(&parameter(SHOVEL, &shovel_name(name)))
-                })?;
-                deleted.push(name.clone());
-            }
+        // Deleting a shovel would delete an auto-delete queue with its messages, so that one stays until the end.
+        for name in snapshot.shovels.iter().filter(|name| snapshot.queues.get(name).is_some_and(|q| !q.auto_delete)) {
+            let (api, shovel) = (self.api, shovel_name(name));
+            self.change(format!("delete shovel {}", show(&shovel)), || api.delete(&parameter(SHOVEL, &shovel)))?;
         }
-        let mut created: Vec<_> = snapshot
-            .orphaned()
-            .map(|(name, _)| name.clone())
-            .filter(|name| !snapshot.shovels.contains_key(name))
-            .collect();
-        created.sort_by_key(|name| Reverse(snapshot.queues[name].messages));
-        created.truncate(options.pace.max_active().saturating_sub(snapshot.shovels.len() - deleted.len()));
-        for name in &created {
-            self.change(format!("create shovel {}", show(&shovel_name(name))), || {
-                api.set(&parameter(SHOVEL, &shovel_name(name)), &definition(name))
-            })?;
+        let mut active: Vec<_> = snapshot.orphaned().map(|(name, _)| name.clone()).collect();
+        active.sort_by_key(|name| (self.history.queues[name].last_turn, Reverse(snapshot.queues[name].messages)));
+        active.truncate(self.options.pace.max_active());
+        // By virtual host, which saves connections.
+        active.sort_by(|a, b| a.0.cmp(&b.0));
+        let begun: Vec<_> = active.iter().filter(|name| self.history.queues[*name].last_turn == 0).cloned().collect();
+        begun.iter().try_for_each(|name| self.change(format!("move queue {}", show(name)), || Ok(())))?;
+        let mut emptied = Vec::new();
+        if let Some(mover) = mover {
+            let moved = if self.options.dry_run { Ok(Vec::new()) } else { self.take_turns(snapshot, &active, mover) };
+            mover.rest();
+            emptied = moved?;
         }
-        self.report(snapshot, &created, &deleted);
+        self.report(snapshot, active.len(), &begun, &emptied);
         Ok(())
+    }
+
+    /// Returns the queues that it emptied.
+    fn take_turns(&mut self, snapshot: &Snapshot, active: &[Name], mover: &mut Mover) -> Result<Vec<Name>> {
+        let (options, stop, started) = (self.options, self.stop, Instant::now());
+        let (mut emptied, mut signalled) = (Vec::new(), Ok(()));
+        for name in active {
+            let mut go_on = || {
+                signalled = pause(stop, Duration::ZERO);
+                signalled.is_ok() && (options.once || started.elapsed() < options.pace.interval.max(MIN_ROUND))
+            };
+            let outcome = mover.drain(name, &snapshot.queues[name], &options.target_of(name), &mut go_on);
+            if outcome.without_puts && !std::mem::replace(&mut self.warned_of_changes, true) {
+                self.console.note(
+                    "Warning: messages keep their routing keys but not their exchanges: only an administrator of \
+                     Warren 0.3 or later can put them as they are",
+                );
+            }
+            emptied.extend((outcome.moved > 0 && outcome.left == Some(0)).then(|| name.clone()));
+            self.history.record_turn(name, outcome);
+            std::mem::replace(&mut signalled, Ok(()))?;
+        }
+        Ok(emptied)
     }
 
     fn disable(&mut self, snapshot: &Snapshot) -> Result<()> {
@@ -183,7 +224,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 return Err(Error::FederatesExchanges(name));
             }
         }
-        self.under_way = true;
+        self.under_way |= !live.is_empty();
         for (name, upstream) in live {
             self.change(format!("disable upstream {}", show(name)), || upstream.disable(api, name, options.prefer))?;
         }
@@ -195,14 +236,21 @@ impl<'a, 'c> Transfer<'a, 'c> {
         })
     }
 
-    /// Deletes the shovels, and restores the upstreams once no shovel can create demand.
+    /// Deletes the shovels of release 0.2, and restores the upstreams once no shovel can create demand.
     fn clean_up(&mut self, snapshot: &Snapshot) -> Result<()> {
         let (api, options) = (self.api, self.options);
-        if !options.dry_run {
-            snapshot.shovels.keys().try_for_each(|name| api.delete(&parameter(SHOVEL, &shovel_name(name))))?;
+        let holds_queue =
+            |name: &Name| snapshot.queues.get(name).is_some_and(|q| q.auto_delete && q.messages != Some(0));
+        let (kept, ours): (BTreeSet<_>, BTreeSet<_>) = snapshot.shovels.iter().partition(|name| holds_queue(name));
+        for name in kept {
+            let shovel = show(&shovel_name(name));
+            self.console.note(&format!("Warning: shovel {shovel} stays: its auto-delete queue would go with it"));
         }
-        let ours: BTreeSet<_> = snapshot.queues.keys().chain(snapshot.shovels.keys()).map(shovel_name).collect();
-        self.await_none("shovels", |status| status["state"] != "terminated" && ours.contains(&name_of(status)))?;
+        let ours: BTreeSet<_> = ours.into_iter().map(shovel_name).collect();
+        if !options.dry_run && !ours.is_empty() {
+            ours.iter().try_for_each(|shovel| api.delete(&parameter(SHOVEL, shovel)))?;
+            self.await_none("shovels", |status| status["state"] != "terminated" && ours.contains(&name_of(status)))?;
+        }
         for (name, upstream) in snapshot.upstreams.iter().filter(|(_, upstream)| upstream.copy().is_some()) {
             self.change(format!("restore upstream {}", show(name)), || upstream.restore(api, name, options.prefer))?;
         }
@@ -220,8 +268,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
     fn status(&mut self) -> Result<()> {
         let snapshot = Snapshot::read(self.api, self.options)?;
         self.history.record(&snapshot);
-        self.report(&snapshot, &[], &[]);
-        self.skipped(&snapshot);
+        self.report(&snapshot, 0, &[], &[]);
+        self.unaccounted(&snapshot);
         Ok(())
     }
 
@@ -245,8 +293,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         if self.options.dry_run { Ok(()) } else { make() }
     }
 
-    fn report(&mut self, snapshot: &Snapshot, created: &[Name], deleted: &[Name]) {
-        let round = Round { snapshot, history: &self.history, created, deleted };
+    fn report(&mut self, snapshot: &Snapshot, active: usize, created: &[Name], deleted: &[Name]) {
+        let round = Round { snapshot, history: &self.history, active, created, deleted };
         match self.options.pace.progress {
             Format::Text => round.lines().iter().for_each(|line| self.console.print(line)),
             Format::Json => self.console.print(&round.json().to_string()),
@@ -255,29 +303,39 @@ impl<'a, 'c> Transfer<'a, 'c> {
     }
 
     fn summarise(&mut self, target: &mut Amqp) {
-        let (total, growth) = (self.history.total(), self.growth(target));
-        let forwarded = self.history.forwarded.map_or(String::new(), |count| format!("; shovels forwarded {count}"));
+        let (total, growth) = (self.history.total().max(self.history.forwarded), self.growth(target));
+        let forwarded = self.history.forwarded;
         let growth = growth.map_or("an unknown number".to_owned(), |count| {
-            format!("{count}, of which {} may be duplicates", (count - total as i64).max(0))
+            format!("{count}, of which {} may be duplicates", (count - forwarded as i64).max(0))
         });
         self.console.note(&format!(
-            "Drained {total} messages in this run, none left{forwarded}; the target's queues grew by {growth}"
+            "Drained {total} messages in this run, none left; forwarded {forwarded}; the target's queues grew by {growth}"
         ));
     }
 
-    /// Lists the skipped queues, and returns the exit status.
-    fn skipped(&mut self, snapshot: &Snapshot) -> Status {
+    /// Lists what was not moved, and returns the exit status.
+    fn unaccounted(&mut self, snapshot: &Snapshot) -> Status {
         for (name, skip) in &snapshot.skipped {
             self.console.note(&format!("Skipped queue {}: {}", show(name), skip.reason()));
         }
-        if snapshot.skipped.values().any(|skip| *skip == Skip::ForeignShovel) {
-            Status::Refused
-        } else if snapshot.skipped.is_empty() {
-            Status::Ok
-        } else {
-            Status::Failed
+        for (name, count) in &self.history.vanished {
+            self.console.note(&format!("Queue {} disappeared with {count} messages that were not moved", show(name)));
         }
+        for (name, trend) in &self.history.queues {
+            if let Some(problem) = &trend.problem {
+                self.console.note(&format!("Queue {} keeps {} messages: {problem}", show(name), trend.left));
+            }
+        }
+        if snapshot.skipped.is_empty() && self.history.vanished.is_empty() { Status::Ok } else { Status::Failed }
     }
+}
+
+/// Asks the queues that the statistics call empty, which may be seconds old.
+fn recount(snapshot: &mut Snapshot, mover: &mut Mover) {
+    for (name, queue) in snapshot.queues.iter_mut().filter(|(_, queue)| queue.messages == Some(0)) {
+        queue.messages = mover.ready(name).or(queue.messages);
+    }
+    mover.rest();
 }
 
 /// Sleeps, unless a signal has arrived or does.

@@ -20,9 +20,9 @@ const MAX_ACTIVE: usize = 50;
 enum Action {
     /// Disables federation, drains the queues, and restores federation
     Run,
-    /// Shows the disabled upstreams, the shovels and the queues
+    /// Shows the disabled upstreams and the queues
     Status,
-    /// Deletes the shovels and restores federation, whatever is left
+    /// Restores federation, whatever is left
     #[value(alias = "abort")]
     Restore,
 }
@@ -58,6 +58,9 @@ pub struct TransferCommand {
     /// Trusts these PEM certificates for the source
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
+    /// The source as `amqp://USER:PASSWORD@HOST:PORT`, or else AMQP_SOURCE_CLUSTER; by default, on the host of --source
+    #[arg(long, value_name = "URI")]
+    source_amqp: Option<String>,
     /// The target as `amqp://USER:PASSWORD@HOST:PORT`, or else AMQP_TARGET_CLUSTER
     #[arg(long, value_name = "URI")]
     target: Option<String>,
@@ -102,11 +105,17 @@ pub struct Options {
     pub once: bool,
     #[command(flatten)]
     pub pace: Pace,
+    /// Streams are somebody else's business, and are not reported as skipped.
+    #[arg(skip)]
+    pub ignore_streams: bool,
+    /// The certificates for a source whose AMQP address is not given.
+    #[arg(skip)]
+    pub source_ca_file: Option<String>,
 }
 
 #[derive(Clone, Default, clap::Args)]
 pub struct Pace {
-    /// Shovels at a time: MAX_ACTIVE_SHOVEL_COUNT, or 50
+    /// Queues in a round: MAX_ACTIVE_SHOVEL_COUNT, or 50
     #[arg(long, value_name = "COUNT")]
     max_active: Option<std::num::NonZeroUsize>,
     /// Pause between rounds
@@ -121,6 +130,9 @@ pub struct Pace {
     /// Gives up after this time
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub deadline: Option<Duration>,
+    /// Also moves messages that lose their user_id, deaths or routing keys, where the target cannot keep them
+    #[arg(long)]
+    pub allow_changed_messages: bool,
     /// What each round prints
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     pub progress: Format,
@@ -164,8 +176,10 @@ impl TransferCommand {
         match self.action {
             Action::Run => {
                 let target = self.target.clone().or_else(|| variable("AMQP_TARGET_CLUSTER"));
-                transfer
-                    .run(&mut Amqp::new(&target.ok_or_else(|| Error::usage("--target", "is required"))?, "--target")?)
+                let target = target.ok_or_else(|| Error::usage("--target", "is required"))?;
+                let source = self.source_amqp.clone().or_else(|| variable("AMQP_SOURCE_CLUSTER"));
+                let source = source.map(|uri| Amqp::new(&uri, "--source-amqp")).transpose()?;
+                transfer.run(source, &mut Amqp::new(&target, "--target")?)
             }
             Action::Status => transfer.status().map(|()| Status::Ok),
             Action::Restore => transfer.restore().map(|()| Status::Ok),
@@ -175,6 +189,7 @@ impl TransferCommand {
     fn with_environment(&self) -> Result<Options> {
         const COUNT: &str = "MAX_ACTIVE_SHOVEL_COUNT";
         let mut options = self.options.clone();
+        options.source_ca_file = self.ca_file.as_ref().map(|file| file.display().to_string());
         options.target_queue = options.target_queue.or_else(|| variable("TARGET_QUEUE"));
         if let (None, Some(count)) = (options.pace.max_active, variable(COUNT)) {
             options.pace.max_active =

@@ -12,19 +12,17 @@ pub fn show((vhost, name): &Name) -> String {
     format!("{name:?} in vhost {vhost:?}")
 }
 
-/// One round, with the queues whose shovels it created and deleted.
+/// One round, with the queues that it began and those that it emptied.
 pub struct Round<'a> {
     pub snapshot: &'a Snapshot,
     pub history: &'a History,
+    /// How many queues had a turn.
+    pub active: usize,
     pub created: &'a [Name],
     pub deleted: &'a [Name],
 }
 
 impl Round<'_> {
-    fn active(&self) -> usize {
-        self.snapshot.shovels.len() + self.created.len() - self.deleted.len()
-    }
-
     fn rate(&self) -> f64 {
         self.history.queues.values().map(|trend| trend.rate).sum::<f64>().max(0.0).abs()
     }
@@ -37,16 +35,12 @@ impl Round<'_> {
         let mut lines: Vec<_> = self.disabled().map(|name| format!("  upstream {} is disabled", show(name))).collect();
         for (name, queue) in self.snapshot.queues.iter().filter(|(_, queue)| queue.messages != Some(0)) {
             let trend = &self.history.queues[name];
-            let state = match (trend.failure(), self.snapshot.shovels.get(name)) {
+            let state = match (trend.failure(), &trend.problem) {
                 (Some(failure), _) => format!("failing: {failure}"),
-                _ if trend.is_stalled() => {
-                    let rates =
-                        trend.forward_rate.map(|out| format!(" ({:.0} msg/s in, {out:.0} out)", out - trend.rate));
-                    let rates = rates.unwrap_or_default();
-                    format!("not shrinking{rates}: the target is blocked, or clients still publish or hold messages")
-                }
-                (_, Some(shovel)) => shovel.problem().unwrap_or_else(|| format!("draining at {:.0} msg/s", trend.rate)),
-                (_, None) => "waiting".into(),
+                (_, Some(problem)) => problem.clone(),
+                _ if trend.is_stalled() => "not shrinking: clients still publish or hold messages".into(),
+                _ if trend.last_turn > 0 => format!("draining at {:.0} msg/s", trend.rate),
+                _ => "waiting".into(),
             };
             let messages = queue.messages.map_or("?".into(), |count| count.to_string());
             lines.push(format!(
@@ -58,12 +52,11 @@ impl Round<'_> {
         let (total, left, rate) = (self.history.total(), self.snapshot.remaining(), self.rate());
         let percent = (100 * (total - left)).checked_div(total).unwrap_or(100);
         let eta = if rate > 0.0 { format!(", ETA {:.0} s", left as f64 / rate) } else { String::new() };
-        let (round, moved, active) = (self.history.rounds, total - left, self.active());
-        let has_shovel = |name: &Name| self.snapshot.shovels.contains_key(name) || self.created.contains(name);
-        let waiting = self.snapshot.orphaned().filter(|(name, _)| !has_shovel(name)).count();
+        let (round, moved, active) = (self.history.rounds, total - left, self.active);
+        let waiting = self.snapshot.orphaned().count().saturating_sub(active);
         let time = jiff::Timestamp::now();
         lines.push(format!(
-            "Round {round} at {time:.0}: moved {moved} of {total} ({percent}%), {active} shovels, \
+            "Round {round} at {time:.0}: moved {moved} of {total} ({percent}%), {active} queues active, \
              {waiting} queues waiting, {rate:.0} msg/s{eta}"
         ));
         lines
@@ -83,7 +76,7 @@ impl Round<'_> {
             "orphaned": self.snapshot.orphaned().count(),
             "total_initial": self.history.total(),
             "remaining": self.snapshot.remaining(),
-            "active": self.active(),
+            "active": self.active,
             "created": queues(self.created),
             "deleted": queues(self.deleted),
             "disabled": self.disabled().map(|(vhost, name)| json!({"vhost": vhost, "name": name})).collect::<Value>(),

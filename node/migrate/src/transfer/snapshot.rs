@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fancy_regex::Regex;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::options::Options;
 use super::upstreams::{self, Upstream};
-use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, path, text};
+use crate::api::{Api, Name, SHOVEL, UPSTREAM, UPSTREAM_SET as SET, name_of, text};
 use crate::error::Result;
 
-const SET: &str = "federation-upstream-set";
 const PATTERN: &str = "federation-upstream-pattern";
-/// Marks a shovel as this command's. It has no effect in a URI without a host, and RabbitMQ 3 accepts no custom key.
+/// Marks a shovel that release 0.2 of this command has created.
 const MARKER: &str = "?hostname=warren-transfer";
 /// Bytes of a queue's name that fit in its shovel's.
 const MAX_NAME: usize = 180;
@@ -23,30 +22,50 @@ pub fn shovel_name((vhost, queue): &Name) -> Name {
     (vhost.clone(), format!("transfer-{}{digest}", &queue[..queue.floor_char_boundary(MAX_NAME)]))
 }
 
-pub fn shovel_definition((vhost, queue): &Name, target_uri: &str, target_queue: &str) -> Value {
-    json!({
-        "src-uri": format!("amqp:///{}{MARKER}", path(&[vhost])),
-        "src-queue": queue,
-        "src-prefetch-count": 1000,
-        "dest-uri": target_uri,
-        "dest-queue": target_queue,
-        "ack-mode": "on-confirm",
-        "reconnect-delay": 5,
-    })
-}
-
 pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
     pub messages: Option<u64>,
     pub unacknowledged: u64,
     pub arguments: Value,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub is_quorum: bool,
+    pub has_single_consumer: bool,
+    /// It has a dead-letter exchange.
+    pub dead_letters: bool,
+    /// Its messages' routing keys decide where they go next, or are their MQTT topics.
+    pub needs_keys: bool,
+}
+
+impl Queue {
+    fn read(queue: &Value) -> Self {
+        let mut arguments = queue["arguments"].as_object().cloned().unwrap_or_default();
+        arguments.insert("x-queue-type".into(), queue["type"].clone());
+        let dead_letters = setting(queue, "dead-letter-exchange").is_some();
+        Queue {
+            messages: depth(queue),
+            unacknowledged: queue["messages_unacknowledged"].as_u64().unwrap_or(0),
+            arguments: arguments.into(),
+            durable: queue["durable"] != false,
+            auto_delete: queue["auto_delete"] == true,
+            is_quorum: queue["type"] == "quorum",
+            has_single_consumer: queue["arguments"]["x-single-active-consumer"] == true,
+            dead_letters,
+            needs_keys: (dead_letters && setting(queue, "dead-letter-routing-key").is_none())
+                || text(queue, "name").starts_with("mqtt-"),
+        }
+    }
+}
+
+/// A queue's argument, or else its policy's value, by the policy's key.
+pub fn setting<'a>(queue: &'a Value, key: &str) -> Option<&'a Value> {
+    queue["arguments"].get(format!("x-{key}")).or_else(|| queue["effective_policy_definition"].get(key))
 }
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Skip {
     Stream,
     Exclusive,
-    ForeignShovel,
 }
 
 impl Skip {
@@ -62,22 +81,7 @@ impl Skip {
         match self {
             Skip::Stream => "a stream cannot be drained",
             Skip::Exclusive => "an exclusive queue cannot be consumed",
-            Skip::ForeignShovel => "another shovel has the name that its shovel needs",
         }
-    }
-}
-
-pub struct Shovel {
-    pub definition: Value,
-    pub status: Value,
-}
-
-impl Shovel {
-    /// Why it is not running.
-    pub fn problem(&self) -> Option<String> {
-        let state = self.status["state"].as_str().unwrap_or("starting");
-        matches!(state, "starting" | "terminated")
-            .then(|| format!("its shovel is {state} {}", warren_client::redact(text(&self.status, "reason"))))
     }
 }
 
@@ -86,8 +90,8 @@ pub struct Snapshot {
     /// The queues to drain.
     pub queues: BTreeMap<Name, Queue>,
     pub skipped: BTreeMap<Name, Skip>,
-    /// This command's shovels, by their queues.
-    pub shovels: BTreeMap<Name, Shovel>,
+    /// The queues that have a shovel from this command's release 0.2.
+    pub shovels: BTreeSet<Name>,
     pub upstreams: BTreeMap<Name, Upstream>,
     /// The upstreams of `queues`.
     pub feeding: BTreeSet<Name>,
@@ -98,11 +102,10 @@ impl Snapshot {
         let mut parameters = api.list("parameters")?;
         parameters.retain(|parameter| options.covers(text(parameter, "vhost")));
         let mut snapshot = Snapshot { upstreams: upstreams::read(api, &parameters, options)?, ..Snapshot::default() };
-        let foreign = snapshot.read_shovels(api, &parameters)?;
+        snapshot.shovels = parameters.iter().filter_map(own_shovel).collect();
         for queue in api.queues()?.iter().filter(|queue| in_scope(queue, options)) {
             let name = name_of(queue);
-            if let Some(skip) = Skip::of(queue).or(foreign.contains(&shovel_name(&name)).then_some(Skip::ForeignShovel))
-            {
+            if let Some(skip) = Skip::of(queue) {
                 snapshot.skipped.insert(name, skip);
                 continue;
             }
@@ -110,35 +113,9 @@ impl Snapshot {
                 upstream.0 == name.0 && selects(&queue["effective_policy_definition"], upstream, &parameters)
             };
             snapshot.feeding.extend(snapshot.upstreams.keys().filter(feeds).cloned());
-            let mut arguments = queue["arguments"].as_object().cloned().unwrap_or_default();
-            arguments.insert("x-queue-type".into(), queue["type"].clone());
-            snapshot.queues.insert(
-                name,
-                Queue {
-                    messages: depth(queue),
-                    unacknowledged: queue["messages_unacknowledged"].as_u64().unwrap_or(0),
-                    arguments: arguments.into(),
-                },
-            );
+            snapshot.queues.insert(name, Queue::read(queue));
         }
         Ok(snapshot)
-    }
-
-    /// Returns the names of other shovels.
-    fn read_shovels(&mut self, api: &Api, parameters: &[Value]) -> Result<BTreeSet<Name>> {
-        let mut statuses: BTreeMap<_, _> =
-            api.list("shovels")?.into_iter().map(|status| (name_of(&status), status)).collect();
-        let mut foreign = BTreeSet::new();
-        for parameter in parameters.iter().filter(|parameter| parameter["component"] == SHOVEL) {
-            let (name, definition) = (name_of(parameter), parameter["value"].clone());
-            let queue = (name.0.clone(), text(&definition, "src-queue").to_owned());
-            if text(&definition, "src-uri").ends_with(MARKER) && name == shovel_name(&queue) {
-                self.shovels.insert(queue, Shovel { definition, status: statuses.remove(&name).unwrap_or_default() });
-            } else {
-                foreign.insert(name);
-            }
-        }
-        Ok(foreign)
     }
 
     /// The queues that have messages.
@@ -155,6 +132,14 @@ impl Snapshot {
     }
 }
 
+/// The queue of a parameter that is one of this command's shovels.
+fn own_shovel(parameter: &Value) -> Option<Name> {
+    let (name, definition) = (name_of(parameter), &parameter["value"]);
+    let queue = (name.0.clone(), text(definition, "src-queue").to_owned());
+    let is_marked = parameter["component"] == SHOVEL && text(definition, "src-uri").ends_with(MARKER);
+    (is_marked && name == shovel_name(&queue)).then_some(queue)
+}
+
 /// A queue's messages. An unavailable queue's count is not believed.
 pub fn depth(queue: &Value) -> Option<u64> {
     queue["messages"].as_u64().filter(|_| !matches!(text(queue, "state"), "down" | "stopped" | "crashed" | "minority"))
@@ -168,6 +153,7 @@ fn in_scope(queue: &Value, options: &Options) -> bool {
     };
     options.covers(text(queue, "vhost"))
         && (options.all_queues || may_be_federated)
+        && !(options.ignore_streams && Skip::of(queue) == Some(Skip::Stream))
         && queue["arguments"].get("x-internal-purpose").is_none()
         && options.queue_pattern.as_ref().is_none_or(|pattern| pattern.is_match(text(queue, "name")).unwrap_or(false))
 }

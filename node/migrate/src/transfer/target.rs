@@ -1,7 +1,7 @@
-//! Checks of the target, made before a queue gets its shovel.
+//! Checks of both clusters, made before a queue is moved.
 
 use warren_client::amqp091::Error::ChannelClosed;
-use warren_proto::amqp091::QueueDeclare;
+use warren_proto::amqp091::FieldValue;
 
 use super::Transfer;
 use super::report::show;
@@ -35,11 +35,34 @@ impl Transfer<'_, '_> {
 
     /// Equal names do not settle it, because a migration copies the name: the source must also see a probe queue.
     fn is_source(&self, target: &mut Amqp, vhost: &str) -> Result<bool> {
-        if self.api.get("cluster-name")?["name"] != target.cluster_name(vhost)? {
+        let name = target.server_property(vhost, "cluster_name")?;
+        if self.api.get("cluster-name")?["name"].as_str() != name.as_ref().and_then(FieldValue::as_str) {
             return Ok(false);
         }
-        let probe = target.declare(vhost, QueueDeclare { exclusive: true, ..Default::default() })?.unwrap_or_default();
-        Ok(self.api.find(&path(&["queues", vhost, &probe.queue]))?.is_some())
+        self.sees_probe(target, vhost)
+    }
+
+    fn sees_probe(&self, cluster: &mut Amqp, vhost: &str) -> Result<bool> {
+        Ok(self.api.find(&path(&["queues", vhost, &cluster.probe(vhost)?]))?.is_some())
+    }
+
+    /// Finds the source's AMQP listener on the host of its API. Behind a proxy or a tunnel that port may be another
+    /// broker's, so it must pass a probe. A password that went over TLS does not go without.
+    pub(super) fn find_source(&self, vhost: &str) -> Result<Amqp> {
+        let http = &self.api.0;
+        let (scheme, protocol) = if http.url.starts_with("https:") { ("amqps", "amqp/ssl") } else { ("amqp", "amqp") };
+        let mut reason = format!("it lists no {protocol} listener");
+        for port in self.api.ports(protocol)? {
+            let trust = self.options.source_ca_file.iter().map(|file| format!("?cacertfile={}", path(&[file])));
+            let uri = format!("{scheme}://{}@{}:{port}{}", http.credentials(), http.host(), String::from_iter(trust));
+            let mut source = Amqp::new(&uri, "--source")?;
+            match self.sees_probe(&mut source, vhost) {
+                Ok(true) => return Ok(source.clone()),
+                Ok(false) => reason = format!("{} is another broker", source.uri),
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        Err(Error::NoSourceAmqp(reason))
     }
 
     /// Checks the counterparts of the queues with messages and notes their depths, then creates the missing ones.
@@ -53,22 +76,22 @@ impl Transfer<'_, '_> {
             let depth = target.depth(&counterpart)?;
             match depth {
                 Some(_) => self.compare(&counterpart, queue, target)?,
-                None => missing.push((counterpart.clone(), &queue.arguments)),
+                None => missing.push((counterpart.clone(), queue)),
             }
             for limit in LIMITS.iter().filter(|limit| queue.arguments.get(limit).is_some()) {
                 self.console.note(&format!("Warning: {limit} of queue {} may drop messages at the target", show(name)));
             }
             self.target_depths.insert(counterpart, depth.unwrap_or(0));
         }
-        missing.iter().try_for_each(|(name, arguments)| {
-            self.change(format!("create target queue {}", show(name)), || target.create(name, arguments))
+        missing.iter().try_for_each(|(name, queue)| {
+            self.change(format!("create target queue {}", show(name)), || create(target, name, queue))
         })
     }
 
     /// Compares by declaring. A queue that differs may have limits that drop the backlog.
     fn compare(&mut self, counterpart: &Name, queue: &Queue, target: &mut Amqp) -> Result<()> {
         let may_differ = self.options.allow_different_queues || self.options.target_queue.is_some();
-        match target.create(counterpart, &queue.arguments) {
+        match create(target, counterpart, queue) {
             Err(Error::Amqp { source: ChannelClosed(406, text), .. }) if !may_differ => {
                 Err(Error::DifferentQueue(text.to_string()))
             }
@@ -83,5 +106,13 @@ impl Transfer<'_, '_> {
     /// By how many messages the target's queues have grown, if it can be reached.
     pub(super) fn growth(&self, target: &mut Amqp) -> Option<i64> {
         self.target_depths.iter().map(|(name, before)| Some(target.depth(name).ok()?? as i64 - *before as i64)).sum()
+    }
+}
+
+/// Declares a queue as the source has it, so that its clients can declare it again. A lasting one will also do.
+fn create(target: &mut Amqp, name: &Name, queue: &Queue) -> Result<()> {
+    match target.create(name, queue.durable, queue.auto_delete, &queue.arguments) {
+        Err(_) if !queue.durable || queue.auto_delete => target.create(name, true, false, &queue.arguments),
+        outcome => outcome,
     }
 }

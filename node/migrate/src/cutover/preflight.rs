@@ -1,0 +1,206 @@
+//! Names what will not get across, or will behave differently, before any client moves.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use warren_proto::amqp091::FieldValue;
+
+use super::Cutover;
+use super::checks::is_client;
+use crate::api::{Api, name_of, text};
+use crate::error::Result;
+use crate::transfer::{Skip, has_puts, setting, show};
+
+/// Queues that one warning names. The rest are counted.
+const MAX_NAMES: usize = 20;
+const MAX_SIZE_PROPERTY: &str = "warren_max_message_size";
+
+/// A warning about the queues that a test selects, if there are any.
+fn about(queues: &[Value], selects: impl Fn(&Value) -> bool, warning: &str) -> Option<String> {
+    let names: Vec<_> = queues.iter().filter(|queue| selects(queue)).map(|queue| show(&name_of(queue))).collect();
+    let more = names.len().checked_sub(MAX_NAMES).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+    let listed = names[..names.len().min(MAX_NAMES)].join(", ");
+    (!names.is_empty()).then(|| format!("{warning}: {listed}{}", more.unwrap_or_default()))
+}
+
+fn queue_warnings(queues: &[Value], from_rabbitmq: bool, max_size: u64) -> Vec<String> {
+    let is_ordinary = |queue: &Value| Skip::of(queue).is_none();
+    let average_size = |queue: &Value| queue["message_bytes"].as_u64()?.checked_div(queue["messages"].as_u64()?);
+    let warnings = [
+        about(queues, |queue| average_size(queue) > Some(max_size), "these queues have messages that are too large"),
+        about(
+            queues,
+            |queue| is_ordinary(queue) && queue["auto_delete"] == true,
+            "the source deletes an auto-delete queue and its bindings with its last consumer, so start a consumer in \
+             Warren before you stop the last one there, or move its publishers with it",
+        ),
+        about(
+            queues,
+            |queue| queue["exclusive"] == true,
+            "exclusive queues are not federated or moved, so move their clients together with their publishers",
+        ),
+        about(
+            queues,
+            |queue| is_ordinary(queue) && setting(queue, "message-ttl").is_some(),
+            "a moved message's time to live starts again",
+        ),
+        about(
+            queues,
+            |queue| is_ordinary(queue) && queue["arguments"]["x-single-active-consumer"] == true,
+            "a single active consumer in Warren gets messages only after those of the source have stopped",
+        ),
+        about(
+            queues,
+            |queue| from_rabbitmq && queue["type"] == "quorum",
+            "in Warren, basic.nack with requeue does not count towards a delivery limit, and basic.reject does; a \
+             moved message's count starts again",
+        ),
+        about(
+            queues,
+            |queue| Skip::of(queue) == Some(Skip::Stream),
+            "streams are copied and not federated, so stop a stream's clients, repeat the command and start them in \
+             Warren; the copies have new timestamps, and lack filter values and publishing ids of the stream protocol",
+        ),
+        about(
+            queues,
+            |queue| text(queue, "name").starts_with("mqtt-") && queue["exclusive"] != true,
+            "waiting MQTT messages arrive with at most QoS 1",
+        ),
+    ];
+    warnings.into_iter().flatten().collect()
+}
+
+/// The limits on connections that leave fewer than `needed` free. `scope` is `vhost` or `user`.
+fn tight_limits(api: &Api, scope: &str, applies: impl Fn(&str) -> bool, needed: usize) -> Result<Vec<String>> {
+    let (mut limits, mut tight) = (api.list(&format!("{scope}-limits"))?, Vec::new());
+    limits.retain(|limit| applies(text(limit, scope)));
+    let connections = if limits.is_empty() { Vec::new() } else { api.list("connections")? };
+    for limit in limits {
+        let used =
+            connections.iter().filter(|connection| connection[scope] == limit[scope] && is_client(connection)).count();
+        if let Some(most) = limit["value"]["max-connections"].as_u64().filter(|most| ((used + needed) as u64) > *most) {
+            let name = &limit[scope];
+            tight.push(format!(
+                "{scope} {name} has {used} of {most} connections in the source, and the cutover needs {needed}"
+            ));
+        }
+    }
+    Ok(tight)
+}
+
+impl Cutover<'_, '_> {
+    /// Prints warnings, and returns what would make the cutover fail or harm the source.
+    pub(super) fn preflight(&mut self) -> Result<Vec<String>> {
+        let (mut problems, mut limits) = (self.missing_rights()?, [None, None]);
+        for (old, new) in self.state.vhosts.clone() {
+            let source = self.source.amqp.server_property(&old, MAX_SIZE_PROPERTY);
+            let target = self.target.amqp.server_property(&new, MAX_SIZE_PROPERTY);
+            if let Ok(false) = self.target.amqp.with(&new, has_puts) {
+                problems.push("the target must be Warren 0.3 or later, and its amqp user an administrator".into());
+            }
+            for (limit, reply) in limits.iter_mut().zip([source, target]) {
+                match reply {
+                    Ok(size) => *limit = size.as_ref().and_then(FieldValue::as_int).map(i64::unsigned_abs),
+                    Err(error) => problems.push(format!("cannot use vhost {old:?}: {error}")),
+                }
+            }
+        }
+        self.source.amqp.disconnect();
+        self.target.amqp.disconnect();
+        // One connection for the links of each node, and one for this command.
+        let (api, user) = (&self.source.api, &self.source.amqp.uri.user);
+        let needed = self.target.api.list("nodes")?.len() + 1;
+        problems.extend(tight_limits(api, "vhost", |_| true, needed)?);
+        problems.extend(tight_limits(api, "user", |name| name == user, needed * self.state.vhosts.len())?);
+        for warning in self.warnings(limits)? {
+            self.console.note(&format!("Warning: {warning}"));
+        }
+        Ok(problems.into_iter().collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    /// A user without a record, whose rights come from another backend, is not judged.
+    fn missing_rights(&self) -> Result<Vec<String>> {
+        let mut missing = Vec::new();
+        for (side, cluster, right) in [("source", &self.source, "read"), ("target", &self.target, "write")] {
+            for granted in cluster.api.list("permissions")?.iter().filter(|item| item["user"] == cluster.amqp.uri.user)
+            {
+                let vhost = text(granted, "vhost");
+                let is_used =
+                    self.state.vhosts.iter().any(|(old, new)| vhost == if side == "source" { old } else { new });
+                if is_used && ![".*", "^.*", "^.*$", ".+"].contains(&text(granted, right)) {
+                    let user = &granted["user"];
+                    missing.push(format!("user {user} may not {right} everything in vhost {vhost:?} of the {side}"));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    fn warnings(&self, [source_limit, target_limit]: [Option<u64>; 2]) -> Result<Vec<String>> {
+        let overview = self.source.api.get("overview")?;
+        let (from_rabbitmq, target_limit) = (!self.source.api.is_warren()?, target_limit.unwrap_or(u64::MAX));
+        let mut warnings = queue_warnings(&self.source.api.queues()?, from_rabbitmq, target_limit);
+        // RabbitMQ does not tell its limit, so this is its default.
+        let default = if text(&overview, "rabbitmq_version").starts_with("3.") { 128 << 20 } else { 16 << 20 };
+        if source_limit.unwrap_or(default) > target_limit {
+            warnings.push(format!(
+                "the source may take messages of up to {} bytes, and the target's max_message_size is {target_limit}: \
+                 larger ones stay in the source",
+                source_limit.unwrap_or(default)
+            ));
+        }
+        let known = self.target.api.get("overview")?["exchange_types"].as_array().cloned().unwrap_or_default();
+        for exchange in self.source.api.list("exchanges?disable_stats=true")? {
+            if exchange["internal"] != true && !known.iter().any(|kind| kind["name"] == exchange["type"]) {
+                let (name, kind) = (show(&name_of(&exchange)), &exchange["type"]);
+                warnings.push(format!("Warren has no exchange type {kind}: {name} and what it holds stay behind"));
+            }
+        }
+        for protocol in ["mqtt", "stream"] {
+            if let (Some(_), None) = self.endpoints(protocol)? {
+                warnings.push(format!("the source has a listener for {protocol}, and the target has none"));
+            }
+        }
+        warnings.extend(self.unlisted_retained()?);
+        Ok(warnings)
+    }
+
+    /// Says which retained messages no client can find.
+    pub(super) fn unlisted_retained(&self) -> Result<Option<String>> {
+        let api = &self.source.api;
+        let has_mqtt = ["mqtt", "mqtt/ssl", "http/web-mqtt", "https/web-mqtt"].map(|protocol| api.ports(protocol));
+        let has_mqtt = has_mqtt.into_iter().collect::<Result<Vec<_>>>()?.iter().any(|ports| !ports.is_empty());
+        Ok(match self.endpoints("mqtt")?.0 {
+            Some(_) if api.is_warren()? => None,
+            Some(_) => Some(
+                "RabbitMQ does not list retained MQTT messages: only those are copied whose topics have an exact \
+                 subscription or are in the plan's retained_topics",
+            ),
+            None => {
+                has_mqtt.then_some("retained MQTT messages are not copied: name the source's mqtt address in the plan")
+            }
+        }
+        .map(str::to_owned))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_warning_names_its_queues_up_to_a_limit() {
+        let queue = |number: usize| json!({"vhost": "/", "name": format!("q{number}"), "type": "quorum"});
+        let mut queues: Vec<_> = (0..MAX_NAMES + 2).map(queue).collect();
+        assert_eq!(queue_warnings(&queues, false, 10), [""; 0]);
+        let [warning] = &queue_warnings(&queues, true, 10)[..] else { panic!("one warning") };
+        assert!(warning.contains("basic.nack") && warning.ends_with(r#""q19" in vhost "/" and 2 more"#), "{warning}");
+        queues[3] = json!({"vhost": "/", "name": "video", "messages": 2, "message_bytes": 22});
+        assert_eq!(
+            queue_warnings(&queues, false, 10),
+            [r#"these queues have messages that are too large: "video" in vhost "/""#]
+        );
+    }
+}

@@ -1,0 +1,347 @@
+//! Copies streams entry by entry over the stream protocol, and translates their stored offsets.
+//!
+//! Each entry's publishing id is the number of messages copied up to its end. A pass that repeats some after a crash
+//! gives them the same ids, so the target drops them. Offsets differ where the source has trimmed its beginning or spent
+//! offsets on tracking, so a stored one is translated by counting messages.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use warren_client::Uri;
+use warren_client::stream::Client;
+use warren_proto::amqp10::{self, Sections};
+use warren_proto::stream::{Code, Entry, FrameWriter, key};
+
+use super::Cutover;
+use crate::amqp::{CONNECTION_NAME, REPLY_TIMEOUT};
+use crate::api::{Api, Name, name_of, path};
+use crate::error::Result;
+use crate::transfer::{Skip, pause, show};
+
+/// The name under which the target remembers the publishing ids.
+const PUBLISHER: &str = "warren-cutover";
+const FROM_OFFSET: u16 = 4;
+const CREDIT: u16 = 4;
+/// Bytes of entries after which a frame is sent; half of the usual limit on frames.
+const FRAME_BYTES: usize = 512 << 10;
+/// Entries in one frame. Its confirms must fit into a frame too.
+const FRAME_ENTRIES: usize = 4096;
+/// How long the copy runs between two saves of its progress.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+const OFFSET_POLL: Duration = Duration::from_millis(20);
+
+/// How far a stream is copied.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Progress {
+    /// The source's offset at which to go on.
+    next: u64,
+    copied: u64,
+    /// So many messages at the start of the target's stream are known to be copies, with no client's among them.
+    unmixed: u64,
+    /// The source's retention has removed messages between two passes.
+    overtaken: bool,
+}
+
+/// A delivered chunk.
+struct Chunk {
+    first_offset: u64,
+    records: u64,
+    /// Empty unless it has messages.
+    entries: Bytes,
+}
+
+impl Chunk {
+    fn parse(mut frame: Bytes) -> io::Result<Self> {
+        let (_subscription, _magic, kind) = (frame.try_get_u8()?, frame.try_get_u8()?, frame.try_get_u8()?);
+        let (_entries, records) = (frame.try_get_u16()?, frame.try_get_u32()?);
+        let (_time, _epoch, first_offset) = (frame.try_get_u64()?, frame.try_get_u64()?, frame.try_get_u64()?);
+        let (_checksum, size, _rest) = (frame.try_get_u32()?, frame.try_get_u32()? as usize, frame.try_get_u64()?);
+        if frame.len() < size {
+            return Err(io::Error::other("the source sent a truncated chunk"));
+        }
+        Ok(Chunk { first_offset, records: records.into(), entries: frame.split_to(if kind == 0 { size } else { 0 }) })
+    }
+
+    fn next_offset(&self) -> u64 {
+        self.first_offset.saturating_add(self.records)
+    }
+
+    /// How many of its messages come after this offset.
+    fn messages_after(&self, offset: u64) -> u64 {
+        let after = self.next_offset().saturating_sub(offset.saturating_add(1)).min(self.records);
+        if self.entries.is_empty() { 0 } else { after }
+    }
+}
+
+/// A connection to one cluster, about one stream.
+struct End {
+    client: Client,
+    stream: String,
+}
+
+impl End {
+    async fn open(uri: &Uri, (vhost, stream): &Name) -> io::Result<Self> {
+        let client = Client::open(&Uri { vhost: vhost.clone(), ..uri.clone() }, CONNECTION_NAME).await?;
+        Ok(End { client, stream: stream.clone() })
+    }
+
+    /// Without the figures that an empty stream lacks.
+    async fn stats(&mut self) -> io::Result<BTreeMap<Bytes, u64>> {
+        let mut reply = self.client.call(key::STREAM_STATS, Code::Ok, |frame| frame.string(&self.stream)).await?;
+        let mut stats = BTreeMap::new();
+        for _ in 0..reply.try_get_u32()? {
+            let size = usize::from(reply.try_get_u16()?).min(reply.len());
+            let name = reply.split_to(size);
+            stats.extend(u64::try_from(reply.try_get_i64()?).ok().map(|value| (name, value)));
+        }
+        Ok(stats)
+    }
+
+    /// A publisher's sequence or a stored offset; 0 if there is none.
+    async fn query(&mut self, key: u16, name: &str) -> io::Result<u64> {
+        let mut reply = self.client.call(key, Code::NoOffset, |frame| frame.string(name).string(&self.stream)).await?;
+        Ok(reply.try_get_u64()?)
+    }
+
+    /// Tracking chunks are asked for too: the last chunk, which a pass waits for, may be one.
+    async fn subscribe(&mut self, offset: u64) -> io::Result<()> {
+        let fields = |frame: FrameWriter| {
+            frame.u8(0).string(&self.stream).u16(FROM_OFFSET).u64(offset).u16(0).map(&[("chunk_selector", "all")])
+        };
+        self.client.call(key::SUBSCRIBE, Code::Ok, fields).await?;
+        self.client.send(FrameWriter::new(key::CREDIT).u8(0).u16(CREDIT));
+        Ok(())
+    }
+
+    async fn next_chunk(&mut self) -> io::Result<Chunk> {
+        let chunk = Chunk::parse(self.client.expect(key::DELIVER).await?)?;
+        self.client.send(FrameWriter::new(key::CREDIT).u8(0).u16(1));
+        Ok(chunk)
+    }
+
+    /// Publishes the entries of chunks after `copied` messages, and returns the new count once all are confirmed.
+    async fn append(&mut self, chunks: &[Chunk], mut copied: u64) -> io::Result<u64> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for chunk in chunks {
+            let mut rest = &chunk.entries[..];
+            while !rest.is_empty() {
+                let entry =
+                    Entry::read(&mut rest).ok_or_else(|| io::Error::other("the source sent a truncated entry"))?;
+                if bytes + entry.as_bytes().len() > FRAME_BYTES || batch.len() == FRAME_ENTRIES {
+                    self.publish(&std::mem::take(&mut batch)).await?;
+                    bytes = 0;
+                }
+                (copied, bytes) = (copied + u64::from(entry.records()), bytes + entry.as_bytes().len());
+                batch.push((copied, entry));
+            }
+        }
+        self.publish(&batch).await.map(|()| copied)
+    }
+
+    async fn publish(&mut self, batch: &[(u64, Entry<'_>)]) -> io::Result<()> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let write = |frame: FrameWriter, (id, entry): &(u64, Entry<'_>)| {
+            frame.u64(*id).string(filter_value(*entry).unwrap_or_default()).raw(entry.as_bytes())
+        };
+        self.client.send(FrameWriter::versioned(key::PUBLISH, 2).u8(0).array(batch, write));
+        let (mut unconfirmed, deadline) = (batch.len(), Instant::now() + REPLY_TIMEOUT);
+        while unconfirmed > 0 {
+            match self.client.frame()? {
+                Some((key::PUBLISH_CONFIRM, mut frame)) => {
+                    let (_publisher, count) = (frame.try_get_u8()?, frame.try_get_u32()?);
+                    unconfirmed = unconfirmed.saturating_sub(count as usize);
+                }
+                Some((key::PUBLISH_ERROR, _)) => return Err(io::Error::other("the target refused a message")),
+                Some(_) => {}
+                None if Instant::now() > deadline => return Err(io::Error::other("the target sends no confirms")),
+                None => self.client.exchange(REPLY_TIMEOUT).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Storing has no reply, so it asks until the offset is there.
+    async fn store_offset(&mut self, name: &str, offset: u64) -> io::Result<()> {
+        self.client.send(FrameWriter::new(key::STORE_OFFSET).string(name).string(&self.stream).u64(offset));
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        while self.query(key::QUERY_OFFSET, name).await? < offset {
+            if Instant::now() > deadline {
+                return Err(io::Error::other(format!("the target did not store the offset {name:?}")));
+            }
+            tokio::time::sleep(OFFSET_POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// The value that an AMQP publisher gave. One given over the stream protocol is not stored with its message.
+fn filter_value(entry: Entry<'_>) -> Option<&str> {
+    let message = entry.messages().next().filter(|_| entry.records() == 1)?;
+    match Sections::locate(message).ok()?.annotations.get("x-stream-filter-value")? {
+        amqp10::Value::String(value) => std::str::from_utf8(value).ok(),
+        _ => None,
+    }
+}
+
+/// `None` if the cluster does not list them.
+fn stored_offsets(api: &Api, (vhost, stream): &Name) -> Result<Option<BTreeMap<String, u64>>> {
+    let offsets = |tracking: Value| {
+        let all = tracking["offsets"].as_object().cloned().unwrap_or_default();
+        all.into_iter().filter_map(|(name, offset)| Some((name, offset.as_u64()?))).collect()
+    };
+    Ok(api.find(&path(&["stream", vhost, stream, "tracking"]))?.map(offsets))
+}
+
+impl Cutover<'_, '_> {
+    /// Copies what the streams have gained since the last pass. Returns what it could not copy.
+    pub(super) fn copy_streams(&mut self) -> Result<Vec<String>> {
+        let queues = self.source.api.queues()?;
+        let streams: Vec<_> =
+            queues.iter().filter(|queue| Skip::of(queue) == Some(Skip::Stream)).map(name_of).collect();
+        let mut problems = Vec::new();
+        if streams.is_empty() {
+            return Ok(problems);
+        }
+        let endpoints = self.endpoints("stream")?;
+        for name in streams {
+            let outcome = match &endpoints {
+                (Some(source), Some(target)) => self.copy_stream(&name, source, target),
+                _ => Err(io::Error::other("both clusters need the plugin rabbitmq_stream, or its address in the plan")),
+            };
+            pause(self.stop, Duration::ZERO)?;
+            match outcome.map_err(io::Error::downcast::<crate::error::Error>) {
+                Ok(rest) => problems.extend(rest.iter().map(|problem| format!("stream {}: {problem}", show(&name)))),
+                Err(Ok(error)) => return Err(error),
+                Err(Err(error)) => problems.push(format!("stream {} was not copied whole: {error}", show(&name))),
+            }
+        }
+        Ok(problems)
+    }
+
+    fn copy_stream(&mut self, name: &Name, source_uri: &Uri, target_uri: &Uri) -> io::Result<Vec<String>> {
+        let (runtime, counterpart, id) = (self.source.amqp.clone(), self.counterpart(name), path(&[&name.0, &name.1]));
+        // Read first: the copy then covers every offset.
+        let offsets = stored_offsets(&self.source.api, name).map_err(io::Error::other)?;
+        let mut progress = self.state.streams.get(&id).copied().unwrap_or_default();
+        runtime.block_on(async {
+            let (mut source, mut target) =
+                (End::open(source_uri, name).await?, End::open(target_uri, &counterpart).await?);
+            let (stats, sequence) =
+                (source.stats().await?, target.query(key::QUERY_PUBLISHER_SEQUENCE, PUBLISHER).await?);
+            let (first, last) = (stats.get(&b"first_chunk_id"[..]), stats.get(&b"committed_chunk_id"[..]));
+            if sequence < progress.copied {
+                // The target's stream was declared anew.
+                progress = Progress::default();
+            }
+            if let Some(&first) = first.filter(|first| **first > progress.next) {
+                progress = Progress { next: first, copied: sequence, overtaken: progress.copied > 0, ..progress };
+            }
+            let (before, mut saved_at) = (progress.copied, None::<Instant>);
+            if let Some(&last) = last.filter(|last| **last >= progress.next) {
+                let declare = |frame: FrameWriter| frame.u8(0).string(PUBLISHER).string(&counterpart.1);
+                target.client.call(key::DECLARE_PUBLISHER, Code::Ok, declare).await?;
+                source.subscribe(progress.next).await?;
+                while progress.next <= last {
+                    if saved_at.is_none_or(|at| at.elapsed() >= CHECKPOINT_INTERVAL) {
+                        self.checkpoint(&id, progress)?;
+                        saved_at = Some(Instant::now());
+                    }
+                    let (mut chunks, mut bytes) = (Vec::new(), 0);
+                    while progress.next <= last && bytes < FRAME_BYTES {
+                        let chunk = source.next_chunk().await?;
+                        (progress.next, bytes) = (chunk.next_offset(), bytes + chunk.entries.len());
+                        chunks.push(chunk);
+                    }
+                    progress.copied = target.append(&chunks, progress.copied).await?;
+                }
+            }
+            let length = target.stats().await?.get(&b"committed_offset"[..]).map_or(0, |last| last + 1);
+            if length <= progress.copied {
+                progress.unmixed = progress.copied;
+            }
+            self.checkpoint(&id, progress)?;
+            if progress.copied > before {
+                self.console.print(&format!("  copied {} messages of stream {}", progress.copied - before, show(name)));
+            }
+            let mut problems = Vec::from_iter(progress.overtaken.then(|| "retention overtook the copy".to_owned()));
+            match offsets {
+                Some(offsets) => {
+                    let positions = translate(End::open(source_uri, name).await?, &offsets, progress).await?;
+                    problems.extend(self.store_offsets(&mut target, &counterpart, positions, progress).await?);
+                }
+                None => problems.push("its stored offsets cannot be listed without rabbitmq_stream_management".into()),
+            }
+            Ok(problems)
+        })
+    }
+
+    fn checkpoint(&mut self, id: &str, progress: Progress) -> io::Result<()> {
+        self.state.streams.insert(id.to_owned(), progress);
+        self.save().and_then(|()| pause(self.stop, Duration::ZERO)).map_err(io::Error::other)
+    }
+
+    /// An offset is only raised, and never past a message that a client may have published to the target.
+    async fn store_offsets(
+        &mut self,
+        target: &mut End,
+        name: &Name,
+        consumed: BTreeMap<String, u64>,
+        progress: Progress,
+    ) -> io::Result<Vec<String>> {
+        let present = stored_offsets(&self.target.api, name).map_err(io::Error::other)?.unwrap_or_default();
+        let mut problems = Vec::new();
+        for (consumer, count) in consumed {
+            match count.min(progress.unmixed).checked_sub(1) {
+                Some(offset) if present.get(&consumer) < Some(&offset) => {
+                    target.store_offset(&consumer, offset).await?
+                }
+                None if !present.contains_key(&consumer) => {
+                    problems.push(format!("the offset {consumer:?} has no counterpart: start that consumer at first"));
+                }
+                Some(_) | None => {}
+            }
+        }
+        Ok(problems)
+    }
+}
+
+/// For each stored offset, how many of the copied messages its consumer has seen.
+async fn translate(
+    mut source: End,
+    offsets: &BTreeMap<String, u64>,
+    progress: Progress,
+) -> io::Result<BTreeMap<String, u64>> {
+    let mut consumed: BTreeMap<_, _> = offsets.keys().map(|name| (name.clone(), progress.copied)).collect();
+    let mut next = offsets.values().min().map_or(u64::MAX, |lowest| lowest.saturating_add(1));
+    if next < progress.next {
+        source.subscribe(next).await?;
+    }
+    while next < progress.next {
+        let chunk = source.next_chunk().await?;
+        for (count, offset) in
+            consumed.values_mut().zip(offsets.values()).filter(|_| chunk.first_offset < progress.next)
+        {
+            *count = count.saturating_sub(chunk.messages_after(*offset));
+        }
+        next = chunk.next_offset();
+    }
+    Ok(consumed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_messages_count_after_an_offset() {
+        let chunk = Chunk { first_offset: 10, records: 3, entries: Bytes::from_static(b"x") };
+        assert_eq!([0, 9, 10, 11, 12, u64::MAX].map(|offset| chunk.messages_after(offset)), [3, 3, 2, 1, 0, 0]);
+        assert_eq!(Chunk { entries: Bytes::new(), ..chunk }.messages_after(0), 0);
+    }
+}

@@ -1,0 +1,234 @@
+//! Publishes moved messages into a target queue, with as little change as the target allows.
+//!
+//! Warren lets an administrator *put* a message as it is. Elsewhere the routing key is kept by publishing through a fanout
+//! exchange that is bound to the queue alone, and a message that would lose something that decides its fate is refused.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use sha2::{Digest, Sha256};
+use warren_client::amqp091::{Error, Event};
+use warren_proto::amqp091::{
+    ConfirmSelect, ExchangeDeclare, ExchangeDelete, FRAME_OVERHEAD, Original, PUT_EXCHANGE, PropertiesRef, PublishRef,
+    QueueBind, ShortStr, verbatim,
+};
+
+use super::snapshot::Queue;
+use super::source::Delivery;
+use crate::amqp::{Channel, REPLY_TIMEOUT};
+
+/// A body of up to this size is taken to be within every broker's limit.
+const SMALL_BODY: usize = 4096;
+/// Bytes of a content header besides its properties.
+const HEADER_BYTES: usize = 12;
+
+/// A message as it is published.
+pub struct Outgoing {
+    exchange: String,
+    routing_key: String,
+    properties: Bytes,
+    body: Bytes,
+    user_id: Option<String>,
+}
+
+/// Where one source queue's messages go.
+pub struct Route<'a> {
+    queue: &'a str,
+    source: &'a Queue,
+    /// The fanout exchange, if the target has no puts and allows one.
+    exchange: Option<String>,
+}
+
+/// A channel in confirm mode to a virtual host of the target.
+pub struct Destination {
+    channel: Channel,
+    pub has_puts: bool,
+    allow_changes: bool,
+    published: u64,
+    largest_accepted: usize,
+    /// Whether the target accepts a `user_id`, for those that were tried.
+    users: BTreeMap<String, bool>,
+}
+
+/// Whether the broker has puts, and lets this user use them.
+pub fn has_puts(channel: &mut Channel) -> Result<bool, Error> {
+    if channel.client.server_properties().get("warren_version").is_none() {
+        return Ok(false);
+    }
+    match channel.call(ExchangeDeclare { exchange: ShortStr::truncated(PUT_EXCHANGE), passive: true, ..fanout() }) {
+        Err(Error::ChannelClosed(403 | 404, _)) => Ok(false),
+        other => other.map(|_| true),
+    }
+}
+
+fn fanout() -> ExchangeDeclare {
+    ExchangeDeclare { kind: ShortStr::from_static("fanout"), ..Default::default() }
+}
+
+impl Destination {
+    pub fn new(mut channel: Channel, allow_changes: bool) -> Result<Self, Error> {
+        let has_puts = has_puts(&mut channel)?;
+        let (largest_accepted, users) = (SMALL_BODY, BTreeMap::new());
+        let mut destination = Destination { channel, has_puts, allow_changes, published: 0, largest_accepted, users };
+        destination.select_confirms()?;
+        Ok(destination)
+    }
+
+    fn select_confirms(&mut self) -> Result<(), Error> {
+        self.published = 0;
+        self.channel.client.events().clear();
+        self.channel.call(ConfirmSelect::default()).map(drop)
+    }
+
+    pub fn open_route<'a>(&mut self, queue: &'a str, source: &'a Queue) -> Result<Route<'a>, Error> {
+        let mut route = Route { queue, source, exchange: None };
+        if self.has_puts {
+            return Ok(route);
+        }
+        // The name follows from the queue's, so a repeated command cleans up after a killed one.
+        let name = format!("warren-transfer.{:.16x}", Sha256::digest(queue));
+        let exchange = ShortStr::truncated(&name);
+        let bind = QueueBind { queue: ShortStr::truncated(queue), exchange: exchange.clone(), ..Default::default() };
+        let declared = self.channel.call(ExchangeDeclare { exchange, auto_delete: true, ..fanout() });
+        let bound = declared.and_then(|_| self.channel.call(bind));
+        route.exchange = Some(name);
+        match bound {
+            Err(Error::ChannelClosed(403, _)) => {
+                self.select_confirms()?;
+                self.close_route(&route)?;
+                Ok(Route { exchange: None, ..route })
+            }
+            other => other.map(|_| route),
+        }
+    }
+
+    pub fn close_route(&mut self, route: &Route<'_>) -> Result<(), Error> {
+        let Some(name) = &route.exchange else { return Ok(()) };
+        match self.channel.call(ExchangeDelete { exchange: ShortStr::truncated(name), ..Default::default() }) {
+            Err(Error::ChannelClosed(403, _)) => self.select_confirms(),
+            other => other.map(drop),
+        }
+    }
+
+    /// The form in which a message is published, or why it cannot be.
+    pub fn prepare(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, String> {
+        let outgoing = if self.has_puts { as_put(delivery, route) } else { self.as_publish(delivery, route)? };
+        if outgoing.properties.len() + HEADER_BYTES + FRAME_OVERHEAD > self.channel.client.frame_max() as usize {
+            return Err("its headers do not fit into a frame of the target".into());
+        }
+        Ok(outgoing)
+    }
+
+    fn as_publish(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, String> {
+        let located = PropertiesRef::parse(&delivery.properties).map_err(|error| error.to_string())?;
+        let has_header = |name| located.headers().is_some_and(|headers| headers.get(name).is_some());
+        let change = |what: &str| match self.allow_changes {
+            true => Ok(()),
+            false => Err(format!("{what}; --allow-changed-messages moves it anyway")),
+        };
+        let (key, mut properties) = (&*delivery.method.routing_key, delivery.properties.clone());
+        let is_direct = delivery.method.exchange.is_empty() && key == route.queue && !has_header("CC");
+        let through = route.exchange.as_ref().filter(|_| !is_direct);
+        if has_header("x-death") && route.source.dead_letters {
+            change("the target would count its deaths from zero")?;
+        }
+        if through.is_none() && ((key != route.queue && route.source.needs_keys) || has_header("CC")) {
+            change("it would lose its routing keys, since the target's user may not declare and bind an exchange")?;
+        }
+        let refused_user = located.user_id().filter(|user| self.users.get(*user) == Some(&false));
+        if let Some(user) = refused_user {
+            change(&format!("its user_id is {user:?}, and the target's user lacks the tag impersonator"))?;
+        }
+        if refused_user.is_some() || (through.is_none() && has_header("CC")) {
+            let mut changed = located.to_properties().map_err(|error| error.to_string())?;
+            changed.user_id.take_if(|_| refused_user.is_some());
+            // The default exchange would take its keys for the names of further queues.
+            if let Some(headers) = changed.headers.as_mut().filter(|_| through.is_none())
+                && let Some(keys) = headers.remove("CC")
+            {
+                headers.set("x-original-cc", keys);
+            }
+            properties = changed.to_bytes();
+        }
+        Ok(Outgoing {
+            exchange: through.cloned().unwrap_or_default(),
+            routing_key: if through.is_some() { key } else { route.queue }.to_owned(),
+            properties,
+            body: delivery.body.clone(),
+            user_id: located.user_id().filter(|_| refused_user.is_none()).map(str::to_owned),
+        })
+    }
+
+    /// Whether the target may close the channel over it. Such a message is sent alone: the confirms of those before it
+    /// would be lost, and they would be sent twice.
+    pub fn is_doubtful(&self, message: &Outgoing) -> bool {
+        message.body.len() > self.largest_accepted
+            || message.user_id.as_ref().is_some_and(|user| !self.users.contains_key(user))
+    }
+
+    /// Notes that the target refused a message with this text. Returns whether it can be prepared in another form.
+    pub fn learn_refusal(&mut self, message: &Outgoing, text: &str) -> bool {
+        let user = message.user_id.clone().filter(|_| text.contains("user_id"));
+        user.map(|user| self.users.insert(user, false)).is_some()
+    }
+
+    /// Publishes, and sets the flag of each message that the target confirms, also if it then fails.
+    pub fn send(&mut self, messages: &[Outgoing], confirmed: &mut [bool]) -> Result<(), Error> {
+        let first = self.published + 1;
+        for message in messages {
+            let Outgoing { exchange, routing_key, properties, body, .. } = message;
+            let publish = PublishRef { exchange, routing_key, mandatory: true, immediate: false };
+            self.channel.client.publish(publish, verbatim(properties), body);
+            self.published += 1;
+        }
+        let outcome = self.await_confirms(first, confirmed);
+        for (message, _) in messages.iter().zip(confirmed).filter(|(_, confirmed)| **confirmed) {
+            self.largest_accepted = self.largest_accepted.max(message.body.len());
+            self.users.extend(message.user_id.clone().map(|user| (user, true)));
+        }
+        if let Err(Error::ChannelClosed(..)) = outcome {
+            self.select_confirms()?;
+        }
+        outcome
+    }
+
+    fn await_confirms(&mut self, first: u64, confirmed: &mut [bool]) -> Result<(), Error> {
+        let (mut resolved, mut returned) = (vec![false; confirmed.len()], false);
+        while resolved.contains(&false) {
+            let exchanged = self.channel.exchange(REPLY_TIMEOUT);
+            while let Some(event) = self.channel.client.events().pop_front() {
+                // A return does not say which message it is, and precedes its confirm: no later confirm is believed.
+                returned |= matches!(event, Event::Returned);
+                let Event::Confirm { tag, multiple, accepted } = event else { continue };
+                let covered = (first..).zip(resolved.iter_mut().zip(&mut *confirmed));
+                for (_, (resolved, confirmed)) in covered.filter(|(at, _)| *at == tag || (multiple && *at < tag)) {
+                    *confirmed |= !std::mem::replace(resolved, true) && accepted && !returned;
+                }
+            }
+            if !exchanged? {
+                let blocked = self.channel.client.is_blocked();
+                let text = if blocked { "it has a resource alarm" } else { "it sends no confirms" };
+                return Err(io::Error::new(io::ErrorKind::TimedOut, text).into());
+            }
+        }
+        Ok(())
+    }
+
+    pub fn close(self) {
+        self.channel.close();
+    }
+}
+
+fn as_put(delivery: &Delivery, route: &Route<'_>) -> Outgoing {
+    let (method, mut envelope) = (&delivery.method, BytesMut::new());
+    Original { exchange: &method.exchange, routing_key: &method.routing_key, properties: &delivery.properties }
+        .write(&mut envelope);
+    Outgoing {
+        exchange: PUT_EXCHANGE.to_owned(),
+        routing_key: route.queue.to_owned(),
+        properties: envelope.freeze(),
+        body: delivery.body.clone(),
+        user_id: None,
+    }
+}
