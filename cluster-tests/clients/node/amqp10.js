@@ -28,8 +28,9 @@ async function receive(connection, source) {
 }
 
 async function addresses(scenario, connection, channel) {
-  const [refused] = await once(connect(scenario.ports[0], { hostname: 'vhost:nope' }), 'connection_error');
-  scenario.equal('an unknown vhost is refused', refused.error.condition, 'amqp:unauthorized-access');
+  const refused = connect(scenario.ports[0], { hostname: 'vhost:nope', reconnect: false });
+  const outcomes = ['connection_open', 'disconnected'].map((name) => once(refused, name).then(() => name));
+  scenario.equal('an unknown vhost is refused', await Promise.race(outcomes), 'disconnected');
   await channel.assertQueue('bound');
   await channel.bindQueue('bound', 'amq.direct', 'a/b ✓');
   for (const [key, outcome] of [['nokey', 'released'], ['a/b ✓', 'accepted']]) {

@@ -41,8 +41,7 @@ def test_an_impersonator_may_name_another_user_and_gains_no_permission(case: Cas
     case.ctl("add_user", "proxy", "secret")
     case.ctl("set_user_tags", "proxy", "impersonator")
     raw = case.socket()
-    raw.login(case.vhost, credentials=b"guest\0proxy\0secret")
-    equal(raw.condition("close"), "unauthorized-access")
+    raw.expect_no_open(case.vhost, credentials=b"guest\0proxy\0secret")
 
 
 def test_both_protocols_are_in_one_listing(case):
@@ -88,17 +87,23 @@ def test_bad_frames_close_the_connection(case):
     equal(raw.condition("close"), "connection:framing-error")
 
 
-def test_open_is_refused_with_a_reason(case):
+def test_a_faulty_open_is_refused_with_a_reason(case):
     def refusal(**fields):
         raw = case.socket()
         raw.login(case.vhost, **fields)
         return raw.condition("close")
 
     equal([refusal(idle=500), refusal(max_frame=511)], ["not-allowed", "frame-size-too-small"])
+
+
+def test_a_client_that_is_not_admitted_sees_no_open(case):
+    case.socket().expect_no_open("missing")
     case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-connections": 0}')
-    equal(refusal(), "resource-limit-exceeded")
+    case.socket().expect_no_open(case.vhost)
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    case.raw()
     case.ctl("clear_permissions", "-p", case.vhost, "guest")
-    equal(refusal(), "unauthorized-access")
+    case.socket().expect_no_open(case.vhost)
 
 
 def test_sessions_count_as_channels_of_their_user(case):

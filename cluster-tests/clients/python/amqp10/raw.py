@@ -137,12 +137,21 @@ class Raw:
         self.output += AMQP
         self.send("open", container="raw", hostname=f"vhost:{vhost}", **fields)
 
-    def expect_open(self):
+    def expect_authenticated(self):
         assert self.read(8) == SASL
         self.mechanisms = list(self.expect("mechanisms").names)
         assert self.expect("outcome").code == 0
         assert self.read(8) == AMQP
+
+    def expect_open(self):
+        self.expect_authenticated()
         return self.expect("open")
+
+    def expect_no_open(self, vhost, **fields):
+        """Logs in, and expects the end of the stream in answer to `open`."""
+        self.send_login(vhost, **fields)
+        self.expect_authenticated()
+        assert self.read(1) == b""
 
     def login(self, vhost, **fields):
         self.send_login(vhost, **fields)

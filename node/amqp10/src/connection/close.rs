@@ -34,7 +34,7 @@ impl Running {
         let fault = match end {
             End::Lost(error) => return tracing::info!(%peer, %error, "connection lost"),
             End::Closed => None,
-            End::Error(fault) => Some(fault),
+            End::Error(fault) | End::NotAdmitted(fault) => Some(fault),
         };
         match &fault {
             Some(fault) => fault.log(peer, "connection closed with an error"),

@@ -25,6 +25,8 @@ enum End {
     Closed,
     /// The client is sent this error.
     Error(Fault),
+    /// The client may not open the connection. The reason is only logged.
+    NotAdmitted(Fault),
     /// The socket failed, or the client closed it.
     Lost(io::Error),
 }
@@ -61,7 +63,7 @@ async fn handshake(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>)
     };
     match tokio::time::timeout_at(deadline, negotiate).await {
         Ok(Ok(opened)) => return Some(Box::new(Running::new(transport, opened, broker, settings))),
-        Ok(Err(End::Error(fault))) => fault.log(peer, "AMQP 1.0 connection refused"),
+        Ok(Err(End::Error(fault) | End::NotAdmitted(fault))) => fault.log(peer, "AMQP 1.0 connection refused"),
         Ok(Err(End::Lost(error))) => info!(%peer, %error, "connection lost during the handshake"),
         Ok(Err(End::Closed)) => {}
         Err(_) => info!(%peer, "handshake timed out"),

@@ -31,7 +31,10 @@ pub struct Opened {
     pub admission: Admission,
 }
 
-/// A refused client gets `open` and then `close`, so that it can report the reason.
+/// A client whose `open` is faulty gets `open` and then `close`, so that it can report the reason.
+///
+/// One that a permission or a limit keeps out gets neither, as from RabbitMQ: some clients take `open` for success, and reconnect for
+/// ever when `close` follows.
 pub async fn open(
     transport: &mut Transport,
     login: Login,
@@ -44,6 +47,9 @@ pub async fn open(
         return Err(Fault::new(condition::FRAMING_ERROR, "expected the AMQP protocol header after SASL").into());
     }
     let opened = negotiate(transport, login, broker, settings).await;
+    if matches!(opened, Err(End::NotAdmitted(_))) {
+        return opened;
+    }
     let mut out = BytesMut::new();
     write_open(&mut out, opened.as_ref().ok().map(|opened| opened.info.channel_max), broker, settings);
     if let Err(End::Error(fault)) = &opened {
@@ -67,7 +73,9 @@ async fn negotiate(
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
-    let admission = admit(&login.user, vhost, broker, settings).await?;
+    // Older nodes can neither read these messages nor take credit.
+    broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
+    let admission = admit(&login.user, vhost, broker, settings).await.map_err(End::NotAdmitted)?;
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
     if frame_max < MIN_MAX_FRAME_SIZE {
         let text = format!("max-frame-size {frame_max} is below the minimum of {MIN_MAX_FRAME_SIZE}");
@@ -101,8 +109,6 @@ async fn negotiate(
 }
 
 async fn admit(user: &Principal, vhost: &str, broker: &Broker, settings: &Settings) -> Result<Admission, Fault> {
-    // Older nodes can neither read these messages nor take credit.
-    broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     if let Some(limit) = settings.max_connections.filter(|limit| broker.connections().len() >= *limit) {
         return Err(Fault::new(
             condition::RESOURCE_LIMIT_EXCEEDED,
