@@ -283,7 +283,9 @@ impl Connection {
         drop((self.publishers, self.subscriptions));
         // A super stream is not left half created.
         self.calls.detach_all();
-        if let End::Refused(code, reason) = end {
+        // RabbitMQ sends `Close` only for a frame that it cannot take, and some clients crash on it. For any other
+        // reason it just closes the socket, and they reconnect.
+        if let End::Refused(code @ (Code::UnknownFrame | Code::FrameTooLarge), reason) = end {
             self.transport.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
         }
         self.transport.close().await;

@@ -20,8 +20,8 @@ def sized(value: bytes) -> bytes:
 
 
 class Client:
-    def __init__(self, case: Case, opened: bool = True) -> None:
-        self.socket = case.enter_context(socket.create_connection(("127.0.0.1", case.nodes[1]["stream"]), 30))
+    def __init__(self, case: Case, opened: bool = True, node: int = 1) -> None:
+        self.socket = case.enter_context(socket.create_connection(("127.0.0.1", case.nodes[node]["stream"]), 30))
         self.input = case.enter_context(self.socket.makefile("rb"))
         self.call(PROPERTIES, EMPTY_MAP)
         if opened:
@@ -54,6 +54,10 @@ class Client:
 
     def subscribe(self, credit: int) -> int:
         return self.call(SUBSCRIBE, b"\0" + text("q") + struct.pack(">HH", 1, credit))
+
+    def join(self, group: str) -> int:
+        properties = struct.pack(">I", 2) + b"".join(map(text, ["single-active-consumer", "true", "name", group]))
+        return self.call(SUBSCRIBE, b"\0" + text("q") + struct.pack(">HH", 1, 1) + properties)
 
 
 def test_response_codes(case: Case) -> None:
@@ -99,6 +103,12 @@ def test_bad_frames_end_their_connection(case: Case) -> None:
         client = Client(case)
         client.send(key, content)
         equal(client.expect(CLOSE)[5], code)
+
+
+def test_an_operator_ends_a_connection_without_a_close_command(case: Case) -> None:
+    client = Client(case)
+    case.ctl("close_all_connections", "-p", case.vhost, "reason")
+    equal(client.input.read(), b"")
 
 
 def test_access(case: Case) -> None:
