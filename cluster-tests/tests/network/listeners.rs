@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
 
 use lapin::{Connection, ConnectionProperties};
 use warren_cluster_tests::{Claim, Setup, amqp, runtime, wait_for};
@@ -32,6 +33,35 @@ fn behind_a_proxy_the_client_has_the_address_in_the_header() {
     assert_exit(&pki.s_client(tap.relay(ports.amqp(0), header), ""), 0, "AMQP");
     assert!(!pki.s_client(ports.amqp(0), "").status.success());
     await_log(node, "invalid PROXY header");
+}
+
+#[test]
+fn a_load_balancers_checks_are_not_logged() {
+    let (pki, ports) = (Pki::new(), Claim::new());
+    let keys = ["listeners.ssl.1", "mqtt.listeners.tcp.1", "web_mqtt.tcp.listener", "stream.listeners.tcp.1"];
+    let lines: String = (0..).zip(keys).map(|(at, key)| format!("{key} = 127.0.0.1:{}\n", ports.amqp(at))).collect();
+    let cluster = Setup::new().http().line(&(lines + &pki.options("ssl_options", "server"))).start(1);
+    let node = &cluster[0];
+    node.ctl_ok(&["await_startup"]);
+    let before = node.log().len();
+    runtime().block_on(async {
+        for port in (0..keys.len()).map(|at| ports.amqp(at)).chain([node.amqp_port(), cluster.http_port(0)]) {
+            for resets in [false, true] {
+                let check = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+                // A reset before the node has accepted the connection would not reach the protocol's code.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                if resets {
+                    check.set_zero_linger().unwrap();
+                }
+            }
+        }
+        amqp::connect(node).await.unwrap().close(200, "".into()).await.unwrap();
+    });
+    await_log(node, "connection closed");
+    let log = node.log();
+    let is_of_a_check = |line: &&str| !line.contains("connection opened") && !line.contains("connection closed peer");
+    let logged: Vec<_> = log[before..].lines().filter(|line| line.contains("peer=")).filter(is_of_a_check).collect();
+    assert!(logged.is_empty(), "{logged:#?}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use tokio::time::{timeout, timeout_at};
 use tracing::{debug, info, warn};
 use warren_proto::amqp091::{HEADER_0_9_1, Mistake, Opening};
 
-use crate::{Handler, Socket};
+use crate::{Handler, Socket, is_reset};
 
 /// How long a refused client may take to read the reply and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,9 +62,11 @@ impl AmqpDispatch {
 /// `None` if the client closed without a byte, as a load balancer's probe does.
 async fn read_header(socket: &mut Socket) -> io::Result<Option<[u8; 8]>> {
     let mut header = [0; 8];
-    match socket.read(&mut header).await? {
-        0 => Ok(None),
-        n => socket.read_exact(&mut header[n..]).await.map(|_| Some(header)),
+    match socket.read(&mut header).await {
+        Ok(0) => Ok(None),
+        Ok(n) => socket.read_exact(&mut header[n..]).await.map(|_| Some(header)),
+        Err(error) if is_reset(&error) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

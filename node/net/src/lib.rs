@@ -18,7 +18,7 @@ mod tls;
 pub use descriptors::{ConnectionLimit, reserved_descriptors};
 pub use dispatch::AmqpDispatch;
 pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
-pub use socket::Socket;
+pub use socket::{Socket, is_reset};
 pub use tls::{
     Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
     TlsError, TlsInfo, TlsOptions,

@@ -187,6 +187,10 @@ async fn establish(mut socket: Socket, options: Arc<ListenerOptions>, handler: H
         socket = match timeout_at(deadline, tls.accept(socket)).await {
             Ok(Ok(socket)) => socket,
             Ok(Err(HandshakeError::Closed)) => return debug!(%peer, "connection closed without a byte"),
+            // A check's reset can overtake the last message of its handshake.
+            Ok(Err(HandshakeError::Io(error))) if crate::is_reset(&error) => {
+                return debug!(%peer, "connection reset during the TLS handshake");
+            }
             Ok(Err(HandshakeError::NotTls)) => return warn!(%peer, "a client without TLS connected to a TLS port"),
             Ok(Err(error)) => return warn!(%peer, %error, "TLS handshake failed"),
             Err(_) => return info!(%peer, "TLS handshake timed out"),

@@ -172,6 +172,11 @@ impl Socket {
     }
 }
 
+/// Whether the other end reset the connection. Load balancers end their checks that way, to leave no socket behind.
+pub fn is_reset(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+}
+
 fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }

@@ -63,7 +63,7 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
             }
         }
         // As a load balancer's health check does.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || warren_net::is_reset(error) => return None,
         Err(error) => tracing::info!(%peer, %error, "MQTT connection closed before CONNECT"),
     }
     transport.close(Reason::PROTOCOL_ERROR).await;
