@@ -120,3 +120,12 @@ def test_raft_shows_the_log_and_the_members(case: Case) -> None:
     case.publish("q", "m" * 10_000)
     becomes(lambda: group()["log_bytes"] // 10_000, 1)
     becomes(lambda: sorted(member["state"] for member in group()["members"]), ["follower", "follower", "leader"])
+
+
+def test_lists_have_no_nulls_which_rabbitmqadmin_cannot_print(case: Case) -> None:
+    for kind in ["classic", "quorum", "stream"]:
+        case.queue(kind, kind)
+    items = case.get("queues/$") + case.get("exchanges/$")
+    equal([(item["name"], key) for item in items for key, value in item.items() if value is None], [])
+    equal(case.get("queues/$/classic")["policy"], None)
+    equal(case.get("queues/$?columns=policy")[0], {"policy": None})

@@ -86,7 +86,15 @@ async fn list(call: Call, detail: Detail) -> Result {
     })?;
     let page: Vec<&QueueTarget> = page.into_iter().map(|at| &*queues[at]).collect();
     let mut rows = if with_stats { gather(&call, &rates, &page, detail).await? } else { BTreeMap::new() };
-    listing.respond(&mut page.into_iter().map(|queue| view(&call, &rates, queue, rows.remove(&key(queue)), detail)))
+    // As in RabbitMQ, whose rabbitmqadmin cannot print a null.
+    let omits_nulls = detail != Detail::Full && call.query("columns").is_none();
+    listing.respond(&mut page.into_iter().map(|queue| {
+        let mut view = view(&call, &rates, queue, rows.remove(&key(queue)), detail);
+        if let Some(fields) = view.as_object_mut().filter(|_| omits_nulls) {
+            fields.retain(|_, value| !value.is_null());
+        }
+        view
+    }))
 }
 
 async fn get(call: Call) -> Result {
