@@ -366,3 +366,23 @@ fn a_member_that_was_removed_does_not_come_back_with_a_restart() {
     });
     assert_eq!(cluster[0].log().matches(ended).count(), 1, "it was there again");
 }
+
+#[test]
+fn only_voters_decide_whether_a_queue_is_listed_as_running() {
+    let mut cluster = Cluster::start(3);
+    for (voter, non_voter, queue) in [(0, 2, "kept"), (2, 0, "lost")] {
+        declare_with_one_member(&cluster[voter], &[queue.to_owned()]);
+        cluster[voter].ctl_ok(&["add_member", queue, cluster[non_voter].name(), "--membership", "non_voter"]);
+    }
+    cluster[2].stop(Stop::Kill);
+    let expected = [
+        serde_json::json!({"name": "kept", "state": "running", "messages": 1}),
+        serde_json::json!({"name": "lost", "state": "minority", "messages": null}),
+    ];
+    // The second node has no member of either queue.
+    for node in [&cluster[0], &cluster[1]] {
+        wait_for("the states of both queues", SOON, || {
+            (node.ctl_rows(&["list_queues", "name", "state", "messages"])? == expected).then_some(())
+        });
+    }
+}

@@ -44,7 +44,9 @@ pub async fn gather(
     let kind = if detail == Detail::Full { Kind::QueueDetails } else { Kind::Queues };
     let query = rates.query(kind, page.iter().map(|queue| key(queue)).collect())?;
     if detail == Detail::Totals {
-        return call.gather(query.fields(&["node", "messages", "messages_ready", "messages_unacknowledged"])).await;
+        return call
+            .gather(query.fields(&["node", "state", "messages", "messages_ready", "messages_unacknowledged"]))
+            .await;
     }
     let with_consumers = if detail == Detail::Full { page } else { &[] };
     let (mut rows, owners, consumers) =

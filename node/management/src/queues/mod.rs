@@ -16,12 +16,16 @@ use warren_broker::queue::protocol::QueueStats;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
+use warren_raft::log_store::MemberRole;
 
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::{Listing, Pid, Progress, Result, peers};
 
 pub use counts::{ConsumerInfo, QueueCounts, QuorumCounts};
 pub use selector::Selector;
+
+/// How long a listing waits for a queue that has probably lost its quorum.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A queue.
 #[derive(Debug, Clone, Serialize)]
@@ -181,15 +185,34 @@ pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
     }
 }
 
-fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
-    let hosts = hosts(target);
-    if hosts.iter().filter(|node| peers::is_up(broker, **node)).count() > hosts.len() / 2 {
+/// The nodes whose majority the queue needs. Only a member knows who votes; elsewhere all members are taken to.
+fn voters(broker: &Broker, target: &QueueTarget) -> Vec<NodeId> {
+    let Some(status) = broker.queues().status(target.group) else { return hosts(target) };
+    let voters = status.membership.members.iter().filter(|member| member.role == MemberRole::Voter);
+    voters.map(|member| member.node).collect()
+}
+
+pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
+    let is_up = |node: &&NodeId| peers::is_up(broker, **node);
+    if hosts(target).iter().all(|node| is_up(&node)) {
+        return QueueState::Running;
+    }
+    let voters = voters(broker, target);
+    if voters.iter().filter(is_up).count() > voters.len() / 2 {
         return QueueState::Running;
     }
     match target.kind {
         QueueKind::Classic | QueueKind::MqttQos0 => QueueState::Down,
         QueueKind::Quorum | QueueKind::Stream => QueueState::Minority,
     }
+}
+
+/// Whether a queue without a member on this node runs if its members that are down have no vote. Founders have one.
+fn may_be_running(broker: &Broker, target: &QueueTarget) -> bool {
+    let members = target.members();
+    let up = members.iter().filter(|member| peers::is_up(broker, member.node)).count();
+    let founders_down = members.iter().filter(|member| !member.joined && !peers::is_up(broker, member.node)).count();
+    up > founders_down && members.iter().all(|member| member.node != broker.me())
 }
 
 async fn poll(
@@ -200,13 +223,12 @@ async fn poll(
     let polled = concurrently(CONCURRENT_QUEUES, targets.iter().cloned(), &Progress::default(), |target| {
         let broker = Arc::clone(broker);
         async move {
-            if state(&broker, &target) != QueueState::Running {
-                return Polled::Unavailable;
-            }
-            broker
-                .queue_stats(&target, timeout)
-                .await
-                .map_or(Polled::Unresponsive, |stats| Polled::Stats(Box::new(stats)))
+            let (timeout, if_silent) = match state(&broker, &target) {
+                QueueState::Running => (timeout, Polled::Unresponsive),
+                _ if may_be_running(&broker, &target) => (timeout.min(PROBE_TIMEOUT), Polled::Unavailable),
+                QueueState::Down | QueueState::Minority => return Polled::Unavailable,
+            };
+            broker.queue_stats(&target, timeout).await.map_or(if_silent, |stats| Polled::Stats(Box::new(stats)))
         }
     })
     .await;

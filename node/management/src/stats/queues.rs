@@ -44,6 +44,8 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
         counts["node"] = broker.name().into();
+        // The asking node may have no member, and then does not know who votes.
+        counts["state"] = json!(crate::queues::state(broker, queue));
         Some(query.row(group.0.to_string(), counts))
     };
     led.iter().filter_map(row).collect()
