@@ -98,7 +98,9 @@ fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
 fn a_node_that_starts_is_in_service_and_one_alone_can_be_drained() {
     let mut cluster = Cluster::start(1);
     declare(&cluster[0], std::iter::once("alone".to_owned()));
-    cluster[0].ctl_ok(&["drain"]);
+    let drained = cluster[0].ctl(&["drain"]);
+    let warned = String::from_utf8_lossy(&drained.stderr).contains("queue 'alone' in vhost '/' is still led");
+    assert!(drained.status.success() && warned, "{drained:?}");
     assert!(!connects(&cluster[0]));
     assert_eq!(cluster[0].stop(Stop::Terminate).code(), Some(0));
     cluster.restart(0);

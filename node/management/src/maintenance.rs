@@ -17,9 +17,11 @@ const REASON: &str = "Node was put into maintenance mode";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between comparisons of the node with its stored state.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
+/// Queues that a drain names as still led by the node.
+const MAX_NAMED: usize = 100;
 
 /// The result of draining a node.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Drained {
     /// Leaders transferred to other nodes.
     pub moved: usize,
@@ -27,6 +29,8 @@ pub struct Drained {
     pub kept: usize,
     /// Connections that did not close in time.
     pub connections: usize,
+    /// Names the queues whose leaders stayed.
+    pub warnings: Vec<String>,
 }
 
 /// Marks the node as under maintenance, then closes its clients and transfers its leaders as far as possible.
@@ -46,7 +50,26 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
-    Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections })
+    Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
+}
+
+/// Logs and describes the queues that are still led here, since they may stop with the node.
+fn name_kept(broker: &Broker) -> Vec<String> {
+    let (mut kept, mut warnings) = (broker.led_queues(), Vec::new());
+    kept.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+    for queue in kept.iter().take(MAX_NAMED) {
+        let (name, vhost) = (&*queue.name, &*queue.vhost);
+        tracing::warn!(queue = name, vhost, "leader stays on the drained node");
+        warnings
+            .push(format!("queue '{name}' in vhost '{vhost}' is still led by this node: no other member took over"));
+    }
+    if kept.len() > MAX_NAMED {
+        warnings.push(format!(
+            "{} more queues are still led by this node: see list_queues --local",
+            kept.len() - MAX_NAMED
+        ));
+    }
+    warnings
 }
 
 async fn await_closed(is_closed: impl Fn() -> bool) {

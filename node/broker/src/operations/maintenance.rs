@@ -98,7 +98,8 @@ impl Broker {
         HandedOver { moved, kept: outcomes.len() - moved }
     }
 
-    fn led_queues(&self) -> Vec<Arc<QueueTarget>> {
+    /// The quorum queues and streams that this node leads.
+    pub fn led_queues(&self) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let led = |t: &&Arc<QueueTarget>| {
             Capabilities::of(t.kind).replicated && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
