@@ -107,6 +107,59 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
 }
 
 #[test]
+fn requests_wait_for_a_node_that_crashed_but_not_for_one_that_was_stopped() {
+    let mut cluster = Cluster::start(3);
+    let runtime = runtime();
+    let declare = async |channel: &Channel, queue: &str| {
+        channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), FieldTable::default()).await
+    };
+    let (_connection, far) = runtime.block_on(async {
+        let (_home, home) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        for queue in ["declared", "consumed", "got"] {
+            declare(&home, queue).await.unwrap();
+            publish(&home, queue, queue).await;
+        }
+        let connection = amqp::connect(&cluster[1]).await.unwrap();
+        let mut far = Vec::new();
+        for _ in 0..3 {
+            far.push(connection.create_channel().await.unwrap());
+        }
+        (connection, far)
+    });
+    let await_down = |cluster: &Cluster| {
+        wait_for("a listing that does not wait for the node", SOON, || {
+            let queues = cluster[1].ctl_rows(&["list_queues", "state", "messages"])?;
+            (queues.len() == 3 && queues.iter().all(|queue| queue["state"] == "down")).then_some(())
+        });
+    };
+
+    cluster[0].stop(Stop::Kill);
+    await_down(&cluster);
+    let mut requests = Box::pin(async {
+        let get = far[2].basic_get("got".into(), BasicGetOptions::default());
+        tokio::join!(declare(&far[0], "declared"), consume(&far[1], "consumed"), get)
+    });
+    let early = runtime.block_on(async { tokio::time::timeout(Duration::from_millis(500), &mut requests).await });
+    assert!(early.is_err(), "answered while the node is down");
+    cluster.restart(0);
+    runtime.block_on(async {
+        let (declared, mut consumer, got) = requests.await;
+        assert_eq!(declared.unwrap().message_count(), 1);
+        assert_eq!(next(&mut consumer).await.data, b"consumed");
+        assert_eq!(got.unwrap().unwrap().data, b"got");
+        let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
+        publish(&channel, "consumed", "later").await;
+        assert_eq!(next(&mut consumer).await.data, b"later");
+    });
+
+    cluster[0].stop(Stop::Terminate);
+    await_down(&cluster);
+    let refused = runtime.block_on(async { tokio::time::timeout(SOON, declare(&far[0], "declared")).await });
+    let error = refused.expect("nobody waits for a stopped node").unwrap_err().to_string();
+    assert!(error.contains("is down or inaccessible"), "{error}");
+}
+
+#[test]
 fn publishers_of_a_fanout_go_on_when_the_node_of_one_queue_is_down() {
     const COUNT: u32 = 200;
     let mut cluster = Cluster::start(3);

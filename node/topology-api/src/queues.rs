@@ -37,7 +37,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     if spec.arguments.get(QUEUE_TYPE).and_then(FieldValue::as_str) == Some("") {
         spec.arguments.remove(QUEUE_TYPE);
     }
-    let declared = broker.queue_declare(caller, spec.clone()).await;
+    let declared = broker.queue_declare_waiting(caller, spec.clone()).await;
     let target = broker.metadata().queue_target(&caller.vhost, &name);
     if let (Err(BrokerError::PreconditionFailed(_)), None) = (&declared, &target) {
         // Of the reasons not to create a queue, only bad arguments are a conflict.

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 from proton import Message
 from proton.handlers import MessagingHandler
@@ -77,6 +78,13 @@ def test_killing_the_leader_under_load_loses_nothing(case):
     equal((load.accepted, load.received), (Load.COUNT, list(range(Load.COUNT))))
     equal(raw.condition("detach", handle=receiver), "illegal-state")
     equal(raw.publish(sender).error.info, {"queue": "classic", "reason": "unavailable"})
+    # A new link waits for the node, until its queue is deleted.
+    waiting = raw.attach(True, classic)
+    time.sleep(1.5)
+    raw.echo()
+    equal(raw.seen("detach"), [])
+    case.ctl("delete_queue", "-p", case.vhost, "classic")
+    raw.expect("detach", handle=waiting)
 
 
 def test_a_queue_without_a_majority_stalls_only_its_own_links(case):

@@ -93,6 +93,7 @@ impl Channel {
         let Context { broker, caller, .. } = context;
         let mut session = Session::open(broker.router(), events);
         session.report_as(connection, number);
+        session.wait_for_crashed_nodes();
         session.count_as(warren_broker::stats::Protocol::Amqp091, &caller.vhost);
         Channel {
             number,

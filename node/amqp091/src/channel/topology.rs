@@ -68,7 +68,7 @@ impl Channel {
             nowait: declare.nowait,
             arguments: declare.arguments,
         };
-        let declared = context.broker.queue_declare(&context.caller, spec).await.map_err(from_broker)?;
+        let declared = context.broker.queue_declare_waiting(&context.caller, spec).await.map_err(from_broker)?;
         let queue = ShortStr::truncated(&declared.name);
         self.last_queue = Some(queue.clone());
         let ok = QueueDeclareOk {

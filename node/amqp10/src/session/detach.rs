@@ -84,7 +84,12 @@ impl Session {
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {
-                Origin::Queue(queue) if broker.router().home_is_lost(queue) => {
+                // An attach waits for a node that has crashed.
+                Origin::Queue(queue)
+                    if broker.router().home_is_lost(queue)
+                        && !(link.unsent_attach.is_some()
+                            && broker.router().waits_for_home(queue, link.created_at)) =>
+                {
                     let text = format!("the node of queue '{}' in vhost '{}' is down", queue.name, queue.vhost);
                     Err(Fault::new(condition::ILLEGAL_STATE, text))
                 }

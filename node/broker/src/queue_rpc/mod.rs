@@ -1,6 +1,7 @@
 //! Requests to queues and events for sessions, on this node and across nodes.
 
 pub mod client_ids;
+mod home;
 mod lifecycle;
 pub mod links;
 pub mod mailbox;

@@ -11,6 +11,7 @@ use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
+use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::links::Links;
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 use crate::queue_rpc::registry::Sessions;
@@ -52,6 +53,7 @@ pub struct QueueRouter {
     pub(crate) settings: ClientSettings,
     pub(crate) locator: Arc<dyn QueueLocator>,
     pub(crate) streams: Arc<crate::stream::Streams>,
+    pub(crate) stopped: StoppedPeers,
 }
 
 impl QueueRouter {
@@ -210,10 +212,7 @@ impl QueueRouter {
                     Ok(Err(_)) | Err(_) => {}
                 }
             } else if !Capabilities::of(target.kind).replicated {
-                return Err(BrokerError::NotFound(format!(
-                    "home node of durable queue '{}' in vhost '{}' is down or inaccessible",
-                    target.name, target.vhost
-                )));
+                return Err(home_is_down(target));
             }
             if tokio::time::Instant::now() >= deadline {
                 return Err(BrokerError::Timeout(format!(

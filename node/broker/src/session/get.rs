@@ -35,7 +35,7 @@ impl Session {
             let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
             let default_timeout_ms = self.broker.settings.consumer_timeout_ms;
             let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
-            match self.broker.call_queue(self.me, target, request).await? {
+            match self.broker.call_queue_waiting(self.me, target, request, self.waits_for_homes).await?.1 {
                 // It was corrupt, and the queue has dropped it.
                 QueueReply::Got { message: Delivery { body: Body::Gone, .. }, .. } => continue,
                 QueueReply::Got { key, message, ready } => break (tag, key, message, ready),

@@ -93,6 +93,7 @@ pub struct Session {
     credit_due: Vec<u32>,
     next_correlation: u64,
     outbox: Vec<(NodeId, ToQueue)>,
+    waits_for_homes: bool,
 }
 
 impl Session {
@@ -122,7 +123,14 @@ impl Session {
             credit_due: Vec::new(),
             next_correlation: 1,
             outbox: Vec::new(),
+            waits_for_homes: false,
         }
+    }
+
+    /// Makes `consume` and `get` wait up to a minute for a classic queue whose node has crashed. It is for callers that
+    /// hold up nothing else meanwhile.
+    pub fn wait_for_crashed_nodes(&mut self) {
+        self.waits_for_homes = true;
     }
 
     /// Its identity at queues.

@@ -51,7 +51,7 @@ impl Session {
         }
         let tag = spec.tag.clone();
         let (number, request) = self.add_consumer(target, spec, None);
-        let failure = match self.broker.call_queue_at(self.me, target, request).await {
+        let failure = match self.broker.call_queue_waiting(self.me, target, request, self.waits_for_homes).await {
             Ok((leader, QueueReply::Attached { key, .. })) => {
                 // The one to be asked if the first delivery is missed.
                 if let Some(client) = self.clients.get_mut(&target.group) {

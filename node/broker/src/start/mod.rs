@@ -138,6 +138,7 @@ impl Broker {
         if tokio::time::timeout(FLAG_CHANGE_TIMEOUT, self.flags.controller().idle()).await.is_err() {
             tracing::warn!("stopping during a feature flag change; the other nodes will resolve it");
         }
+        self.router.announce_stop(&self.transport).await;
         self.sessions.close_all(&CloseReason::Shutdown);
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while self.sessions.connection_count() > 0 && Instant::now() < deadline {

@@ -101,6 +101,7 @@ impl Broker {
                     host.peer_up(node);
                 }
                 self.hosts.peer_up(node);
+                self.router.peer_up(node);
                 self.sessions.node_up(node);
                 self.links.repeat_claims(node);
                 self.may_grow.notify_one();

@@ -113,7 +113,7 @@ pub(super) fn start_hosts(
 pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
     let entries = hosts.quorum.entry_reader();
     hosts.links.connect(hosts.clone(), Arc::clone(&entries));
-    Arc::new(QueueRouter {
+    let router = Arc::new(QueueRouter {
         me: hosts.me,
         sessions: Arc::clone(&boot.sessions),
         links: Arc::clone(&hosts.links),
@@ -128,5 +128,8 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         },
         locator: hosts.clone(),
         streams: Arc::clone(&hosts.streams),
-    })
+        stopped: Default::default(),
+    });
+    router.register_calls(&boot.calls);
+    router
 }

@@ -25,6 +25,19 @@ const OWNER_GRACE: Duration = Duration::from_millis(500);
 const OWNER_POLL: Duration = Duration::from_millis(20);
 
 impl Broker {
+    /// [`queue_declare`](Self::queue_declare) that waits up to a minute for a classic queue whose node has crashed, if
+    /// the caller has a connection. A request over HTTP has none.
+    pub async fn queue_declare_waiting(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
+        let since = std::time::Instant::now();
+        loop {
+            let existing = self.metadata.queue_target(&cx.vhost, &spec.name).filter(|_| cx.connection != 0);
+            match (self.queue_declare(cx, spec.clone()).await, existing) {
+                (Err(error), Some(target)) if self.router.await_home(&target, &error, since).await => {}
+                (outcome, _) => return outcome,
+            }
+        }
+    }
+
     pub(super) async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
         self.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name))?;
         let missing = || no_queue(&cx.vhost, &spec.name);

@@ -1,0 +1,109 @@
+//! Waiting for a classic queue whose node has crashed.
+//!
+//! A crashed node is often back in seconds, and many clients give up for good on a 404. So their declares, consumes
+//! and gets wait, as in RabbitMQ. A node that stops in order says so first, and nobody waits for it.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{NodeId, SessionRef};
+use warren_raft::transport::{CallTarget, Transport};
+
+use super::protocol::{QueueReply, QueueRequest};
+use super::router::QueueRouter;
+use crate::error::BrokerError;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+/// How long a request waits for a crashed node.
+const CRASH_WAIT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(50);
+/// The call with which a node says that it stops. An older node refuses it, and waits for nobody anyway.
+const STOPPING: &str = "queues/stopping";
+/// A peer that misses the call takes the stop for a crash, which costs its clients only time.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The peers that announced their stop and have not been back since.
+#[derive(Default)]
+pub(crate) struct StoppedPeers(Mutex<HashSet<NodeId>>);
+
+/// The error for a queue whose only node is down.
+pub(super) fn home_is_down(target: &QueueTarget) -> BrokerError {
+    BrokerError::NotFound(format!(
+        "home node of durable queue '{}' in vhost '{}' is down or inaccessible",
+        target.name, target.vhost
+    ))
+}
+
+impl QueueRouter {
+    pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(STOPPING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
+            if let Ok(node) = serde_json::from_slice(&payload) {
+                router.stopped.0.lock().insert(NodeId(node));
+            }
+            reply_json(&(), &replies).await;
+        });
+    }
+
+    /// Tells the running peers that this node stops in order.
+    pub(crate) async fn announce_stop(&self, transport: &Transport) {
+        let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
+        let tell = |node| async move {
+            let call = transport.call(CallTarget::Node(node), STOPPING, self.me.0.to_string(), STOPPING_TIMEOUT);
+            if let Ok(mut replies) = call.await {
+                replies.next().await;
+            }
+        };
+        join_all(nodes.filter(|node| *node != self.me && self.links.is_up(*node)).map(tell)).await;
+    }
+
+    /// A peer became reachable.
+    pub(crate) fn peer_up(&self, node: NodeId) {
+        self.stopped.0.lock().remove(&node);
+    }
+
+    /// Whether a client's request that began at `since` goes on waiting for its queue's node.
+    pub fn waits_for_home(&self, target: &QueueTarget, since: Instant) -> bool {
+        target.kind == QueueKind::Classic
+            && target.home != self.me
+            && since.elapsed() < CRASH_WAIT
+            && !self.stopped.0.lock().contains(&target.home)
+    }
+
+    /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
+    pub(crate) async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
+        // A node that is back answers its peers before it has recovered its queues.
+        if *error != home_is_down(target) && !matches!(error, BrokerError::Timeout(_)) {
+            return false;
+        }
+        while self.waits_for_home(target, since) {
+            tokio::time::sleep(POLL).await;
+            if self.links.is_up(target.home) || !self.metadata.has_queue(target.group) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// [`call_queue_at`](Self::call_queue_at), which with `waits` outlasts a crash of the queue's node. The queue may
+    /// get the request twice.
+    pub(crate) async fn call_queue_waiting(
+        &self,
+        from: SessionRef,
+        target: &QueueTarget,
+        request: QueueRequest,
+        waits: bool,
+    ) -> Result<(NodeId, QueueReply), BrokerError> {
+        let since = Instant::now();
+        loop {
+            match self.call_queue_at(from, target, request.clone()).await {
+                Err(error) if waits && self.await_home(target, &error, since).await => {}
+                outcome => return outcome,
+            }
+        }
+    }
+}
