@@ -195,14 +195,16 @@ impl Broker {
             Err(error) => return Err(super::refused(&error, "declaring queue", &spec.name)),
         }
         self.start_here(&queue).await;
-        let target = self.target(cx, &spec.name)?;
+        let declared = QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0, created: true };
+        // The queue was created, even if a delete has followed already.
+        let Ok(target) = self.target(cx, &spec.name) else { return Ok(Some(declared)) };
         if spec.exclusive {
             let mut exclusive = self.exclusive.lock();
             exclusive.entry(cx.connection).or_default().add(Arc::clone(&target), &self.metadata);
         }
         // Answered once the queue can be used: its group has a leader.
         self.router.renew(&target, QUEUE_TIMEOUT).await?;
-        Ok(Some(QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0, created: true }))
+        Ok(Some(declared))
     }
 
     /// Refuses what uses a deprecated feature that is denied.
@@ -428,7 +430,7 @@ impl Broker {
                 cx.vhost
             )));
         }
-        let target = self.target(cx, &name)?;
+        let Ok(target) = self.target(cx, &name) else { return Ok(0) };
         let conditional = if_unused || if_empty;
         let stats =
             match self.queue_stats(&target, if conditional { STATS_TIMEOUT } else { Duration::from_secs(1) }).await {

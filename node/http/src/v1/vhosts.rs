@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use warren_broker::operations::admin::{AdminError, VhostChange};
 use warren_broker::operations::rules;
 use warren_management::stats::{DEPTHS, Kind, TRAFFIC};
-use warren_management::vhosts;
+use warren_management::{Code, Error, vhosts};
 use warren_metastore::records::Permission;
 
 use crate::Role::{Administrator, Management};
@@ -77,13 +77,21 @@ fn change(call: &Call) -> Result<VhostChange> {
 async fn put(call: Call) -> Result {
     let (broker, actor, name, change) = (&call.broker, &call.actor(), call.param("any_vhost"), change(&call)?);
     if broker.metadata().vhost(name).is_some() {
-        broker.update_vhost(actor, name, &change).await?;
-        return no_content();
+        match broker.update_vhost(actor, name, &change).await {
+            Ok(()) => return no_content(),
+            // A delete came first, so this creates it.
+            Err(AdminError::NoSuchVhost(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     broker.add_vhost(actor, name, &change).await?;
     // As in RabbitMQ, the creator may use it at once.
     if call.user.is_internal() {
-        broker.set_permissions(actor, Permission::full(&call.user.name, name)).await?;
+        match broker.set_permissions(actor, Permission::full(&call.user.name, name)).await.map_err(Error::from) {
+            // It was created, even if a delete has followed already.
+            Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     created()
 }
