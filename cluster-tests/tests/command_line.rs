@@ -367,3 +367,103 @@ fn a_virtual_host_that_others_keep_changing_is_deleted_or_not_but_never_said_to_
     });
     cluster[0].ctl_ok(&["reconcile_vhosts"]);
 }
+
+#[test]
+fn stop_and_shutdown_return_when_the_process_has_ended() {
+    let mut cluster = Cluster::start(1);
+    for command in ["stop", "shutdown"] {
+        cluster[0].ctl_ok(&[command]);
+        assert_eq!(cluster[0].exited().and_then(|status| status.code()), Some(0), "{command}");
+        cluster.restart(0);
+    }
+}
+
+#[test]
+fn messages_and_policies_of_a_queue_are_inspected_from_another_node() {
+    let cluster = Cluster::start(2);
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
+        amqp::declare_quorum(&channel, "q").await.unwrap();
+        for body in [&b"first"[..], &[b'x'; 200]] {
+            assert_eq!(amqp::publish(&channel, "q", body, SOON).await.unwrap(), Some(true));
+        }
+    });
+    let node = &cluster[0];
+    let document = |arguments: &[&str]| -> Value {
+        serde_json::from_str(&node.ctl_ok(&[arguments, &["--formatter", "json"]].concat())).unwrap()
+    };
+    assert!(node.ctl_ok(&["peek", "q", "1"]).contains("first"));
+    let second = &document(&["peek", "q", "2"])["message"];
+    assert_eq!((&second["payload (max 64 bytes)"], &second["routing_keys"]), (&json!("x".repeat(64)), &json!(["q"])));
+    for (queue, position, status) in [("q", "3", 69), ("q", "0", 64), ("nope", "1", 69)] {
+        fails(node, &["peek", queue, position], status);
+    }
+    wait_for("both messages to be counted", SOON, || {
+        let sizes = node.ctl_rows(&["message_size_stats"])?;
+        sizes[..2].iter().all(|row| row["Count"] == 1 && row["Percentage"] == "50.00").then_some(())
+    });
+
+    for (name, pattern, priority, target) in
+        [("low", ".*", "1", "all"), ("high", "^q", "2", "queues"), ("other", "^x", "3", "all")]
+    {
+        node.ctl_ok(&[
+            "set_policy",
+            name,
+            pattern,
+            r#"{"max-length":5}"#,
+            "--priority",
+            priority,
+            "--apply-to",
+            target,
+        ]);
+    }
+    let matching = |arguments: &[&str]| -> Vec<Value> {
+        let found = document(&[&["list_policies_that_match"], arguments].concat());
+        found["policies"].as_array().unwrap().iter().map(|policy| policy["name"].clone()).collect()
+    };
+    assert_eq!(matching(&["q"]), ["high", "low"]);
+    assert_eq!(matching(&["amq.topic", "--object-type", "exchange"]), ["low"]);
+    fails(node, &["list_policies_that_match", "nope"], 65);
+}
+
+#[test]
+fn permissions_are_set_in_all_virtual_hosts_and_the_events_show_it() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    node.ctl_ok(&["add_vhost", "second"]);
+    node.ctl_ok(&["add_user", "watcher", "secret"]);
+    fails(node, &["set_permissions_globally", "nobody", "", "", ""], 67);
+    fails(node, &["set_permissions_globally", "watcher", "(", "", ""], 69);
+    fails(node, &["consume_event_stream", "--pattern", "("], 65);
+    assert_eq!(node.ctl_ok(&["consume_event_stream", "--duration", "1", "--pattern", "^queue"]), "");
+    let mut follower = node.start_ctl(&["consume_event_stream", "--pattern", "^permission"]);
+    let (tell, told) = mpsc::channel();
+    let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    let reader = std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| tell.send(line)));
+    let mut round = 0;
+    let line = wait_for("an event", SOON, || {
+        round += 1;
+        node.ctl_ok(&["add_vhost", &format!("unselected-{round}")]);
+        node.ctl_ok(&["set_permissions_globally", "watcher", "^$", "^$", &format!("^{round}")]);
+        told.try_recv().ok()
+    });
+    follower.kill().and_then(|()| follower.wait()).unwrap();
+    reader.join().unwrap().unwrap();
+    let event: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!((&event["event"], &event["user"]), (&json!("permission.created"), &json!("watcher")));
+    assert_eq!(node.ctl_rows(&["list_user_permissions", "watcher"]).unwrap().len(), 2 + round);
+}
+
+#[test]
+fn a_node_tells_its_secrets_hash_its_cipher_suites_and_its_virtual_hosts() {
+    let mut cluster = Setup::new().lay_out(1);
+    cluster[0].set_secret("a-secret-of-known-hash");
+    cluster.start_all();
+    let node = &cluster[0];
+    assert_eq!(node.ctl_ok(&["-q", "erlang_cookie_hash"]), "giRSh33JsM6YFGC7DoECjg==\n");
+    assert!(node.ctl_ok(&["-q", "cipher_suites", "--format", "openssl"]).starts_with("TLS_AES_256_GCM_SHA384\n"));
+    fails(node, &["cipher_suites", "--format", "erlang"], 65);
+    assert!(node.ctl_ok(&["restart_vhost"]).contains("Vhost '/' is already running"));
+    fails(node, &["restart_vhost", "-p", "nope"], 70);
+    assert!(fails(node, &["reset_offset", "--stream", "s"], 64).contains("--reference"));
+}

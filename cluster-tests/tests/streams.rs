@@ -68,6 +68,11 @@ fn clients_of_all_protocols_publish_and_replay() {
 }
 
 #[test]
+fn operators_manage_consumer_groups() {
+    suite("consumer_groups");
+}
+
+#[test]
 fn idle_streams_cost_little() {
     if std::env::var_os("WARREN_TEST_FULL_SIZE").is_none() {
         return println!("SKIPPED: needs WARREN_TEST_FULL_SIZE");

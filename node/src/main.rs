@@ -28,6 +28,7 @@ mod log_rotation;
 mod logging;
 mod memory;
 mod notify;
+mod process_status;
 mod processor;
 mod sealed;
 mod secrets;

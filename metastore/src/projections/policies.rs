@@ -138,6 +138,21 @@ impl Policies {
         Applied { policy: find(&self.policies), operator_policy: find(&self.operators) }
     }
 
+    /// All policies that match a queue. The first one applies.
+    pub fn matching_queue(&self, name: &str, kind: QueueKind) -> Vec<Arc<Stored<Policy>>> {
+        self.matching(name, |view| view.is_for(kind))
+    }
+
+    /// All policies that match an exchange. The first one applies.
+    pub fn matching_exchange(&self, name: &str) -> Vec<Arc<Stored<Policy>>> {
+        self.matching(name, |view| view.exchanges)
+    }
+
+    fn matching(&self, name: &str, fits: impl Fn(&PolicyView) -> bool) -> Vec<Arc<Stored<Policy>>> {
+        let matching = self.policies.iter().filter(|view| fits(view) && view.pattern.matches(name));
+        matching.map(|view| Arc::clone(&view.record)).collect()
+    }
+
     /// The alternate exchange that a policy gives to an exchange.
     pub(super) fn alternate_exchange(&self, name: &str) -> Option<Arc<str>> {
         let policy = first(&self.policies, name, |view| view.exchanges)?;

@@ -9,7 +9,7 @@ use warren_broker::{Broker, CloseReason};
 use warren_metastore::records::{Permission, TopicPermission, User, Vhost};
 
 use crate::connections::{self, Filter};
-use crate::{Actor, Result};
+use crate::{Actor, Code, Error, Result};
 
 /// A user, without credentials.
 #[derive(Debug, Clone, Serialize)]
@@ -124,4 +124,19 @@ pub fn topic_permissions(broker: &Broker, scope: Scope<'_>) -> Result<Vec<TopicP
         found.retain(|permission| permission.user == user);
     }
     Ok(found)
+}
+
+/// Gives a user the permissions of `grant` in every virtual host, one after the other.
+pub async fn set_permissions_globally(broker: &Broker, actor: &Actor, grant: Permission) -> Result<()> {
+    actor.require_administrator()?;
+    broker.existing_user(&grant.user)?;
+    for vhost in Vhost::list(&broker.metadata().tree())? {
+        let grant = Permission { vhost: Arc::clone(&vhost.name), ..grant.clone() };
+        match broker.set_permissions(actor, grant).await.map_err(Error::from) {
+            // One that was deleted meanwhile needs none.
+            Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use warren_broker::operations::policy::OPERATOR_POLICY;
 use warren_broker::policy::Kind;
 use warren_metastore::records::{GlobalParameter, OperatorPolicy, Parameter, Policy};
 
-use crate::Result;
+use crate::{Code, Error, Result};
 
 /// A policy or an operator policy.
 #[derive(Debug, Clone, Serialize)]
@@ -48,6 +48,22 @@ pub fn list(broker: &Broker, vhost: &str, kind: Kind) -> Result<Vec<PolicyInfo>>
         Kind::Policy => Policy::list(&tree, vhost)?.iter().map(|policy| info(policy)).collect(),
         Kind::Operator => OperatorPolicy::list(&tree, vhost)?.iter().map(|policy| info(policy)).collect(),
     })
+}
+
+/// The policies that match a queue, the one that applies first.
+pub fn matching_queue(broker: &Broker, vhost: &str, name: &str) -> Result<Vec<PolicyInfo>> {
+    let queue = broker.existing_queue(vhost, name)?;
+    let view = broker.metadata().projections().load();
+    let matching = view.vhost(vhost).map(|vhost| vhost.policies().matching_queue(name, queue.kind));
+    Ok(matching.iter().flatten().map(|policy| info(policy)).collect())
+}
+
+/// The policies that match an exchange, the one that applies first.
+pub fn matching_exchange(broker: &Broker, vhost: &str, name: &str) -> Result<Vec<PolicyInfo>> {
+    let view = broker.metadata().projections().load();
+    let found = view.vhost(vhost).filter(|vhost| vhost.exchange(name).is_some());
+    let found = found.ok_or_else(|| Error::new(Code::NotFound, format!("no exchange '{name}' in vhost '{vhost}'")))?;
+    Ok(found.policies().matching_exchange(name).iter().map(|policy| info(policy)).collect())
 }
 
 fn info(policy: &Policy) -> PolicyInfo {

@@ -9,7 +9,7 @@ use warren_broker::stream::{ClientInfo, ClientRole, Operation};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::peer::StreamTracked;
 
-use crate::{Result, peers};
+use crate::{Actor, Code, Error, Result, peers};
 
 /// A stream's replica. The numbers are absent if its node does not reply, and offsets also while it is empty.
 #[derive(Debug, Serialize)]
@@ -82,6 +82,18 @@ pub async fn tracking(broker: &Broker, stream: &QueueTarget) -> Result<Tracking>
     let reply = broker.router().call_stream(broker.nobody(), stream, Operation::QueryStatus(true)).await?;
     let table = |rows: Vec<StreamTracked>| rows.into_iter().map(|row| (row.reference, row.value)).collect();
     Ok(Tracking { offsets: table(reply.offsets), writers: table(reply.sequences) })
+}
+
+/// Sets a consumer's stored offset to 0.
+pub async fn reset_offset(broker: &Broker, actor: &Actor, stream: &QueueTarget, reference: &str) -> Result<()> {
+    actor.require_administrator()?;
+    if !tracking(broker, stream).await?.offsets.contains_key(reference) {
+        return Err(Error::new(Code::NotFound, "There is no stored offset for this reference, no need to reset"));
+    }
+    let offset = StreamTracked { reference: reference.to_owned(), value: 0, updated_ms: 0 };
+    broker.router().call_stream(broker.nobody(), stream, Operation::StoreOffset(offset)).await?;
+    tracing::info!(%actor, vhost = &*stream.vhost, stream = &*stream.name, reference, "stored offset reset");
+    Ok(())
 }
 
 /// The clients on all running nodes, and the nodes that did not reply.

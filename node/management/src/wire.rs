@@ -145,6 +145,8 @@ pub const LOCAL_CONNECTIONS: &str = "local_connections";
 pub const LOCAL_STATS: &str = "local_stats";
 /// Ready messages of a queue that a node leads.
 pub const LOCAL_PEEK: &str = "local_peek";
+/// A node's counts of published messages by size.
+pub const LOCAL_MESSAGE_SIZES: &str = "local_message_sizes";
 /// A node's authentication attempts by source.
 pub const LOCAL_LOGIN_SOURCES: &str = "local_login_sources";
 /// Resets a node's counts of authentication attempts.

@@ -8,8 +8,8 @@ use warren_management::access::Scope;
 use warren_management::streams::Side;
 use warren_management::wire::{self, Request};
 use warren_management::{
-    self as management, App, Process, Progress, feature_flags, forget, groups, lifecycle, maintenance, members,
-    migration, topology, vhosts,
+    self as management, App, Process, Progress, consumer_groups, feature_flags, forget, groups, lifecycle, maintenance,
+    members, migration, topology, vhosts,
 };
 use warren_proto::ids::GroupId;
 
@@ -38,6 +38,7 @@ pub async fn run(state: &NodeState, command: &str, request: &Request, progress: 
         "environment" => environment::environment(state),
         "certificates" => super::tls::certificates(state),
         "tls_versions" => super::tls::versions(),
+        "cipher_suites" => super::tls::cipher_suites(request),
         "check_running" => checks::running(state),
         "check_certificate_expiration" => checks::certificate_expiration(state, request),
         "check_port_listener" => checks::port_listener(state, request),
@@ -70,6 +71,12 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "memory_breakdown" => reply(management::node::memory_breakdown(state).await),
         "metrics" => text(management::metrics::render(state).await?.trim_end()),
         "list_quarantined" => rows(management::node::quarantined(broker)?),
+        "erlang_cookie_hash" => node::secret_hash(broker),
+        "message_size_stats" => listing(management::message_sizes::list(broker, timeout).await, "nodes"),
+        "consume_event_stream" => {
+            management::events::follow(broker, OPERATOR, request.non_empty("pattern").unwrap_or(".*"))
+                .map(Response::Text)
+        }
         "drain" => reply(maintenance::drain(state, OPERATOR).await),
         "revive" => reply(maintenance::revive(state, OPERATOR).await),
         "suspend_listeners" => reply(maintenance::suspend_listeners(state, OPERATOR).await),
@@ -121,6 +128,9 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "authenticate_user" => access::authenticate(broker, request).await,
         "set_user_tags" => reply(broker.set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
         "set_permissions" => reply(broker.set_permissions(OPERATOR, access::permission(request)?).await),
+        "set_permissions_globally" => {
+            reply(management::access::set_permissions_globally(broker, OPERATOR, access::permission(request)?).await)
+        }
         "clear_permissions" => reply(broker.clear_permissions(OPERATOR, vhost, arg("user")?).await),
         "list_permissions" => rows(management::access::permissions(broker, Scope::Vhost(vhost))?),
         "list_user_permissions" => rows(management::access::permissions(broker, Scope::User(arg("user")?))?),
@@ -153,6 +163,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "disable_vhost_deletion_protection" => access::protect_vhost(broker, request, false).await,
         "delete_vhost" => reply(vhosts::delete(broker, OPERATOR, arg("name")?).await),
         "reconcile_vhosts" => access::reconcile_vhosts(broker, request).await,
+        "restart_vhost" => reply(broker.existing_vhost(vhost).map(drop)),
         "set_vhost_limits" => policies::set_vhost_limits(broker, request).await,
         "clear_vhost_limits" => policies::clear_vhost_limits(broker, request).await,
         "list_vhost_limits" => policies::list_vhost_limits(broker, request),
@@ -161,6 +172,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "set_policy" => policies::set(broker, request, Kind::Policy).await,
         "clear_policy" => reply(broker.clear_policy(OPERATOR, Kind::Policy, vhost, arg("name")?).await),
         "list_policies" => rows_with_json_text(management::policies::list(broker, vhost, Kind::Policy)?, "definition"),
+        "list_policies_that_match" => policies::matching(broker, request),
         "set_operator_policy" => policies::set(broker, request, Kind::Operator).await,
         "clear_operator_policy" => reply(broker.clear_policy(OPERATOR, Kind::Operator, vhost, arg("name")?).await),
         "list_operator_policies" => {
@@ -192,6 +204,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "list_unresponsive_queues" => rows(management::queues::unresponsive(broker, vhost, timeout).await?),
         "list_consumers" => listing(management::queues::consumers(broker, vhost, timeout).await?, "queues"),
         "purge_queue" => queues::purge(broker, request).await,
+        "peek" => queues::peek(broker, request).await,
         "delete_queue" => queues::delete(broker, request).await,
 
         // For `warren migrate`.
@@ -211,6 +224,14 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "list_stream_connections" => streams::connections(broker, request).await,
         "list_stream_publishers" => streams::clients(broker, request, Side::Publishers).await,
         "list_stream_consumers" => streams::clients(broker, request, Side::Consumers).await,
+        "list_stream_consumer_groups" => listing(consumer_groups::list(broker, vhost).await?, "nodes"),
+        "list_stream_group_consumers" => {
+            listing(consumer_groups::members(broker, vhost, arg("stream")?, arg("reference")?).await?, "nodes")
+        }
+        "activate_stream_consumer" => {
+            reply(consumer_groups::activate(broker, OPERATOR, vhost, arg("stream")?, arg("reference")?, timeout).await)
+        }
+        "reset_offset" => streams::reset_offset(broker, request).await,
 
         // Replicas.
         "quorum_status" => rows(groups::quorum_status(broker, &*queue()?, timeout).await?),
@@ -248,6 +269,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         wire::LOCAL_CONNECTIONS => rows(management::connections::local(broker)),
         wire::LOCAL_STATS => rows(management::stats::for_peer(state, request).await?),
         wire::LOCAL_PEEK => rows(management::messages::peek_for_peer(broker, request).await?),
+        wire::LOCAL_MESSAGE_SIZES => value(management::message_sizes::local(broker)),
         wire::LOCAL_RESET_HISTORY => {
             broker.stats().reset_history();
             done()

@@ -24,6 +24,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_broker::access::Principal;
+use warren_broker::operations::Context;
 use warren_management::wire::{AREA, PROGRESS, Reply, Request};
 use warren_management::{Actor, Code, Error, Progress, Result};
 use warren_raft::transport::{CallHandler, IncomingCall, Replies};
@@ -76,6 +78,11 @@ impl Admin {
             }
         }
     }
+}
+
+/// The caller of an operation that clients have too.
+fn context(request: &Request) -> Context {
+    Context { user: Principal::system("rmq-cli"), vhost: request.vhost.as_str().into(), connection: 0 }
 }
 
 /// The wait for one queue or node: short enough that a partial listing reaches the caller in time.

@@ -1,5 +1,8 @@
 //! Commands for the state and the resource limits of this node.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
@@ -11,11 +14,13 @@ use super::response::{Outcome, Response, reply, row, text, to_row};
 use super::state::NodeState;
 use super::{OPERATOR, invalid};
 use crate::config::value;
+use crate::process_status;
 
-/// Replies with the process id, so that the caller can wait for the exit.
+/// Replies with the process id and its start time, so that the caller can wait for the exit.
 pub fn stop(state: &NodeState) -> Outcome {
     lifecycle::stop(state, OPERATOR)?;
-    Ok(Response::Value(json!({"pid": std::process::id()})))
+    let start_time = process_status::start_time(rustix::process::getpid());
+    Ok(Response::Value(json!({"pid": std::process::id(), "start_time": start_time})))
 }
 
 /// `is_running`.
@@ -68,6 +73,12 @@ pub async fn status(state: &NodeState) -> Outcome {
         ("enabled_plugin_file", state.configuration.plugin_source.file.display().to_string().into()),
     ]));
     Ok(Response::Value(status.into()))
+}
+
+/// `erlang_cookie_hash`: the digest that RabbitMQ shows for a cookie equal to the cluster secret.
+pub fn secret_hash(broker: &Broker) -> Outcome {
+    let hash = STANDARD.encode(Md5::digest(&broker.config().secret));
+    Ok(Response::Value(json!({"text": hash, DOCUMENT: {"result": "ok", "value": hash}})))
 }
 
 /// `set_vm_memory_high_watermark`: a fraction of the memory, or `absolute` and a size.

@@ -4,11 +4,12 @@ use serde_json::json;
 use warren_broker::Broker;
 use warren_broker::operations::policy::{LIMITS, PolicySpec, SetError, VHOST_LIMITS};
 use warren_broker::policy::Kind;
+use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
 use warren_management::{access, vhosts};
 
-use super::OPERATOR;
-use super::response::{Outcome, done, reply, rows_with_json_text};
+use super::response::{Outcome, done, reply, rows_with_document, rows_with_json_text};
+use super::{OPERATOR, invalid};
 
 pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
     let spec = PolicySpec {
@@ -20,6 +21,24 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
         definition: request.document("definition")?,
     };
     reply(broker.set_policy(OPERATOR, kind, spec).await)
+}
+
+/// `list_policies_that_match`.
+pub fn matching(broker: &Broker, request: &Request) -> Outcome {
+    let name = request.text("object")?;
+    let matching = match request.text("object-type")? {
+        "queue" => policies::matching_queue(broker, &request.vhost, name)?,
+        "exchange" => policies::matching_exchange(broker, &request.vhost, name)?,
+        other => return Err(invalid(format!("--object-type must be `queue` or `exchange`, not `{other}`"))),
+    };
+    // In this command's JSON, rabbitmq-diagnostics writes a definition as a list of pairs.
+    let with_pairs = |policy: &PolicyInfo| {
+        let mut view = json!(policy);
+        view["definition"] = json!(policy.definition.iter().collect::<Vec<_>>());
+        view
+    };
+    let document = json!({"result": "ok", "policies": matching.iter().map(with_pairs).collect::<Vec<_>>()});
+    rows_with_document(matching, document)
 }
 
 pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> Outcome {

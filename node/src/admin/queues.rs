@@ -7,13 +7,17 @@ use warren_broker::Broker;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::operations::members::Part;
 use warren_management::members::{Bulk, QueueOutcome, Strategy};
+use warren_management::messages::{self, Rendering};
 use warren_management::queues::{self, Detail, Filter, QueueCounts, Selector};
 use warren_management::wire::Request;
 use warren_management::{Progress, Result, groups, rebalance};
 use warren_metastore::records::QueueKind;
 
-use super::response::{Outcome, Response, listing, rows, value};
-use super::{OPERATOR, invalid, item_timeout, operation_timeout};
+use super::response::{Outcome, Response, listing, rows, rows_with_document, value};
+use super::{OPERATOR, context, invalid, item_timeout, operation_timeout, unavailable};
+
+/// Bytes of a payload that `peek` shows.
+const PEEK_BYTES: usize = 64;
 
 pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
     let flags = [("local", Filter::Local), ("online", Filter::Online), ("offline", Filter::Offline)];
@@ -30,6 +34,27 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
 pub async fn purge(broker: &Broker, request: &Request) -> Outcome {
     let messages = broker.purge_queue_as(OPERATOR, &request.vhost, request.text("queue")?).await?;
     value(json!({"messages": messages}))
+}
+
+/// One ready message, under the keys that rabbitmq-queues gives its parts. The first has position 1.
+pub async fn peek(broker: &Broker, request: &Request) -> Outcome {
+    let offset = request.number::<usize>("position")?.and_then(|position| position.checked_sub(1));
+    let offset = offset.ok_or_else(|| invalid("position value must be a positive integer"))?;
+    let rendering = Rendering { base64: false, truncate: PEEK_BYTES };
+    let found = messages::peek(broker, &context(request), request.text("queue")?, offset, 1, rendering).await?.pop();
+    let found = found.ok_or_else(|| unavailable("Target queue does not have a message at that position"))?;
+    let mut parts = found["properties"].as_object().cloned().unwrap_or_default();
+    if let Some(Value::Object(headers)) = parts.remove("headers") {
+        parts.extend(headers.into_iter().map(|(name, value)| (format!("header.{name}"), value)));
+    }
+    parts.insert("exchange".to_owned(), found["exchange"].clone());
+    parts.insert("routing_keys".to_owned(), json!([found["routing_key"]]));
+    parts.insert(format!("payload (max {PEEK_BYTES} bytes)"), found["payload"].clone());
+    if found["payload_encoding"] == "base64" {
+        parts.insert("payload_encoding".to_owned(), "base64".into());
+    }
+    let document = json!({"result": "ok", "message": parts});
+    rows_with_document(parts.iter().map(|(key, value)| json!({"keys": key, "values": value})), document)
 }
 
 pub async fn delete(broker: &Broker, request: &Request) -> Outcome {

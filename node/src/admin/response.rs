@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use warren_management::wire::{Reply, Row};
+use warren_management::wire::{DOCUMENT, Reply, Row};
 use warren_management::{Code, Error, Listing, Result};
 use warren_raft::transport::Replies;
 
@@ -21,6 +21,8 @@ pub enum Response {
     Rows(Vec<Row>),
     /// A listing, and warnings for standard error.
     Warned(Vec<Row>, Vec<String>),
+    /// A listing for people, and the JSON document that programs get instead.
+    Documented(Vec<Row>, Value),
     /// An incomplete listing, and the reason.
     Partial(Vec<Row>, Error),
     /// A failed check, with details for programs.
@@ -37,6 +39,10 @@ impl Response {
             Response::Rows(rows) => send_rows(replies, rows).await,
             Response::Warned(rows, warnings) => {
                 send(replies, &Reply::Ok(json!({"warnings": warnings}))).await?;
+                send_rows(replies, rows).await
+            }
+            Response::Documented(rows, document) => {
+                send(replies, &Reply::Ok(json!({DOCUMENT: document}))).await?;
                 send_rows(replies, rows).await
             }
             Response::Partial(rows, error) => send_rows(replies, rows).await.and(Err(error)),
@@ -96,6 +102,11 @@ pub fn rows(views: impl IntoIterator<Item = impl Serialize>) -> Outcome {
 /// Views as rows, with warnings.
 pub fn rows_with_warnings(views: impl IntoIterator<Item = impl Serialize>, warnings: Vec<String>) -> Outcome {
     Ok(Response::Warned(to_rows(views)?, warnings))
+}
+
+/// Views as rows, and the JSON document that programs get instead.
+pub fn rows_with_document(views: impl IntoIterator<Item = impl Serialize>, document: Value) -> Outcome {
+    Ok(Response::Documented(to_rows(views)?, document))
 }
 
 /// Views as rows, with one column as JSON text, which is what scripts expect of rabbitmqctl.

@@ -2,8 +2,6 @@
 
 use serde_json::json;
 use warren_broker::Broker;
-use warren_broker::access::Principal;
-use warren_broker::operations::Context;
 use warren_broker::operations::stream::Partition;
 use warren_broker::stream::Operation;
 use warren_management::streams::{self, Side};
@@ -12,7 +10,7 @@ use warren_management::{Listing, Result, connections, members};
 use warren_proto::table::FieldTable;
 
 use super::response::{Outcome, done, listing, reply, rows};
-use super::{OPERATOR, invalid, item_timeout, unavailable};
+use super::{OPERATOR, context, invalid, item_timeout, unavailable};
 
 const DEFAULT_PARTITIONS: usize = 3;
 
@@ -56,6 +54,11 @@ pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {
     }))
 }
 
+pub async fn reset_offset(broker: &Broker, request: &Request) -> Outcome {
+    let stream = broker.stream(&request.vhost, request.text("stream")?).await?;
+    reply(streams::reset_offset(broker, OPERATOR, &stream, request.text("reference")?).await)
+}
+
 pub async fn connections(broker: &Broker, request: &Request) -> Outcome {
     let Listing { items, unresponsive } = connections::list(broker, item_timeout(request)).await;
     let mut items: Vec<_> = items.iter().map(|item| json!(item)).filter(|row| row["protocol"] == "stream").collect();
@@ -67,10 +70,6 @@ pub async fn clients(broker: &Broker, request: &Request, side: Side) -> Outcome 
     let (mut items, unresponsive) = streams::clients(broker, side).await;
     items.retain(|client| client.info.vhost == request.vhost);
     listing(Listing { items, unresponsive }, "nodes")
-}
-
-fn context(request: &Request) -> Context {
-    Context { user: Principal::system("rmq-cli"), vhost: request.vhost.as_str().into(), connection: 0 }
 }
 
 fn arguments(request: &Request) -> Result<FieldTable> {

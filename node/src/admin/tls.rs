@@ -2,9 +2,10 @@
 
 use serde_json::json;
 use warren_management::Process;
-use warren_management::wire::DOCUMENT;
+use warren_management::wire::{DOCUMENT, Request};
 use warren_net::TlsAcceptor;
 
+use super::invalid;
 use super::response::{Outcome, rows, value};
 use super::state::NodeState;
 
@@ -34,4 +35,13 @@ pub fn certificates(state: &NodeState) -> Outcome {
 pub fn versions() -> Outcome {
     let versions = TlsAcceptor::supported_versions();
     value(json!({"text": versions.join("\n"), DOCUMENT: {"versions": versions}}))
+}
+
+/// `cipher_suites`: all that a listener can offer, by the names that the configuration takes.
+pub fn cipher_suites(request: &Request) -> Outcome {
+    if let Some(format) = request.non_empty("format").filter(|format| !format.eq_ignore_ascii_case("openssl")) {
+        return Err(invalid(format!("the format `{format}` is not supported: cipher suites have OpenSSL's names")));
+    }
+    let suites = TlsAcceptor::supported_cipher_suites();
+    value(json!({"text": suites.join("\n"), DOCUMENT: suites}))
 }

@@ -132,6 +132,10 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("pid", Some('P'), true),
     ("number", Some('N'), true),
     ("duration", Some('d'), true),
+    ("pattern", None, true),
+    ("object-type", None, true),
+    ("stream", None, true),
+    ("reference", None, true),
 ];
 
 /// Whether a value follows a command's option.

@@ -63,6 +63,9 @@ const EMPTY_LINE: &[&str] = &[
     "list_vhosts",
 ];
 
+/// Options that a command which has them cannot do without.
+const REQUIRED: &[&str] = &["stream", "reference"];
+
 /// A command with its arguments.
 struct Call {
     command: &'static Command,
@@ -142,6 +145,10 @@ impl Call {
             let why = "--ram is not supported: every node has its data on disk";
             return Err(Refused::Usage(why.to_owned()));
         }
+        if let Some(missing) = REQUIRED.iter().find(|name| command.options.contains(name) && !args.contains_key(**name))
+        {
+            return Err(Refused::Usage(format!("not enough arguments: --{missing} is required")));
+        }
         let rest = bind(command, &words, &mut args)?;
         alarms::limit(command.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
         let columns = match command.kind {
@@ -171,6 +178,7 @@ impl Call {
             }
         }
         if let Some(Value::String(format)) = args.get("format")
+            && command.name != "cipher_suites"
             && !format.eq_ignore_ascii_case("json")
         {
             return Err(Refused::Usage(format!("the format `{format}` is not supported: definitions are JSON")));
@@ -302,6 +310,9 @@ impl Call {
                 "\n".to_owned()
             }
             Kind::Listing { .. } => format::rows(formatter, &self.columns, &answer.rows, self.headers()),
+            Kind::Grid(_) | Kind::Result(_) if formatter.is_json() && answer.value.get(DOCUMENT).is_some() => {
+                format::document(formatter, &answer.value[DOCUMENT])
+            }
             Kind::Grid(columns) => {
                 let mut columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
                 if formatter.is_for_programs() {
@@ -320,9 +331,6 @@ impl Call {
             Kind::Document => {
                 let unit = document::unit(self.text("unit")).unwrap_or(("bytes", 1.0));
                 document::sections(self.command.name, &answer.value, &unit)
-            }
-            Kind::Result(_) if formatter.is_json() && answer.value.get(DOCUMENT).is_some() => {
-                format::document(formatter, &answer.value[DOCUMENT])
             }
             Kind::Result(text) => format::text(formatter, &self.fill(text, &answer.value)),
             Kind::Done(_) if formatter.is_json() => {
@@ -387,6 +395,7 @@ impl Call {
             (
                 Code::Invalid,
                 "set_permissions"
+                | "set_permissions_globally"
                 | "set_topic_permissions"
                 | "set_vhost_limits"
                 | "set_user_limits"
@@ -398,10 +407,15 @@ impl Call {
                 | "clear_parameter"
                 | "set_global_parameter",
             ) => Exit::Unavailable,
-            (Code::Invalid, "add_vhost" | "update_vhost_metadata" | "set_log_level" | "enable_feature_flag") => {
-                Exit::Usage
-            }
+            (
+                Code::Invalid,
+                "add_vhost" | "update_vhost_metadata" | "set_log_level" | "enable_feature_flag" | "peek",
+            ) => Exit::Usage,
             (Code::NotFound, "enable_feature_flag") => Exit::Usage,
+            (Code::NotFound, "peek" | "list_stream_group_consumers" | "activate_stream_consumer" | "reset_offset") => {
+                Exit::Unavailable
+            }
+            (Code::NoSuchVhost, "restart_vhost") => Exit::Software,
             (code, _) => code.into(),
         }
     }

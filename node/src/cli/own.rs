@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use warren_broker::access::salt;
 use warren_broker::cluster::standalone::{Standalone, StandaloneError, make_standalone};
@@ -22,6 +22,7 @@ use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::exit::Exit;
 use crate::output::heard;
+use crate::process_status::{has_ended, start_time};
 
 /// Pause between two questions.
 const POLL: Duration = Duration::from_millis(200);
@@ -29,7 +30,7 @@ const POLL: Duration = Duration::from_millis(200);
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// One question that the node asks others about.
 const LOOK_AROUND: Duration = Duration::from_secs(15);
-/// How long `stop` waits for the process whose pid file it was given.
+/// How long `stop` waits for the process to end.
 const STOP: Duration = Duration::from_secs(120);
 
 /// Runs the command.
@@ -61,6 +62,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::CheckDeprecated => check_deprecated(call).await,
         Own::Alarms(question) => alarms::run(call, question).await,
         Own::FollowLog => follow_log(call).await,
+        Own::FollowEvents => follow_events(call).await,
         // Answered before there is a target.
         Own::Help | Own::Autocomplete => Exit::Ok,
     }
@@ -205,6 +207,19 @@ async fn follow_log(call: &Call) -> Exit {
     }
 }
 
+/// Prints the node's events from now on, until it is ended or time is up.
+async fn follow_events(call: &Call) -> Exit {
+    // Checked when it was read.
+    let duration = call.text("duration").parse().map_or(call.timeout, Duration::from_secs);
+    let request = call.request(call.args.clone(), &call.globals.vhost, &[], super::FOREVER);
+    let print = |text: &str| text.lines().all(|line| heard(format_args!("{line}")));
+    match tokio::time::timeout(duration, call.target.follow(call.command.name, &request, super::FOREVER, print)).await {
+        Ok(Ok(Answer { refusal: Some(refusal), .. })) => call.refused(&refusal),
+        Ok(Err(failure)) => call.failed(&failure),
+        Ok(Ok(_)) | Err(_) => Exit::Ok,
+    }
+}
+
 /// Prints what changes in the metadata, a line each, until it is ended. The first line says from where on.
 pub async fn watch(call: &Call) -> Exit {
     let mut from = Value::Null;
@@ -239,8 +254,7 @@ async fn again(call: &Call) -> Exit {
         return Exit::Ok;
     }
     let (app, incarnation) = (&answer.value["app"], &answer.value["incarnation"]);
-    let pid = answer.value["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-    let pid = pid.filter(|_| call.target.is_local());
+    let pid = pid_of(&answer.value).filter(|_| call.target.is_local());
     let deadline = Instant::now() + call.timeout;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -317,7 +331,7 @@ async fn ping(call: &Call) -> Exit {
 
 async fn stop(call: &Call) -> Exit {
     let pid_file = call.args.get("pidfile").and_then(Value::as_str).map(PathBuf::from);
-    let pid = match &pid_file {
+    let mut pid = match &pid_file {
         Some(file) => match read_pid(file) {
             Ok(pid) => Some(pid),
             Err(_) if call.flag("idempotent") => return Exit::Ok,
@@ -333,6 +347,7 @@ async fn stop(call: &Call) -> Exit {
             if let Some(refusal) = &answer.refusal {
                 return call.refused(refusal);
             }
+            pid = pid.or_else(|| stopping_process(&answer.value));
         }
         Err(Failure::Unreachable(_)) if pid.is_some_and(signal) => {}
         Err(Failure::Unreachable(_)) if call.flag("idempotent") => {
@@ -355,12 +370,9 @@ async fn shutdown(call: &Call) -> Exit {
         return Exit::Usage;
     }
     match call.call("stop", call.timeout.min(ATTEMPT)).await {
-        Ok(answer) => match (answer.refusal, answer.value["pid"].as_i64()) {
+        Ok(answer) => match (answer.refusal, pid_of(&answer.value)) {
             (Some(refusal), _) => call.refused(&refusal),
-            (None, Some(pid)) if wait => match i32::try_from(pid).ok().and_then(Pid::from_raw) {
-                Some(pid) => wait_for_end(pid, call.timeout).await,
-                None => Exit::Ok,
-            },
+            (None, Some(pid)) if wait => wait_for_end(pid, call.timeout).await,
             (None, _) => Exit::Ok,
         },
         Err(failure) => call.failed(&failure),
@@ -383,12 +395,16 @@ fn signal(pid: Pid) -> bool {
     kill_process(pid, Signal::TERM).is_ok()
 }
 
-/// Whether a process has ended, be it that nobody has asked for its exit status yet, as where a container has no init.
-fn has_ended(pid: Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-    // The name before it may hold anything.
-    let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
-    test_kill_process(pid).is_err() || state == Some('Z')
+/// The process id in a node's reply.
+fn pid_of(reply: &Value) -> Option<Pid> {
+    reply["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw)
+}
+
+/// The process that replied to `stop`, if this one can see it and will outlive it.
+fn stopping_process(reply: &Value) -> Option<Pid> {
+    let started = reply["start_time"].as_u64()?;
+    // The end of a container's first process kills all others.
+    pid_of(reply).filter(|pid| !pid.is_init() && start_time(*pid) == Some(started))
 }
 
 async fn wait_for_end(pid: Pid, timeout: Duration) -> Exit {

@@ -98,6 +98,23 @@ impl Target {
 
     /// Asks the node.
     pub async fn call(&self, command: &str, request: &Request, timeout: Duration) -> Result<Answer, Failure> {
+        let mut text = String::new();
+        let gather = |piece: &str| {
+            text.push_str(piece);
+            true
+        };
+        let answer = self.follow(command, request, timeout, gather).await?;
+        Ok(Answer { text, ..answer })
+    }
+
+    /// Asks the node, and hands each piece of a long text to `take` as it comes, until that returns false.
+    pub async fn follow(
+        &self,
+        command: &str,
+        request: &Request,
+        timeout: Duration,
+        mut take: impl FnMut(&str) -> bool,
+    ) -> Result<Answer, Failure> {
         let (way, secret) = self.way();
         if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
             let why = format!(
@@ -117,7 +134,8 @@ impl Target {
                 Ok(bytes) => match serde_json::from_slice(&bytes) {
                     Ok(Reply::Ok(value)) => answer.value = value,
                     Ok(Reply::Rows(rows)) if answer.rows.len() + rows.len() <= MAX_ROWS => answer.rows.extend(rows),
-                    Ok(Reply::Text(piece)) => answer.text.push_str(&piece),
+                    Ok(Reply::Text(piece)) if take(&piece) => {}
+                    Ok(Reply::Text(_)) => break,
                     Ok(Reply::Progress { done, total }) => complain!("{done} of {total} done"),
                     Ok(Reply::Rows(_)) => return Err(Failure::Unreachable("the reply is too large".to_owned())),
                     Err(error) => return Err(Failure::Unreachable(format!("malformed reply: {error}"))),

@@ -18,7 +18,8 @@ pub fn synopsis(command: &Command) -> String {
     }
     for option in command.options {
         let value = if takes_value(option) { " <value>" } else { "" };
-        line.push_str(&format!(" [--{option}{value}]"));
+        let shown = format!("--{option}{value}");
+        line.push_str(&if super::REQUIRED.contains(option) { format!(" {shown}") } else { format!(" [{shown}]") });
     }
     line
 }

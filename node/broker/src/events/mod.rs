@@ -6,7 +6,9 @@ mod attribution;
 mod backlog;
 mod kind;
 mod records;
+mod watchers;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +21,8 @@ pub use attribution::Attributed;
 pub(crate) use attribution::acting_user;
 pub(crate) use backlog::Backlog;
 pub use kind::EventKind;
+pub use watchers::Watcher;
+use watchers::Watchers;
 
 /// The field that names who caused an event.
 pub(crate) const ACTOR: &str = "user_who_performed_action";
@@ -26,7 +30,7 @@ pub(crate) const ACTOR: &str = "user_who_performed_action";
 pub(crate) const INTERNAL_USER: &str = "rmq-internal";
 
 /// One change of state.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Event {
     /// What happened.
     pub kind: EventKind,
@@ -50,7 +54,9 @@ pub(crate) struct Trace {
 /// A node's backlogs.
 #[derive(Debug, Default)]
 pub struct Events {
+    /// Whether the event exchange takes events.
     enabled: AtomicBool,
+    watchers: Watchers,
     pub(crate) backlog: Backlog<Event>,
     pub(crate) traces: Backlog<Trace>,
 }
@@ -59,21 +65,30 @@ impl Events {
     /// Whether anything takes events.
     #[inline]
     pub fn is_enabled(&self) -> bool {
-        self.enabled.load(Relaxed)
+        self.enabled.load(Relaxed) || self.watchers.any()
     }
 
-    pub(crate) fn set_enabled(&self, enabled: bool) {
-        self.enabled.store(enabled, Relaxed);
+    /// Starts or stops the events for the event exchange. Returns whether it took them before.
+    pub(crate) fn set_enabled(&self, enabled: bool) -> bool {
+        self.enabled.swap(enabled, Relaxed)
+    }
+
+    /// A reader of the events from now on; `None` if there are too many.
+    pub fn watch(&self) -> Option<Watcher> {
+        self.watchers.add()
     }
 
     /// Reports an event. `fields` runs only if the event is kept.
     pub fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
-        if self.is_enabled() {
-            self.backlog.push(|| {
-                let at_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-                let fields = fields().to_bytes();
-                (fields.len(), Event { kind, at_ms, fields })
-            });
+        let event = LazyCell::new(|| {
+            let at_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            Event { kind, at_ms, fields: fields().to_bytes() }
+        });
+        if self.watchers.any() {
+            self.watchers.push(&event);
+        }
+        if self.enabled.load(Relaxed) {
+            self.backlog.push(|| (event.fields.len(), Event::clone(&event)));
         }
     }
 

@@ -85,6 +85,11 @@ impl TlsAcceptor {
         names.map(|name| name.to_lowercase().replace('_', ".")).collect()
     }
 
+    /// The cipher suites that any listener can offer, the preferred one first, by their OpenSSL names.
+    pub fn supported_cipher_suites() -> Vec<&'static str> {
+        super::suites::all().map(|suite| suite.openssl_name).collect()
+    }
+
     /// The certificates in use from `certfile`, the listener's own first.
     pub fn certfile(&self) -> Option<CertificateFile> {
         self.loaded.load().material.certfile.clone()

@@ -5,7 +5,7 @@ use rustls::crypto::ring::cipher_suite as ring;
 
 pub(super) struct Suite {
     pub suite: SupportedCipherSuite,
-    openssl_name: &'static str,
+    pub openssl_name: &'static str,
     pub key_exchange: &'static str,
     pub cipher: &'static str,
 }

@@ -80,6 +80,8 @@ pub enum Own {
     Alarms(Question),
     /// Prints the node's log as it grows.
     FollowLog,
+    /// Prints the node's events as they occur.
+    FollowEvents,
     /// Makes a stopped node the only one of its cluster.
     ForceStandalone,
     /// Lets a stopped node start from its own legacy tables.

@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Waits until the node of a pid file or process id has booted"),
     command("stop", &["pidfile?"], "Stopping and halting node {node} ...", Kind::Own(Own::Stop))
         .options(&["idempotent"])
-        .about("Stops the node; with a pid file, waits for the process to exit"),
+        .about("Stops the node, and waits for its process to exit if that is on this machine"),
     command("shutdown", &[], "Shutting down node {node} ...", Kind::Own(Own::Shutdown))
         .options(&["no-wait"])
         .within(120)
@@ -100,6 +100,10 @@ pub const COMMANDS: &[Command] = &[
         .of(DIAGNOSTICS)
         .options(&["duration"])
         .about("Follows the log file, for `--duration` seconds if given"),
+    command("consume_event_stream", &[], "", Kind::Own(Own::FollowEvents))
+        .of(DIAGNOSTICS)
+        .options(&["duration", "pattern"])
+        .about("Prints the node's events as lines of JSON; `--pattern` selects them by name"),
     command(
         "rotate_logs",
         &["words*"],
@@ -135,4 +139,22 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .about("Prints the node's command line"),
+    command("erlang_cookie_hash", &[], "Asking node {node} its Erlang cookie hash...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Prints a hash of the cluster secret, to compare nodes by"),
+    command("cipher_suites", &[], "Listing available cipher suites in OpenSSL format", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .options(&["format", "all"])
+        .about("Lists all TLS cipher suites that the node supports; the only format is `openssl`"),
+    command(
+        "message_size_stats",
+        &[],
+        "Gathering message size statistics across the cluster using node {node} ...",
+        Kind::Grid(&["Message Size", "Count", "Percentage"]),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Counts the messages published to the running nodes by size"),
 ];

@@ -29,6 +29,16 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Lists policies"),
     command(
+        "list_policies_that_match",
+        &["object"],
+        "Listing policies that match {object-type} '{object}' in vhost '{vhost}' ...",
+        Kind::Grid(POLICIES),
+    )
+    .of(DIAGNOSTICS)
+    .options(&["object-type"])
+    .defaults(&[("object-type", "queue")])
+    .about("Lists the policies that match a `queue` or an `exchange`; the first one applies"),
+    command(
         "set_operator_policy",
         &["name", "pattern", "definition"],
         "Setting operator policy override \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ...",

@@ -6,6 +6,7 @@ const STREAMS: &[Tool] = &[Tool::Streams];
 const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
 const LOST: Kind = listing(&["first_offset", "last_offset", "lost_offset"]);
 const SELECTION: &[&str] = &["vhost-pattern", "queue-pattern", "errors-only"];
+const CONSUMER: &[&str] = &["stream", "reference"];
 
 const fn listing(columns: &'static [&'static str]) -> Kind {
     Kind::Listing { columns, default: &[] }
@@ -143,4 +144,35 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists the subscriptions of the stream protocol"),
+    command(
+        "list_stream_consumer_groups",
+        &[],
+        "Listing stream consumer groups ...",
+        listing(&["stream", "reference", "partition_index", "consumers"]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .within(60)
+    .about("Lists the groups of single active consumers"),
+    command(
+        "list_stream_group_consumers",
+        &[],
+        "Listing group consumers ...",
+        listing(&["subscription_id", "connection_name", "state"]),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics])
+    .options(CONSUMER)
+    .within(60)
+    .about("Lists a group's consumers on running nodes"),
+    command("activate_stream_consumer", &[], "Activating a consumer in the group ...", Kind::Result("OK"))
+        .of(STREAMS)
+        .options(CONSUMER)
+        .within(60)
+        .about(
+            "If a group waits for a node that is down, passes over that node's consumers in all groups of the stream",
+        ),
+    command("reset_offset", &[], "Resetting stored offset ...", Kind::Done("Done"))
+        .of(STREAMS)
+        .options(CONSUMER)
+        .within(60)
+        .about("Sets a consumer's stored offset to 0"),
 ];

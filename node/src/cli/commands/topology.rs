@@ -122,4 +122,13 @@ pub const COMMANDS: &[Command] = &[
     .options(&["if-empty", "if-unused", "force"])
     .of(QUEUES)
     .about("Deletes a queue"),
+    command(
+        "peek",
+        &["queue", "position"],
+        "Peeking at queue {queue} at position {position} on node {node} ...",
+        Kind::Grid(&["keys", "values"]),
+    )
+    .of(super::QUEUES)
+    .within(60)
+    .about("Shows a ready message without taking it; the first has position 1"),
 ];

@@ -44,5 +44,4 @@ pub const COMMANDS: &[Command] = &[
     command("exec", &["words*"], "", Kind::NotOffered),
     command("remote_shell", &["words*"], "", Kind::NotOffered),
     command("erlang_version", &["words*"], "", Kind::NotOffered),
-    command("erlang_cookie_hash", &["words*"], "", Kind::NotOffered),
 ];

@@ -34,6 +34,13 @@ pub const COMMANDS: &[Command] = &[
     )
     .about("Sets a user's permissions in the virtual host"),
     command(
+        "set_permissions_globally",
+        &["user", "configure", "write", "read"],
+        "Setting permissions for user \"{user}\" in all virtual hosts ...",
+        Kind::Done(""),
+    )
+    .about("Sets a user's permissions in every virtual host that exists"),
+    command(
         "clear_permissions",
         &["user"],
         "Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ...",

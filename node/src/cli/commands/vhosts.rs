@@ -82,4 +82,12 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .about("Waits until all running nodes serve the same virtual hosts"),
+    command(
+        "restart_vhost",
+        &[],
+        "Trying to restart vhost '{vhost}' on node '{node}' ...",
+        Kind::Result("Vhost '{vhost}' is already running on node '{node}'"),
+    )
+    .within(60)
+    .about("Checks that the node has the virtual host; one cannot stop on its own"),
 ];
