@@ -17,7 +17,7 @@ from paho.mqtt import publish
 from proton import symbol
 from scenario import HOST, Scenario, collect, eventually, run
 
-EVERYTHING = "mq.configure:*/* mq.read:*/* mq.write:*/*"
+EVERYTHING = "mq.configure:*/* mq.read:*/*/* mq.write:*/*/*"
 
 
 def b64(data: bytes) -> str:

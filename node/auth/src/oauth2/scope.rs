@@ -10,7 +10,8 @@ pub struct Scope {
     permission: Access,
     vhost: Pattern,
     name: Pattern,
-    key: Pattern,
+    /// Without it, the scope grants no key on a topic exchange, so that it cannot undo another scope's limit on keys.
+    key: Option<Pattern>,
 }
 
 impl Scope {
@@ -19,13 +20,13 @@ impl Scope {
         let (word, path) = text.split_once(':')?;
         let permission =
             [Access::Configure, Access::Write, Access::Read].into_iter().find(|p| permission_name(*p) == word)?;
-        let patterns = match path.split('/').collect::<Vec<_>>()[..] {
-            [vhost, name] => [vhost, name, "*"],
-            [vhost, name, key] => [vhost, name, key],
+        let pattern = |text| Pattern::parse(text, claims);
+        let (vhost, name, key) = match path.split('/').collect::<Vec<_>>()[..] {
+            [vhost, name] => (vhost, name, None),
+            [vhost, name, key] => (vhost, name, Some(pattern(key)?)),
             _ => return None,
         };
-        let [vhost, name, key] = patterns.map(|pattern| Pattern::parse(pattern, claims));
-        Some(Scope { permission, vhost: vhost?, name: name?, key: key? })
+        Some(Scope { permission, vhost: pattern(vhost)?, name: pattern(name)?, key })
     }
 
     pub fn allows(&self, vhost: &str, question: Question<'_>) -> bool {
@@ -35,7 +36,7 @@ impl Scope {
                 Question::Vhost => true,
                 Question::Resource(permission, resource) => covers(permission, resource.name()),
                 Question::Topic { permission, exchange, key } => {
-                    covers(permission, exchange) && self.key.matches(key, vhost)
+                    covers(permission, exchange) && self.key.as_ref().is_some_and(|keys| keys.matches(key, vhost))
                 }
             }
     }
@@ -77,6 +78,16 @@ fn expand(mut text: &str, claims: &Value) -> Option<String> {
 mod tests {
     use super::*;
     use crate::Resource;
+
+    #[test]
+    fn only_a_scope_with_a_routing_key_grants_topics() {
+        let topic = Question::Topic { permission: Access::Write, exchange: "events", key: "eu.1" };
+        for (text, expected) in [("write:*/*", false), ("write:*/*/us.*", false), ("write:*/*/eu.*", true)] {
+            let scope = Scope::parse(text, &Value::Null).unwrap();
+            assert!(scope.allows("/", Question::Resource(Access::Write, Resource::Exchange("events"))));
+            assert_eq!(scope.allows("/", topic), expected, "{text}");
+        }
+    }
 
     #[test]
     fn patterns_are_anchored_and_only_a_bare_star_is_a_wildcard() {
