@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector, TcpConnector};
-use url::Url;
+use url::{Position, Url};
 use warren_net::{TlsConnector, TlsOptions};
 
 use crate::tls::{BUFFER, Https};
@@ -55,5 +55,27 @@ impl Fetcher {
 }
 
 pub fn unavailable(url: &Url, reason: impl ToString) -> AuthError {
-    AuthError::Unavailable { url: url.origin().ascii_serialization() + url.path(), reason: reason.to_string() }
+    // An unescaped delimiter in a password makes its parts look like the host and the path.
+    let may_be_password =
+        url[Position::BeforePath..].contains('@') && url[Position::BeforeUsername..Position::BeforePath].contains(':');
+    let url = if may_be_password {
+        "a URL with '@' after its host".to_owned()
+    } else {
+        url.origin().ascii_serialization() + url.path()
+    };
+    AuthError::Unavailable { url, reason: reason.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_show_no_part_of_a_password() {
+        let shown = |text| unavailable(&Url::parse(text).unwrap(), "down").to_string();
+        assert_eq!(shown("https://u:zz@h/keys?zz"), "no usable answer from https://h/keys: down");
+        for text in ["https://u:zz@zz/zz@h/keys", "https://u:zz@zz#zz@h", "https://u:1/zz@h"] {
+            assert!(!shown(text).contains("zz"), "{text}");
+        }
+    }
 }

@@ -14,6 +14,9 @@ const DEFAULT_PORT: u16 = 5672;
 const DEFAULT_TLS_PORT: u16 = 5671;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Replaces an error about an [ambiguous](Uri::ambiguous) URI, which might quote its host, virtual host or query.
+pub const AMBIGUOUS_URI: &str = "the cause is hidden, since it may show part of a password: percent-encode '@', '/', '?' and '#' within each part of the URI";
+
 /// Where to connect and as whom. It is displayed without credentials and query.
 #[derive(Clone)]
 pub struct Uri {
@@ -29,6 +32,9 @@ pub struct Uri {
     pub vhost: String,
     /// The parts that were written rather than defaulted.
     pub given: Given,
+    /// An `@` follows the host, so the address and all after it may be parts of an unescaped password. They are not
+    /// displayed.
+    pub ambiguous: bool,
     /// Heartbeat timeout in seconds; none or 0 turns heartbeats off.
     pub heartbeat: Option<u16>,
     /// Time limit of each step of connecting.
@@ -72,6 +78,10 @@ pub struct Tls {
 impl Tls {
     /// Reads the files that a URI names.
     pub fn load(uri: &Uri) -> Result<Self, String> {
+        Self::read(uri).map_err(|error| if uri.ambiguous { AMBIGUOUS_URI.to_owned() } else { error })
+    }
+
+    fn read(uri: &Uri) -> Result<Self, String> {
         let (mut options, mut server_name) = (TlsOptions::default(), uri.host.clone());
         for (key, value) in &uri.tls_options {
             if key == "server_name_indication" {
@@ -87,6 +97,9 @@ impl Tls {
 impl fmt::Display for Uri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.secure { "amqps://" } else { "amqp://" })?;
+        if self.ambiguous {
+            return f.write_str("[hidden]");
+        }
         if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)?;
         } else if self.given.address {
@@ -101,7 +114,7 @@ impl fmt::Display for Uri {
 
 impl fmt::Debug for Uri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Uri").field(&self.user).field(&self.host).field(&self.port).field(&self.vhost).finish()
+        f.debug_tuple("Uri").field(&self.user).field(&self.to_string()).finish()
     }
 }
 
@@ -202,6 +215,7 @@ impl Uri {
                 user: authority.contains('@'),
                 vhost: url.path().len() > 1,
             },
+            ambiguous: authority.contains(':') && text[scheme.len() + authority.len()..].contains('@'),
             heartbeat: None,
             timeout: DEFAULT_TIMEOUT,
             frame_max: 0,
@@ -235,6 +249,17 @@ mod tests {
     }
 
     #[test]
+    fn no_part_of_an_unescaped_password_is_shown() {
+        for password in ["zz@zz", "zz@zz/zz", "zz@zz?zz", "zz@zz#zz", "zz@/zz", "1/zz", "zz/zz", "zz%zz"] {
+            for scheme in ["amqp", "amqps"] {
+                let parsed = Uri::parse(&format!("{scheme}://u:{password}@h"));
+                let shown = parsed.map_or_else(|error| error, |uri| format!("{uri} {uri:?}"));
+                assert!(!shown.contains("zz"), "{password}: {shown}");
+            }
+        }
+    }
+
+    #[test]
     fn parts_have_defaults_and_are_decoded() {
         let full = Uri::parse("amqp://u%40x:p%2Fw@host:5673/v%2F1").unwrap();
         assert_eq!((full.user.as_str(), full.password.as_str()), ("u@x", "p/w"));
@@ -243,7 +268,7 @@ mod tests {
         assert_eq!((bare.host.as_str(), bare.port, bare.vhost.as_str()), ("127.0.0.1", 5672, "/"));
         assert_eq!(Uri::parse("amqp://[::1]:5/%2f").unwrap().host, "::1");
         assert_eq!(Uri::parse("amqp://[::1]").unwrap().port, 5672);
-        let parsed = |text| format!("{:?}", Uri::parse(text).unwrap());
+        let parsed = |text| Uri::parse(text).map(|uri| (uri.user, uri.host, uri.port, uri.vhost)).unwrap();
         assert_eq!(parsed("amqp://:5673"), parsed("amqp://guest:guest@127.0.0.1:5673/"));
         assert_eq!(parsed("amqp://u:p@/v@1"), parsed("amqp://u:p@127.0.0.1/v%401"));
         for wrong in ["http://x", "amqp://h:port", "amqp://%zz@h", "amqps://h?verify=verify_none", "amqps://h?cacert=x"]

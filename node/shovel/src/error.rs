@@ -9,6 +9,8 @@ pub type Result<T = ()> = std::result::Result<T, Error>;
 pub enum Error {
     #[error("failed to connect to {uri}: {cause}")]
     Connect { uri: String, cause: Box<Error> },
+    #[error("{}", warren_client::AMBIGUOUS_URI)]
+    AmbiguousUri,
     #[error("the consumer was cancelled: its queue was deleted or a delivery timed out")]
     Cancelled,
     #[error("the destination queue does not exist")]

@@ -229,7 +229,10 @@ impl Service {
 
 fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<String> {
     let problem = if protocol.is_local(uri) {
-        (!(author.may_manage)(&uri.vhost)).then(|| format!("access to vhost '{}' refused", uri.vhost))?
+        (!(author.may_manage)(&uri.vhost)).then(|| match uri.ambiguous {
+            true => "access to its vhost refused".to_owned(),
+            false => format!("access to vhost '{}' refused", uri.vhost),
+        })?
     } else if uri.tls_options.iter().any(|(key, _)| key.ends_with("file")) && !author.is_administrator {
         "only administrators may name files of the node".to_owned()
     } else {

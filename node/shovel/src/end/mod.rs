@@ -120,8 +120,12 @@ pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Resul
     for mut uri in uris {
         uri.heartbeat.get_or_insert(HEARTBEAT);
         match open(worker, protocol, &uri).await {
-            Ok(end) => return Ok((end, uri)),
-            Err(cause) => error = Error::Connect { uri: uri.to_string(), cause: Box::new(cause) },
+            // The login has shown that the URI was read as it was meant.
+            Ok(end) => return Ok((end, Uri { ambiguous: false, ..uri })),
+            Err(cause) => {
+                let cause = if uri.ambiguous { Error::AmbiguousUri } else { cause };
+                error = Error::Connect { uri: uri.to_string(), cause: Box::new(cause) };
+            }
         }
     }
     Err(error)
@@ -136,7 +140,8 @@ async fn open(worker: &Worker, protocol: Protocol, uri: &Uri) -> Result<Box<dyn 
     let name = worker.key.to_string();
     // Not an error: RabbitMQ's tools add TLS options to every URI, whatever its scheme.
     if !uri.secure && !uri.tls_options.is_empty() {
-        let parameters: Vec<&str> = uri.tls_options.iter().map(|(key, _)| key.as_str()).collect();
+        let parameters: Vec<&str> =
+            uri.tls_options.iter().map(|(key, _)| if uri.ambiguous { "[hidden]" } else { key.as_str() }).collect();
         tracing::warn!(worker = name.as_str(), %uri, ?parameters, "ignoring query parameters of a URI without TLS");
     }
     Ok(if protocol.is_local(uri) {
