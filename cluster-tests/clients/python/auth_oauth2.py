@@ -36,7 +36,9 @@ class Provider:
         return subprocess.check_output(["openssl", *words.split()], input=data, cwd=self.directory)
 
     def answer(self, path: str, _fields: dict[str, str]) -> tuple[int, str]:
-        key = {"kty": "RSA", "kid": self.published, "e": "AQAB", "n": b64(self.moduli[self.published])}
+        # As some providers write it: with a sign byte, padding and the wrong alphabet.
+        modulus = base64.b64encode(b"\0" + self.moduli[self.published]).decode()
+        key = {"kty": "RSA", "kid": self.published, "e": "AQAB", "n": modulus}
         documents = {
             "/.well-known/openid-configuration": {"issuer": self.issuer, "jwks_uri": f"{self.issuer}/keys"},
             "/keys": {"keys": [{"kty": "future"}, key]},
@@ -60,7 +62,7 @@ def bad_tokens(s: Scenario, p: Provider) -> None:
         *[{"exp": exp} for exp in [time.time() - 1, -1, "never", None]],
         *[{name: value} for name in ["aud", "iss"] for value in ["other", None]],
         *[{"alg": "none"}, {"alg": "HS256"}, {"key": "new"}, {"key": "new", "kid": "old"}],
-        *[{"nbf": time.time() + 3600}, {"sub": None}],
+        {"nbf": time.time() + 3600},
     ]:
         refused(s, str(claims), 403, login, s, p.token(**claims))
     for text in ["", "a.b.c", p.token()[:-9]]:
@@ -76,6 +78,9 @@ def scopes(s: Scenario, p: Provider) -> None:
     refused(s, "what only the user's other token grants", 403, narrow.channel().queue_delete, "q")
     confirming(narrow).basic_publish("amq.topic", "eu.1", b"", pika.BasicProperties(user_id="app"))
     refused(s, "a routing key", 403, confirming(narrow).basic_publish, "amq.topic", "us.1", b"")
+    keyless = confirming(login(s, p.token(scope="mq.write:*/*", sub=None)))
+    keyless.basic_publish("amq.direct", "k", b"", pika.BasicProperties(user_id="unknown"))
+    refused(s, "a topic with a scope that names no key", 403, keyless.basic_publish, "amq.topic", "k", b"")
     foreign = ("amq.topic", "eu.1", b"", pika.BasicProperties(user_id="other"))
     wide.basic_publish(*foreign)
     refused(s, "impersonation without the tag", 406, confirming(narrow).basic_publish, *foreign)

@@ -33,6 +33,7 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
     for reason in ["it has expired", "its audience is not", "no usable answer from https://127.0.0.1"] {
         assert!(log.contains(reason), "{reason}");
     }
+    assert_eq!(log.matches("published key skipped").count(), 1, "{log}");
     assert!(!["eyJ", "s3cret", "panicked"].iter().any(|text| log.contains(text)), "{log}");
 }
 

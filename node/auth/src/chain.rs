@@ -19,11 +19,11 @@ pub(crate) enum Backend {
 
 impl fmt::Debug for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Backend::Internal => "internal",
-            Backend::OAuth2(_) => "oauth2",
-            Backend::Http(_) => "http",
-        })
+        match self {
+            Backend::Internal => f.write_str("internal"),
+            Backend::OAuth2(backend) => fmt::Debug::fmt(backend, f),
+            Backend::Http(_) => f.write_str("http"),
+        }
     }
 }
 

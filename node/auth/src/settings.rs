@@ -84,6 +84,11 @@ impl ChainSettings {
         }
     }
 
+    /// Why a key that was set has no effect beside the others. All keys must have been set.
+    pub fn ignores(&self, key: &[&str]) -> Option<&'static str> {
+        self.oauth2.ignores(key.strip_prefix(&["auth_oauth2"])?)
+    }
+
     fn set_cache(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
         match key {
             ["cached_backend", role @ ..] => self.cached.set(role, text)?,

@@ -31,14 +31,20 @@ pub(super) fn chains(
     warnings: &mut Vec<Problem>,
 ) -> (Chain, Option<Chain>) {
     let (mut settings, earlier_problems) = (ChainSettings::default(), problems.len());
+    let mut applied = Vec::new();
     for section in ChainSettings::SECTIONS {
         for line in assignments.iter().filter(|line| line.name().starts_with(&format!("{section}."))) {
             let key: Vec<&str> = line.key.iter().map(String::as_str).collect();
             match settings.set(&key, &line.value) {
-                Ok(Applied::Yes) => {}
+                Ok(Applied::Yes) => applied.push((line, key)),
                 Ok(Applied::NoEffect(reason)) => warn_once(warnings, line, &format!("has no effect: {reason}")),
                 Err(error) => problems.push(Problem::new(line.origin.clone(), format!("{}: {error}", line.name()))),
             }
+        }
+    }
+    for (line, key) in applied {
+        if let Some(reason) = settings.ignores(&key) {
+            warn_once(warnings, line, &format!("has no effect: {reason}"));
         }
     }
     let chains = settings.build().and_then(|main| settings.build_http_dispatch().map(|http| (main, http)));

@@ -10,9 +10,11 @@ use crate::value::{List, position};
 
 /// The standard claim, and the place in Keycloak's requesting party tokens.
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "authorization.permissions.scopes"];
+/// RabbitMQ's name for the user of a token that names none.
+const UNNAMED_USER: &str = "unknown";
 
 /// The settings of one resource server.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ClaimRules {
     pub id: String,
     prefix: Option<String>,
@@ -53,9 +55,9 @@ impl ClaimRules {
         })
     }
 
-    pub fn user<'c>(&self, claims: &'c Value) -> Option<&'c str> {
+    pub fn user<'c>(&self, claims: &'c Value) -> &'c str {
         let mut names = self.user_claims.values().map(String::as_str).chain(["sub", "client_id"]);
-        names.find_map(|name| claims[name].as_str().filter(|user| !user.is_empty()))
+        names.find_map(|name| claims[name].as_str().filter(|user| !user.is_empty())).unwrap_or(UNNAMED_USER)
     }
 
     /// The scopes that are meant for this server, without their prefix.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use jsonwebtoken::AlgorithmFamily;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use url::Url;
 
+use super::jwk::{SigningKey, Unusable};
 use crate::fetch::{Fetcher, unavailable};
 use crate::{AuthError, blocking, value};
 
@@ -19,32 +19,10 @@ const REFRESH_AFTER: Duration = Duration::from_secs(300);
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Pause between downloads. Anyone can ask for one by naming an unknown key.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// Skipped keys of one set that are logged, and the characters of each one's id.
+const MAX_LOGGED_KEYS: usize = 16;
+const MAX_LOGGED_ID: usize = 128;
 pub const UNKNOWN_KEY: AuthError = AuthError::Token("its signing key is unknown");
-
-pub struct SigningKey {
-    pub id: Option<String>,
-    pub key: DecodingKey,
-    /// The only algorithm that the key is for.
-    pub algorithm: Option<Algorithm>,
-}
-
-impl SigningKey {
-    /// `None` for encryption keys and for types that are not supported.
-    pub fn from_jwk(json: &Value) -> Option<SigningKey> {
-        let jwk: Jwk = serde_json::from_value(json.clone()).ok().filter(|_| json["use"] != "enc")?;
-        let algorithm = json["alg"].as_str().map(str::parse).transpose().ok()?;
-        Some(SigningKey { key: DecodingKey::from_jwk(&jwk).ok()?, id: jwk.common.key_id, algorithm })
-    }
-
-    /// Reads a public key or a certificate in PEM format, or a JWK.
-    pub fn from_file(content: &[u8]) -> Option<SigningKey> {
-        let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
-        match readers.iter().find_map(|read| read(content).ok()) {
-            Some(key) => Some(SigningKey { id: None, key, algorithm: None }),
-            None => SigningKey::from_jwk(&serde_json::from_slice(content).ok()?),
-        }
-    }
-}
 
 pub enum Location {
     Jwks(Url),
@@ -60,6 +38,8 @@ pub struct KeySet {
     last_download: Mutex<Option<(Instant, Result<(), AuthError>)>>,
     /// Whether the last download failed.
     failing: AtomicBool,
+    /// The ids of the keys that the last download skipped, so that each is logged once.
+    skipped: Mutex<Vec<String>>,
 }
 
 impl KeySet {
@@ -70,6 +50,7 @@ impl KeySet {
             keys: RwLock::new((Instant::now(), Vec::new())),
             last_download: Mutex::new(None),
             failing: false.into(),
+            skipped: Mutex::default(),
         }
     }
 
@@ -115,9 +96,34 @@ impl KeySet {
         };
         let set = self.json(&url)?;
         let keys = set["keys"].as_array().ok_or_else(|| unavailable(&url, "the body is not a key set"))?;
-        // Anyone could sign with a shared secret that is published.
-        let is_public = |key: &SigningKey| key.key.family() != AlgorithmFamily::Hmac;
-        Ok(keys.iter().filter_map(SigningKey::from_jwk).filter(is_public).map(Arc::new).collect())
+        Ok(self.usable(keys))
+    }
+
+    fn usable(&self, published: &[Value]) -> Vec<Arc<SigningKey>> {
+        let (mut keys, mut skipped) = (Vec::new(), self.skipped.lock());
+        let logged = std::mem::take(&mut *skipped);
+        for jwk in published {
+            let reason = match SigningKey::from_jwk(jwk) {
+                Ok(key) if key.key.family() == AlgorithmFamily::Hmac => Unusable::PublishedSecret,
+                Ok(key) => {
+                    keys.push(Arc::new(key));
+                    continue;
+                }
+                Err(reason) => reason,
+            };
+            if skipped.len() == MAX_LOGGED_KEYS {
+                continue;
+            }
+            let kid: String = jwk["kid"].as_str().unwrap_or_default().chars().take(MAX_LOGGED_ID).collect();
+            match reason {
+                _ if logged.contains(&kid) => {}
+                // Many providers publish one beside their signing keys.
+                Unusable::Encryption => tracing::info!(kid, %reason, "published key skipped"),
+                _ => tracing::warn!(kid, %reason, "published key skipped"),
+            }
+            skipped.push(kid);
+        }
+        keys
     }
 
     fn json(&self, url: &Url) -> Result<Value, AuthError> {

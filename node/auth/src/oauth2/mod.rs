@@ -1,11 +1,13 @@
 //! The `oauth2` backend: the password is a signed JWT (RFC 7519), and its scopes are the permissions.
 
 mod claims;
+mod jwk;
 mod keys;
 mod provider;
 mod scope;
 mod settings;
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -26,6 +28,7 @@ const LATEST_EXPIRY: f64 = 1e10;
 const MALFORMED: AuthError = AuthError::Token("it is not a signed JWT");
 
 /// An audience that this node stands for.
+#[derive(Debug)]
 struct ResourceServer {
     rules: ClaimRules,
     provider: Provider,
@@ -37,6 +40,16 @@ pub struct OAuth2 {
     fallback: Option<usize>,
     require_exp: bool,
     logins: LoginPool,
+}
+
+impl fmt::Debug for OAuth2 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OAuth2")
+            .field("servers", &self.servers)
+            .field("fallback", &self.fallback)
+            .field("require_exp", &self.require_exp)
+            .finish_non_exhaustive()
+    }
 }
 
 impl OAuth2 {
@@ -57,7 +70,7 @@ impl OAuth2 {
         let scopes = server.rules.scopes(&claims);
         Ok(Token {
             backend: Arc::clone(self),
-            user: server.rules.user(&claims).ok_or(AuthError::Token("it names no user"))?.to_owned(),
+            user: server.rules.user(&claims).to_owned(),
             tags: scopes.iter().filter_map(|scope| scope.strip_prefix("tag:")).map(str::to_owned).collect(),
             scopes: scopes.iter().filter_map(|scope| Scope::parse(scope, &claims)).collect(),
             expires,

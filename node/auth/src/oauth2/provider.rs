@@ -1,6 +1,7 @@
 //! An identity provider: its settings, and the check of its signatures.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use jsonwebtoken::{Algorithm, Validation};
@@ -8,7 +9,8 @@ use serde_json::Value;
 use warren_net::{Applied, TlsOptions};
 
 use super::MALFORMED;
-use super::keys::{KeySet, Location, SigningKey, UNKNOWN_KEY};
+use super::jwk::SigningKey;
+use super::keys::{KeySet, Location, UNKNOWN_KEY};
 use crate::fetch::{Fetcher, TIMEOUT};
 use crate::{AuthError, SettingError, tls, value};
 
@@ -55,10 +57,30 @@ impl ProviderSettings {
         Ok(Applied::Yes)
     }
 
+    /// Whether it says where its signing keys are.
+    pub fn has_keys(&self) -> bool {
+        self.issuer.is_some() || self.jwks_uri.is_some() || !self.keys.is_empty()
+    }
+
+    /// Why this provider makes no use of one of its keys, given the others.
+    pub fn ignores(&self, option: &str) -> Option<&'static str> {
+        let (discovers, downloads) = (self.jwks_uri.is_none() && self.issuer.is_some(), self.jwks_uri.is_some());
+        match option {
+            "issuer" if downloads && !self.verify_issuer => {
+                Some("jwks_uri names the keys, and tokens of any issuer are accepted unless verify_issuer is true")
+            }
+            "discovery_endpoint_path" | "discovery_endpoint_params" if !discovers => {
+                Some("discovery needs issuer, and jwks_uri replaces it")
+            }
+            "https" if !discovers && !downloads => Some("no keys are downloaded without issuer or jwks_uri"),
+            _ => None,
+        }
+    }
+
     /// `prefix` is that of this provider's keys.
     pub fn build(&self, prefix: &str) -> Result<Provider, SettingError> {
         if self.verify_issuer && self.issuer.is_none() {
-            return Err(SettingError::Missing(format!("{prefix}.issuer")));
+            return Err(SettingError::Missing(format!("for verify_issuer, {prefix}.issuer")));
         }
         let location = match (&self.jwks_uri, &self.issuer) {
             (Some(url), _) => Location::Jwks(url.clone()),
@@ -86,6 +108,19 @@ impl ProviderSettings {
 pub struct Provider {
     settings: ProviderSettings,
     published: Option<KeySet>,
+}
+
+/// Shows no URL, since one may hold credentials.
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ProviderSettings { verify_issuer, algorithms, keys, default_key, .. } = &self.settings;
+        f.debug_struct("Provider")
+            .field("verify_issuer", verify_issuer)
+            .field("algorithms", &algorithms.values())
+            .field("signing_keys", &keys.keys())
+            .field("default_key", default_key)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Provider {
