@@ -1,11 +1,11 @@
 //! The HTTP API. The cases are in `clients/python/http_api`.
 
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Program, Setup, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Program, Setup, wait_for, warren_binary};
 
 fn describe(cluster: &Cluster) -> Value {
     let nodes = cluster.iter().enumerate().map(|(index, node)| {
@@ -76,4 +76,27 @@ fn a_client_that_stops_reading_is_disconnected() {
     let requests = b"GET /vendor/uplot/dist/uPlot.esm.js HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1000);
     let error = (0..10_000).find_map(|_| client.write_all(&requests).err()).expect("the socket's buffers are full");
     assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
+}
+
+#[test]
+fn a_listener_keeps_to_its_max_connections() {
+    let metrics = Claim::new();
+    let cluster = Setup::new()
+        .http()
+        .line(&format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}", metrics.amqp(0)))
+        .line("management.tcp.max_connections = 2\nprometheus.tcp.max_connections = 1")
+        .start(1);
+    for (port, limit) in [(cluster.http_port(0), 2), (metrics.amqp(0), 1)] {
+        let served = || {
+            let mut client = TcpStream::connect(("127.0.0.1", port)).ok()?;
+            client.write_all(b"GET /absent HTTP/1.1\r\nhost: localhost\r\n\r\n").ok()?;
+            client.read_exact(&mut [0; 4]).ok().map(|()| client)
+        };
+        let connect = || wait_for("a free place", Duration::from_secs(60), served);
+        let mut open: Vec<TcpStream> = (0..limit).map(|_| connect()).collect();
+        assert!(served().is_none(), "{port}");
+        open.pop();
+        connect();
+    }
+    assert!(cluster[0].log().contains("max_connections reached"));
 }

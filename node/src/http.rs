@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use warren_broker::Broker;
 use warren_http::{ALPN, Route};
-use warren_net::{ConnectionLimit, ListenerOptions, reserved_descriptors};
+use warren_net::{ConnectionLimit, ListenerOptions, TlsAcceptor, reserved_descriptors};
 
 use crate::admin::state::NodeState;
 use crate::config::settings::Settings;
@@ -33,7 +33,7 @@ pub fn add_listeners(
     ] {
         let Some(address) = address else { continue };
         let handler = warren_http::handler(state.clone(), Arc::clone(broker), api.clone(), endpoint.options, routes());
-        let options = ListenerOptions { tls: tls.map(|tls| tls.with_alpn(ALPN)), ..plain.clone() };
+        let options = listener_options(&plain, tls, endpoint.max_connections);
         listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
     }
     if !management.names_http_port() {
@@ -60,12 +60,23 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
         let Some(address) = address else { continue };
         let handler =
             warren_http::serve(warren_prometheus::router(state.clone(), metrics.endpoint.clone()), binding.options);
-        let options =
-            ListenerOptions { tls: tls.map(|tls| tls.with_alpn(ALPN)), limit: limit.clone(), ..plain.clone() };
+        let options = ListenerOptions { limit: limit.clone(), ..listener_options(plain, tls, binding.max_connections) };
         listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
         if binding.port.is_none() {
             listeners.make_optional(protocol);
         }
+    }
+}
+
+fn listener_options(
+    plain: &ListenerOptions,
+    tls: Option<TlsAcceptor>,
+    max_connections: Option<u64>,
+) -> ListenerOptions {
+    ListenerOptions {
+        tls: tls.map(|tls| tls.with_alpn(ALPN)),
+        max_connections: max_connections.map(|max| ConnectionLimit::new(max.try_into().unwrap_or(usize::MAX))),
+        ..plain.clone()
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockRef, Type};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tracing::{debug, info, warn};
@@ -72,6 +73,8 @@ pub struct ListenerOptions {
     pub handshake_timeout: Duration,
     /// Connections beyond it are closed at once.
     pub limit: ConnectionLimit,
+    /// The same for this listener's `max_connections`. Its connections count towards both limits.
+    pub max_connections: Option<ConnectionLimit>,
 }
 
 impl Default for ListenerOptions {
@@ -82,7 +85,20 @@ impl Default for ListenerOptions {
             tls: None,
             handshake_timeout: Duration::from_secs(5),
             limit: ConnectionLimit::clients(),
+            max_connections: None,
         }
+    }
+}
+
+/// A connection's places in [`ListenerOptions::limit`] and [`ListenerOptions::max_connections`].
+pub(crate) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+impl ListenerOptions {
+    /// Fails with the limit that is reached, and the reason for the log.
+    fn admit(&self) -> Result<Permits, (usize, &'static str)> {
+        let acquire = |limit: &ConnectionLimit, reason: &'static str| limit.try_acquire().ok_or((limit.max(), reason));
+        let own = self.max_connections.as_ref().map(|limit| acquire(limit, "max_connections reached")).transpose()?;
+        Ok((acquire(&self.limit, "socket limit reached; raise `ulimit -n`")?, own))
     }
 }
 
@@ -149,21 +165,23 @@ impl Listener {
                     continue;
                 }
             };
-            let Some(permit) = self.options.limit.try_acquire() else {
-                refused += 1;
-                if Instant::now() >= next_log {
-                    next_log = Instant::now() + REFUSAL_LOG_INTERVAL;
-                    let limit = self.options.limit.max();
-                    warn!(%peer, limit, refused, "connection refused: socket limit reached; raise `ulimit -n`");
+            let permits = match self.options.admit() {
+                Ok(permits) => permits,
+                Err((limit, reason)) => {
+                    refused += 1;
+                    if Instant::now() >= next_log {
+                        next_log = Instant::now() + REFUSAL_LOG_INTERVAL;
+                        warn!(%peer, limit, refused, "connection refused: {reason}");
+                    }
+                    continue;
                 }
-                continue;
             };
             if let Err(error) = self.options.tcp.apply(&stream) {
                 info!(%peer, %error, "failed to set TCP option");
             }
             // Fails only if the client has reset the connection already.
             if let Ok(socket) = Socket::new(stream) {
-                tokio::spawn(establish(socket.holding(permit), Arc::clone(&self.options), handler.clone()));
+                tokio::spawn(establish(socket.holding(permits), Arc::clone(&self.options), handler.clone()));
             }
         }
     }

@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use crate::listener::Permits;
 use crate::proxy;
 use crate::tls::{Certificate, HandshakeError, Session, TlsInfo};
 
@@ -26,7 +26,7 @@ pub struct Socket {
     local: SocketAddr,
     loopback: bool,
     opened_at: Instant,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permits: Option<Permits>,
 }
 
 impl Socket {
@@ -40,12 +40,12 @@ impl Socket {
             local,
             loopback: is_loopback(peer),
             opened_at: Instant::now(),
-            _permit: None,
+            _permits: None,
         })
     }
 
-    pub(crate) fn holding(self, permit: OwnedSemaphorePermit) -> Self {
-        Socket { _permit: Some(permit), ..self }
+    pub(crate) fn holding(self, permits: Permits) -> Self {
+        Socket { _permits: Some(permits), ..self }
     }
 
     pub(crate) fn set_proxied(&mut self, addresses: proxy::Addresses) {

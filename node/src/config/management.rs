@@ -32,6 +32,8 @@ pub struct Endpoint {
     ip: Option<IpAddr>,
     port: Option<u16>,
     disabled: bool,
+    /// Its open connections; `None` is no limit.
+    pub max_connections: Option<u64>,
     /// How it treats connections.
     pub options: ServeOptions,
 }
@@ -75,6 +77,7 @@ impl ManagementDraft {
     pub(super) fn finish(self, settings: &mut Management, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
         let endpoint = if self.listener_has_tls { &mut settings.ssl } else { &mut settings.tcp };
         (endpoint.ip, endpoint.port) = (endpoint.ip.or(self.listener.ip), endpoint.port.or(self.listener.port));
+        endpoint.max_connections = endpoint.max_connections.into_iter().chain(self.listener.max_connections).min();
         if settings.ssl.is_requested() || self.listener_has_tls {
             match TlsAcceptor::new(&self.tls.unwrap_or_default()) {
                 Ok(acceptor) => settings.tls = Some(acceptor),
@@ -101,6 +104,7 @@ pub(super) fn endpoint(draft: &mut Draft, key: &[&str], text: &str) -> Result<()
         [_, "port"] if text == "none" => (endpoint.port, endpoint.disabled) = (None, true),
         [.., "port"] => (endpoint.port, endpoint.disabled) = (Some(value::port(text)?), false),
         [.., "ip"] => endpoint.ip = Some(value::ip(text)?),
+        [.., "max_connections"] => endpoint.max_connections = value::limit(text)?,
         [.., "compress"] => endpoint.options.compress = value::boolean(text)?,
         [.., "idle_timeout"] => {
             endpoint.options.idle_timeout = value::milliseconds(text)?.min(Duration::from_secs(u32::MAX.into()))
@@ -112,10 +116,10 @@ pub(super) fn endpoint(draft: &mut Draft, key: &[&str], text: &str) -> Result<()
 
 pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
     draft.no_effect = match key {
-        [
-            "backlog" | "inactivity_timeout" | "max_connections" | "max_keepalive" | "request_timeout"
-            | "shutdown_timeout",
-        ] => Some("Warren's HTTP server has no such option"),
+        ["max_connections"] => return endpoint(draft, &["ssl", "max_connections"], text),
+        ["backlog" | "inactivity_timeout" | "max_keepalive" | "request_timeout" | "shutdown_timeout"] => {
+            Some("Warren's HTTP server has no such option")
+        }
         _ => tls::set_option(draft.management.tls.get_or_insert_default(), key, text)?,
     };
     Ok(())

@@ -34,6 +34,8 @@ pub struct Binding {
     ip: Option<IpAddr>,
     /// Failing to bind a port that is named here stops the boot.
     pub port: Option<u16>,
+    /// Its open connections; `None` is no limit.
+    pub max_connections: Option<u64>,
     /// How it treats connections.
     pub options: ServeOptions,
 }
@@ -78,6 +80,7 @@ pub(super) fn binding(draft: &mut Draft, key: &[&str], text: &str) -> Result<(),
     match key {
         [_, "port"] => binding.port = Some(value::port(text)?),
         [_, "ip"] => binding.ip = Some(value::ip(text)?),
+        [_, "max_connections"] => binding.max_connections = value::limit(text)?,
         [_, "compress"] => binding.options.compress = value::boolean(text)?,
         _ => binding.options.idle_timeout = value::milliseconds(text)?.min(Duration::from_secs(u32::MAX.into())),
     }

@@ -4,10 +4,10 @@ use super::{Apply, set};
 use crate::config::{management, prometheus, value};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("management.tcp|ssl.port|ip|compress|idle_timeout", management::endpoint),
+    ("management.tcp|ssl.port|ip|compress|idle_timeout|max_connections", management::endpoint),
     ("management.ssl.*", management::tls_option),
     ("management.ssl.*.*", management::tls_option),
-    ("management.listener.port|ip|ssl", management::endpoint),
+    ("management.listener.port|ip|ssl|max_connections", management::endpoint),
     ("management.listener.ssl_opts.*", management::tls_option),
     ("management.listener.ssl_opts.*.*", management::tls_option),
     ("management.path_prefix", |d, _, v| set(&mut d.settings.management.api.path_prefix, management::path_prefix(v))),
@@ -38,7 +38,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("management.restrictions.quorum_queue_replica_operations.disabled", |d, _, v| {
         set(&mut d.settings.management.api.restrict_replica_operations, value::boolean(v))
     }),
-    ("prometheus.tcp|ssl.port|ip|compress|idle_timeout", prometheus::binding),
+    ("prometheus.tcp|ssl.port|ip|compress|idle_timeout|max_connections", prometheus::binding),
     ("prometheus.tcp.listener", prometheus::no_listener),
     ("prometheus.ssl.*", prometheus::tls_option),
     ("prometheus.ssl.*.*", prometheus::tls_option),
