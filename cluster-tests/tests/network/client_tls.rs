@@ -171,3 +171,34 @@ fn depth_limits_the_chain_of_a_server() {
         assert!(refusal.is_none_or(|text| printed(&output).contains(text)), "{query}: {output:?}");
     }
 }
+
+#[test]
+fn an_expired_authority_vouches_for_nobody() {
+    let pki = Pki::new();
+    pki.openssl("x509 -in other-ca.pem -key other-ca.key -days -1 -out retired.pem");
+    pki.issue("sub", "other-ca", 90, "basicConstraints=CA:TRUE");
+    pki.issue("deep", "sub", 90, LOCALHOST);
+    pki.join("bundle.pem", &["ca.pem", "retired.pem", "sub.pem"]);
+    pki.openssl("x509 -in ca.pem -key ca.key -days -1 -out outdated.pem");
+    let cluster = start(&pki, &format!("{MUTUAL}ssl_options.cacertfile = {}\n", pki.path("bundle.pem")));
+    let (node, port) = (&cluster[0], cluster[0].amqp_port());
+    let connect = |name| pki.s_client(port, &format!("-cert {name}.pem -key {name}.key"));
+    assert_exit(&connect("client"), 0, "AMQP");
+    assert_exit(&connect("untrusted"), 1, "certificate expired");
+    assert_exit(&connect("deep"), 1, "certificate expired");
+    await_log(node, "its authority in cacertfile has expired");
+
+    let uri = format!("amqps://127.0.0.1:{port}?cacertfile={}", pki.path("outdated.pem"));
+    let output = node.command().args(["perf", "amqp091", "--messages", "1", "--uri", &uri]).output().unwrap();
+    assert!(printed(&output).contains("Expired"), "{output:?}");
+}
+
+#[test]
+fn an_accepted_certificate_never_counts_as_absent() {
+    let pki = Pki::new();
+    pki.issue("client", "ca", 90, LOCALHOST);
+    let signer = format!("-CA ca.pem -CAkey ca.key -set_serial 0x{}", "5a".repeat(32));
+    pki.openssl(&format!("x509 -req -in request {signer} -extfile extensions -out client.pem"));
+    let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
+    Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+}

@@ -59,9 +59,9 @@ impl Mqtt {
 
     fn client_id(&self, connect: &Connect<'_>, certificate: Option<&Certificate>) -> Result<Arc<str>, Fault> {
         let invalid = |text: &str| Err(Fault::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, text));
-        let required = self.settings.certificate_client_id.and_then(|from| certificate?.login_name(from));
+        let binding = certificate.zip(self.settings.certificate_client_id);
         match connect.client_id {
-            given if required.is_some_and(|required| required != given) => {
+            given if binding.is_some_and(|(certificate, from)| certificate.contradicts(from, given)) => {
                 invalid("the client identifier differs from the certificate")
             }
             given if given.len() > MAX_CLIENT_ID => invalid("the client identifier is too long"),

@@ -76,7 +76,7 @@ impl TlsAcceptor {
     /// Whether `time` is within the validity period of the listener's own certificate.
     pub fn is_valid_at(&self, time: SystemTime) -> bool {
         let own = self.certfile().and_then(|file| file.certificates.into_iter().next());
-        own.is_some_and(|own| (own.not_before()..=own.not_after()).contains(&time))
+        own.is_some_and(|own| own.is_valid_at(time))
     }
 
     /// The versions that any listener can offer, newest first, as the configuration names them.

@@ -6,12 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
-use x509_cert::TbsCertificate;
 use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::certificate::{CertificateInner, Profile, TbsCertificateInner};
 use x509_cert::der::{self, Any, Decode, Encode, Tag, Tagged};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::name::Name;
+use x509_cert::serial_number::SerialNumber;
 
 /// Which part of a client's certificate is its user name (`ssl_cert_login_from`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -41,16 +42,26 @@ pub enum SanType {
     OtherName,
 }
 
+/// Takes serial numbers beyond the 20 bytes of RFC 5280, as rustls and RabbitMQ do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct AnySerialNumber;
+
+impl Profile for AnySerialNumber {
+    fn check_serial_number(_: &SerialNumber<Self>) -> der::Result<()> {
+        Ok(())
+    }
+}
+
 /// A parsed certificate.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     pub(super) der: CertificateDer<'static>,
-    fields: Box<TbsCertificate>,
+    fields: Box<TbsCertificateInner<AnySerialNumber>>,
 }
 
 impl Certificate {
     pub(super) fn parse(der: &CertificateDer<'_>) -> der::Result<Self> {
-        let fields = Box::new(x509_cert::Certificate::from_der(der)?.tbs_certificate);
+        let fields = Box::new(CertificateInner::<AnySerialNumber>::from_der(der)?.tbs_certificate);
         Ok(Certificate { der: der.clone().into_owned(), fields })
     }
 
@@ -66,7 +77,7 @@ impl Certificate {
 
     /// The serial number, in hexadecimal.
     pub fn serial_number(&self) -> String {
-        self.fields.serial_number.to_string().replace(':', "")
+        hex(self.fields.serial_number.as_bytes())
     }
 
     /// The validity period: two RFC 3339 times with ` - ` between them.
@@ -89,21 +100,37 @@ impl Certificate {
         UNIX_EPOCH + self.fields.validity.not_after.to_unix_duration()
     }
 
-    /// The user name for SASL EXTERNAL; `None` if the certificate lacks that part.
+    pub(super) fn is_valid_at(&self, time: SystemTime) -> bool {
+        (self.not_before()..=self.not_after()).contains(&time)
+    }
+
+    /// The user name for SASL EXTERNAL; `None` if the certificate lacks that part, or it cannot be read.
     pub fn login_name(&self, from: LoginFrom) -> Option<String> {
-        let name = match from {
-            LoginFrom::DistinguishedName => self.subject(),
+        self.read_name(from).filter(|name| !name.is_empty())
+    }
+
+    /// Whether that part is there and differs from `name`. One that cannot be read differs from every name.
+    pub fn contradicts(&self, from: LoginFrom, name: &str) -> bool {
+        self.read_name(from).is_none_or(|own| !own.is_empty() && own != name)
+    }
+
+    /// Empty if the certificate lacks that part; `None` if it cannot be read.
+    fn read_name(&self, from: LoginFrom) -> Option<String> {
+        match from {
+            LoginFrom::DistinguishedName => Some(self.subject()),
             LoginFrom::CommonName => {
                 let attributes = self.fields.subject.0.iter().flat_map(|rdn| rdn.0.iter());
                 let names = attributes.filter(|attribute| label(attribute) == "CN").map(|name| text(&name.value));
-                names.collect::<Option<Vec<_>>>()?.join(",")
+                Some(names.collect::<Option<Vec<_>>>()?.join(","))
             }
             LoginFrom::SubjectAltName(kind, index) => {
-                let (_, names) = self.fields.get::<SubjectAltName>().ok()??;
-                names.0.iter().filter_map(|name| alternative_name(name, kind)).nth(index)?
+                let names = self.fields.get::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
+                match names.iter().filter_map(|name| alternative_name(name, kind)).nth(index) {
+                    Some(name) => Some(name).filter(|name| !name.is_empty()),
+                    None => Some(String::new()),
+                }
             }
-        };
-        Some(name).filter(|name| !name.is_empty())
+        }
     }
 
     /// Whether a subject alternative name matches the host name or IP address.
@@ -147,14 +174,17 @@ fn alternative_name(name: &GeneralName, kind: SanType) -> Option<String> {
 /// Existing users are named by RabbitMQ's labels and escapes, which differ from those of the X.509 library.
 fn distinguished_name(name: &Name) -> String {
     let attribute = |attribute: &AttributeTypeAndValue| {
-        let value = text(&attribute.value).map(|text| escape(&text)).unwrap_or_else(|| {
-            let der = attribute.value.to_der().unwrap_or_default();
-            der.iter().fold("#".to_owned(), |hex, byte| hex + &format!("{byte:02X}"))
-        });
+        let value = text(&attribute.value)
+            .map(|text| escape(&text))
+            .unwrap_or_else(|| format!("#{}", hex(&attribute.value.to_der().unwrap_or_default())));
         format!("{}={value}", label(attribute))
     };
     let parts = name.0.iter().rev().map(|rdn| rdn.0.iter().map(attribute).collect::<Vec<_>>().join("+"));
     parts.collect::<Vec<_>>().join(",")
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |hex, byte| hex + &format!("{byte:02X}"))
 }
 
 fn label(attribute: &AttributeTypeAndValue) -> String {
@@ -207,4 +237,30 @@ fn escape(value: &str) -> String {
         }
     }
     escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn with_extension(extension: &str) -> Certificate {
+        let request = "req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=own -outform DER -addext";
+        let output = Command::new("openssl").args(request.split(' ')).arg(extension).output().unwrap();
+        Certificate::parse(&output.stdout.into()).unwrap()
+    }
+
+    #[test]
+    fn a_name_that_cannot_be_read_is_not_an_absent_one() {
+        let from = LoginFrom::SubjectAltName(SanType::Dns, 0);
+        for (extension, own, other) in [
+            ("subjectAltName=DNS:own", false, true),
+            ("subjectAltName=email:own@example.com", false, false),
+            ("subjectAltName=DNS:own,email:\u{e9}@example.com", true, true),
+        ] {
+            let certificate = with_extension(extension);
+            assert_eq!(["own", "other"].map(|name| certificate.contradicts(from, name)), [own, other], "{extension}");
+        }
+    }
 }

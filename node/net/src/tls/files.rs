@@ -80,9 +80,10 @@ fn pem_objects<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, TlsError
 
 fn authorities(path: &Path, roots: &mut RootCertStore) -> Result<CertificateFile, TlsError> {
     let all: Vec<CertificateDer<'_>> = pem_objects(path, "certificate")?;
-    // System bundles hold a few old certificates that strict parsers reject.
-    let certificates = all.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
-    match roots.add_parsable_certificates(all) {
+    // System bundles hold a few old certificates that strict parsers reject. Their expiry is unknown, so they are not
+    // trusted.
+    let certificates: Vec<_> = all.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+    match roots.add_parsable_certificates(certificates.iter().map(|authority| authority.der.clone())) {
         (0, _) => Err(TlsError::file(path, "it holds no valid certificate")),
         _ => Ok(CertificateFile { path: path.to_owned(), certificates }),
     }

@@ -1,6 +1,7 @@
 //! TLS 1.2 and 1.3 by rustls, configured with RabbitMQ's keys.
 
 mod acceptor;
+mod anchors;
 mod certificate;
 mod connector;
 mod error;

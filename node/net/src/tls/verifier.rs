@@ -7,8 +7,9 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
+use super::anchors::Anchors;
 use super::files::Material;
 use super::{Certificate, TlsError, TlsOptions};
 
@@ -20,27 +21,24 @@ pub(super) fn of_clients(options: &TlsOptions, material: &Material) -> Result<Ar
         }
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
-    let mut builder = WebPkiClientVerifier::builder_with_provider(material.roots.clone(), material.provider.clone())
-        .with_crls(material.crls.clone());
-    if options.fail_if_no_peer_cert == Some(false) {
-        builder = builder.allow_unauthenticated();
-    }
-    let inner = builder.build().map_err(|error| unusable(options, error))?;
-    Ok(match options.depth {
-        Some(depth) => Arc::new(DepthLimit { inner, depth: depth.into() }),
-        None => inner,
-    })
+    let (provider, crls) = (material.provider.clone(), material.crls.clone());
+    let optional = options.fail_if_no_peer_cert == Some(false);
+    let build = move |roots: Arc<RootCertStore>| {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).with_crls(crls.clone());
+        if optional { builder.allow_unauthenticated().build() } else { builder.build() }
+    };
+    let anchors = Anchors::<dyn ClientCertVerifier>::new(material, Box::new(build));
+    Ok(Arc::new(Verifier { anchors: anchors.map_err(|error| unusable(options, error))?, depth: options.depth }))
 }
 
 /// Verifies a server's chain and name.
 pub(super) fn of_servers(options: &TlsOptions, material: &Material) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let inner: Arc<dyn ServerCertVerifier> =
-        WebPkiServerVerifier::builder_with_provider(material.roots.clone(), material.provider.clone())
-            .with_crls(material.crls.clone())
-            .build()
-            .map_err(|error| unusable(options, error))?;
-    let Some(depth) = options.depth else { return Ok(inner) };
-    Ok(Arc::new(DepthLimit { inner, depth: depth.into() }))
+    let (provider, crls) = (material.provider.clone(), material.crls.clone());
+    let build = move |roots: Arc<RootCertStore>| {
+        WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(crls.clone()).build()
+    };
+    let anchors = Anchors::<WebPkiServerVerifier>::new(material, Box::new(build));
+    Ok(Arc::new(Verifier { anchors: anchors.map_err(|error| unusable(options, error))?, depth: options.depth }))
 }
 
 fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
@@ -50,18 +48,19 @@ fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
     }
 }
 
-/// Lets a chain use at most `depth` intermediates.
+/// The verifier of rustls, limited to current authorities and to chains of at most `depth` intermediates.
 #[derive(Debug)]
-struct DepthLimit<V: ?Sized> {
-    inner: Arc<V>,
-    depth: usize,
+struct Verifier<V: ?Sized> {
+    anchors: Anchors<V>,
+    depth: Option<u8>,
 }
 
-impl<V: ?Sized> DepthLimit<V> {
+impl<V: ?Sized> Verifier<V> {
     fn allowed<'a>(&self, intermediates: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+        let Some(depth) = self.depth else { return intermediates.to_vec() };
         // Many peers send the root too, which does not count.
         let is_root = |der: &CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.is_issued_by(&ca));
-        intermediates.iter().filter(|der| !is_root(der)).take(self.depth).cloned().collect()
+        intermediates.iter().filter(|der| !is_root(der)).take(depth.into()).cloned().collect()
     }
 }
 
@@ -74,7 +73,7 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls12_signature(message, certificate, signature)
+            self.anchors.all.verify_tls12_signature(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -83,16 +82,16 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls13_signature(message, certificate, signature)
+            self.anchors.all.verify_tls13_signature(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.inner.supported_verify_schemes()
+            self.anchors.all.supported_verify_schemes()
         }
     };
 }
 
-impl ServerCertVerifier for DepthLimit<dyn ServerCertVerifier> {
+impl ServerCertVerifier for Verifier<WebPkiServerVerifier> {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -101,28 +100,34 @@ impl ServerCertVerifier for DepthLimit<dyn ServerCertVerifier> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.inner.verify_server_cert(leaf, &self.allowed(intermediates), name, ocsp_response, now)
+        let intermediates = self.allowed(intermediates);
+        self.anchors.verify(now, |verifier| verifier.verify_server_cert(leaf, &intermediates, name, ocsp_response, now))
     }
 
     delegate_signatures!();
 }
 
-impl ClientCertVerifier for DepthLimit<dyn ClientCertVerifier> {
+impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner.verify_client_cert(leaf, &self.allowed(intermediates), now)
+        let intermediates = self.allowed(intermediates);
+        let verified = self.anchors.verify(now, |verifier| verifier.verify_client_cert(leaf, &intermediates, now))?;
+        // Logins and client identifiers come from the parsed certificate. One without it would count as absent, and
+        // escape the rules that bind a client to its certificate.
+        Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        Ok(verified)
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.inner.client_auth_mandatory()
+        self.anchors.all.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        self.anchors.all.root_hint_subjects()
     }
 
     delegate_signatures!();
