@@ -2,10 +2,14 @@
 //!
 //! An address holds a session's identity and a secret. A publish to it, on any node, becomes an event for that session;
 //! the secret proves that the current reply consumer issued the address. Nothing is stored: a late reply is dropped.
+//!
+//! The secret ends in a digest of the session's virtual host, so the publisher's node can tell an address of another
+//! one. A publisher who replaces the digest has lost the secret.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
+use sha2::{Digest, Sha256};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
 use crate::error::BrokerError;
@@ -17,6 +21,8 @@ pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// The group of events that carry direct replies. No queue has this id.
 pub const NO_QUEUE: GroupId = GroupId(0);
 const SECRET: usize = 16;
+/// The random bytes of the secret.
+const NONCE: usize = 12;
 
 /// Where a direct reply goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,11 +32,16 @@ pub struct ReplyAddress {
 }
 
 impl ReplyAddress {
-    /// A new, unguessable address of `session`. Fails if the system has no random numbers.
-    pub fn generate(session: SessionRef) -> Result<Self, BrokerError> {
-        let mut secret = [0; SECRET];
-        getrandom::fill(&mut secret).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
-        Ok(ReplyAddress { session, secret: Bytes::copy_from_slice(&secret) })
+    /// A new, unguessable address of `session`, which is in `vhost`. Fails if the system has no random numbers.
+    pub fn generate(session: SessionRef, vhost: &str) -> Result<Self, BrokerError> {
+        let mut nonce = [0; NONCE];
+        getrandom::fill(&mut nonce).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
+        Ok(ReplyAddress { session, secret: Bytes::copy_from_slice(&secret(&nonce, vhost)) })
+    }
+
+    /// Whether it was generated for this virtual host.
+    pub(crate) fn is_in(&self, vhost: &str) -> bool {
+        self.secret.first_chunk().is_some_and(|nonce| self.has_secret(&secret(nonce, vhost)))
     }
 
     /// The address as a routing key for the default exchange.
@@ -43,8 +54,8 @@ impl ReplyAddress {
         format!("{REPLY_TO}.{}", URL_SAFE_NO_PAD.encode(opaque))
     }
 
-    /// Reads an address; `None` for every other name.
-    pub fn decode(name: &[u8]) -> Option<Self> {
+    /// Reads an address; `None` for every other name. Names from clients go through `Broker::reply_address`.
+    pub(crate) fn decode(name: &[u8]) -> Option<Self> {
         let opaque = name.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
         let opaque = URL_SAFE_NO_PAD.decode(opaque).ok()?;
         let number = |at: usize| opaque.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_be_bytes);
@@ -79,6 +90,13 @@ impl ReplyAddress {
             event,
         });
     }
+}
+
+fn secret(nonce: &[u8; NONCE], vhost: &str) -> [u8; SECRET] {
+    let mut secret = [0; SECRET];
+    secret[..NONCE].copy_from_slice(nonce);
+    secret[NONCE..].copy_from_slice(&Sha256::new_with_prefix(nonce).chain_update(vhost).finalize()[..SECRET - NONCE]);
+    secret
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use warren_metastore::projections::HeaderLookup;
 use warren_proto::message::Format;
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
-use crate::direct_reply::ReplyAddress;
 use crate::error::{BrokerError, no_exchange};
 use crate::node::Broker;
 use crate::route::{Route, Traced};
@@ -54,7 +53,7 @@ impl Publisher {
         let missing = || no_exchange(&self.vhost, exchange);
         let vhost = view.vhost(&self.vhost).ok_or_else(missing)?;
         if exchange.is_empty() {
-            for address in keys.iter().filter_map(|key| ReplyAddress::decode(key)) {
+            for address in keys.iter().filter_map(|key| self.broker.reply_address(&self.vhost, key)) {
                 if !route.replies.contains(&address) {
                     route.replies.push(address);
                 }

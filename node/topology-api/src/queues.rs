@@ -1,7 +1,6 @@
 //! `/queues/NAME` and `/queues/NAME/messages`.
 
 use warren_broker::access::Resource;
-use warren_broker::direct_reply::ReplyAddress;
 use warren_broker::error::no_queue;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
@@ -51,7 +50,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     broker.check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
-    if let Some(address) = ReplyAddress::decode(name.as_bytes())
+    if let Some(address) = broker.reply_address(&caller.vhost, name.as_bytes())
         && broker.has_requester(&address).await
     {
         return Ok(Response::ok(describe_reply_address(caller, name)));

@@ -42,7 +42,7 @@ impl Channel {
             false => Answer::Method(BasicConsumeOk { consumer_tag: tag.clone() }.into()),
         };
         if &*queue == REPLY_TO {
-            self.consume_replies(tag, consume.no_ack)?;
+            self.consume_replies(tag, consume.no_ack, &context.caller.vhost)?;
             return Ok(started);
         }
         let (priority, timeout_ms) = (priority(&consume.arguments)?, timeout(&consume.arguments));

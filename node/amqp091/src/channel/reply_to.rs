@@ -19,7 +19,7 @@ pub struct ReplyConsumer {
 
 impl Channel {
     /// Starts the channel's consumer of direct replies.
-    pub(super) fn consume_replies(&mut self, tag: ShortStr, no_ack: bool) -> Result<(), ProtocolError> {
+    pub(super) fn consume_replies(&mut self, tag: ShortStr, no_ack: bool, vhost: &str) -> Result<(), ProtocolError> {
         let refused = |text: &'static str| Err(ProtocolError::new(ReplyCode::PreconditionFailed, text));
         if !no_ack {
             return refused("reply consumer cannot acknowledge");
@@ -27,7 +27,7 @@ impl Channel {
         if self.replies.is_some() {
             return refused("reply consumer already set");
         }
-        let address = ReplyAddress::generate(self.session.id()).map_err(from_broker)?;
+        let address = ReplyAddress::generate(self.session.id(), vhost).map_err(from_broker)?;
         self.replies = Some(ReplyConsumer { tag, name: address.encode(), address });
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Exchanges, queues and bindings: translation between methods and the broker's operations.
 
 use warren_broker::BrokerError;
-use warren_broker::direct_reply::{REPLY_TO, ReplyAddress};
+use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::error::no_queue;
 use warren_broker::operations::{BindingSpec, ExchangeSpec, QueueSpec};
 use warren_metastore::records::DestinationKind;
@@ -123,7 +123,7 @@ impl Channel {
 /// Declaring a name of direct replies creates nothing: it tells whether somebody is there. Clients ask for the
 /// pseudo-queue itself to learn whether the server has it.
 async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
-    let alive = match ReplyAddress::decode(name.as_bytes()) {
+    let alive = match context.broker.reply_address(&context.caller.vhost, name.as_bytes()) {
         Some(address) => context.broker.has_requester(&address).await,
         None => &*name == REPLY_TO,
     };

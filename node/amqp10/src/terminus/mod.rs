@@ -5,7 +5,6 @@ mod v1;
 
 use std::sync::Arc;
 
-use warren_broker::direct_reply::ReplyAddress;
 use warren_broker::error::{no_exchange, no_queue};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp10::address::Address;
@@ -130,7 +129,7 @@ fn bad_address(address: &str) -> Fault {
 
 async fn to_queue(cx: &Context, name: &str) -> Result<Destination, Fault> {
     cx.check_exchange("")?;
-    if let Some(address) = ReplyAddress::decode(name.as_bytes())
+    if let Some(address) = cx.broker.reply_address(&cx.caller.vhost, name.as_bytes())
         && cx.broker.has_requester(&address).await
     {
         return Ok(Destination::Exchange { name: String::new(), key: Some(name.to_owned()) });

@@ -77,7 +77,8 @@ pub struct ReplyEndpoint {
 impl ReplyEndpoint {
     pub fn new(cx: &Context) -> Result<Self, Fault> {
         let identity = cx.broker.sessions().register(cx.events.clone());
-        let address = ReplyAddress::generate(identity).inspect_err(|_| cx.broker.sessions().unregister(identity));
+        let address = ReplyAddress::generate(identity, &cx.caller.vhost)
+            .inspect_err(|_| cx.broker.sessions().unregister(identity));
         Ok(ReplyEndpoint { broker: Arc::clone(&cx.broker), identity, address: address.map_err(|e| cx.fault(e))? })
     }
 }

@@ -1,4 +1,4 @@
-//! Whether the requester behind a direct reply-to address is still there. Only its own node knows.
+//! Resolves direct reply-to addresses, and finds out whether their requester is still there. Only its own node knows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,15 @@ const IS_ALIVE: &str = "broker/reply-address";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Broker {
+    /// The direct reply-to address that a name stands for in a virtual host. That of another virtual host is none.
+    pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
+        // The addresses of nodes before 0.3.0 do not tell their virtual host.
+        let may_be_older = |address: &ReplyAddress| {
+            address.session.node != self.router().me() && !self.feature_flags().has_warren_0_3()
+        };
+        ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || may_be_older(address))
+    }
+
     /// Whether the session of an address exists. It is taken to if its node is up and cannot tell.
     pub async fn has_requester(&self, address: &ReplyAddress) -> bool {
         address.may_be_alive(self.router()) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
