@@ -11,6 +11,8 @@ use crate::pump::AckMode;
 
 const DEFAULT_PREFETCH: u16 = 1000;
 const DEFAULT_RECONNECT_DELAY: Duration = Duration::from_secs(5);
+/// Keeps a worker that fails at once from spinning.
+const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// A definition, or all that is wrong with it.
 pub type Parsed<T> = Result<T, Vec<String>>;
@@ -107,8 +109,13 @@ impl Fields {
             .map_or(DEFAULT_PREFETCH, |count| if count == 0 { u16::MAX } else { count as u16 })
     }
 
+    /// Zero means never. RabbitMQ takes any number, and negative ones as zero.
     pub fn reconnect_delay(&mut self) -> Duration {
-        self.seconds("reconnect-delay", 0).unwrap_or(DEFAULT_RECONNECT_DELAY)
+        let delay = |seconds: f64| match seconds > 0.0 {
+            true => Duration::from_secs_f64(seconds.min(u32::MAX.into())).max(MIN_RECONNECT_DELAY),
+            false => Duration::ZERO,
+        };
+        self.take("reconnect-delay", "a number of seconds", Value::as_f64).map_or(DEFAULT_RECONNECT_DELAY, delay)
     }
 
     /// `no-ack` works as `on-publish`: without acknowledgements, no prefetch limit would hold the source back.
@@ -135,4 +142,18 @@ fn parse_uri(text: &str) -> Result<Uri, String> {
         return Err("'@', '/', '?' and '#' within a part of a URI must be percent-encoded".into());
     }
     Ok(uri)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reconnect_delay_is_any_number_of_seconds() {
+        for (seconds, ms) in [(2.5, 2500), (1e-9, 100), (0.0, 0), (-1.0, 0), (1e300, u128::from(u32::MAX) * 1000)] {
+            let mut fields = Fields::new(&serde_json::json!({"reconnect-delay": seconds})).unwrap();
+            assert_eq!(fields.reconnect_delay().as_millis(), ms);
+            assert_eq!(fields.finish(()), Ok(()));
+        }
+    }
 }
