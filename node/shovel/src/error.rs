@@ -36,6 +36,8 @@ pub enum Error {
     #[error(transparent)]
     Broker(#[from] BrokerError),
     #[error(transparent)]
+    Revoked(#[from] warren_broker::access::Revoked),
+    #[error(transparent)]
     Amqp091(#[from] amqp091::Error),
     #[error(transparent)]
     Io(#[from] std::io::Error),

@@ -167,6 +167,31 @@ def test_a_policymaker_stays_in_their_vhosts(home: Site, _peer: Site) -> None:
         assert home.request("PUT", f"parameters/shovel/{home.v}/s", {"value": value}, "maker:pw")[0] == expected
 
 
+def test_a_local_end_stops_when_its_rights_are_revoked(home: Site, _peer: Site) -> None:
+    grant, rights = f"permissions/{home.v}/partner", {"configure": ".*", "write": ".*", "read": ".*"}
+    home.api("PUT", "users/partner", {"password": "pw", "tags": ""})
+    home.queue("a", "b")
+    home.shovel(src_uri=f"amqp://partner:pw@/{home.v}", src_queue="a", dest_queue="b", reconnect_delay=0.5)
+    for revocation in [("PUT", grant, rights | {"read": ""}), ("DELETE", grant), ("DELETE", "users/partner")]:
+        home.api("PUT", grant, rights)
+        home.shovel_status(state="running")
+        home.api(*revocation)
+        until(lambda: home.shovel_status()["state"] != "running")
+    home.fill("a", 1)
+    assert home.depth("b") == 0
+
+
+def test_an_unescaped_password_is_not_shown(home: Site, peer: Site) -> None:
+    # Each login succeeds, and the refusal names the rest of the password as a virtual host.
+    for name, start in [("remote", peer.address), ("local", "amqp://guest:guest@")]:
+        home.shovel(name, src_uri=f"{start}/hunter2@{HOST}", src_queue="a", dest_queue="b")
+        status = until(lambda name=name: home.shovel_status(name), lambda status: "reason" in status)
+        assert "percent-encode" in status["reason"] and "hunter2" not in str(status), status
+    with peer.sibling("@1") as odd:
+        home.shovel(src_uri=f"{odd.address}/{odd.vhost}", src_queue="a", dest_queue="b")
+        home.shovel_status(state="running", src_uri=odd.uri.replace("guest:guest@", ""))
+
+
 def test_failures_show_no_password(home: Site, peer: Site) -> None:
     value = {"src-uri": peer.uri.replace(":guest", ":hunter2"), "src-queue": "a", "dest-uri": home.local}
     said = home.ctl("set_parameter", "shovel", "s", json.dumps(value | {"reconnect-delay": 0}))

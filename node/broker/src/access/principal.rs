@@ -71,6 +71,11 @@ impl Principal {
         matches!(self.authority, Authority::Internal) && self.token.load().is_none()
     }
 
+    /// Whether its rights can end. Those of the node itself cannot.
+    pub fn is_revocable(&self) -> bool {
+        !matches!(self.authority, Authority::Unrestricted)
+    }
+
     /// Time until its token expires; zero once it has.
     pub fn time_left(&self) -> Option<Duration> {
         self.token.load().as_ref()?.time_left()

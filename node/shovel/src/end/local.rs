@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-use warren_broker::access::{Client, Principal};
+use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
 use warren_broker::alarms::Resources;
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::session::confirms::Cause;
@@ -26,6 +26,7 @@ use super::{Delivery, End, Event, Sink, Subscription, acks};
 use crate::error::{Error, Result};
 use crate::worker::Worker;
 
+/// Also the longest time for which an idle end keeps rights that were revoked.
 const TICK: Duration = Duration::from_millis(500);
 /// Queue events that one wait takes, at most.
 const BATCH: usize = 32;
@@ -50,6 +51,7 @@ pub async fn login(worker: &Worker, uri: &Uri) -> Result<Arc<Principal>> {
 pub struct Local {
     broker: Arc<Broker>,
     caller: Context,
+    access: Watch,
     cluster_name: String,
     session: Session,
     sender: EventSender,
@@ -78,6 +80,7 @@ impl Local {
         Ok(Local {
             publisher: Publisher::new(Arc::clone(&broker), Arc::clone(&user), vhost.into()),
             caller: Context { user, vhost: vhost.into(), connection: broker.connections().add_internal() },
+            access: Watch::default(),
             cluster_name: worker.cluster_name(),
             session,
             sender,
@@ -93,6 +96,24 @@ impl Local {
             published: 0,
             broker,
         })
+    }
+
+    /// Fails once the user is deleted, its token has expired, or it may not use the virtual host or read its queue.
+    /// The publisher checks the rights to write.
+    fn check_access(&mut self) -> Result {
+        let Context { user, vhost, .. } = &self.caller;
+        let changed = self.access.poll(&self.broker, user, vhost);
+        let checked = changed.map_err(Error::from).and_then(|changed| {
+            if changed {
+                self.broker.check_vhost_access(user, vhost)?;
+                for (_, queue) in self.session.consumed() {
+                    self.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
+                }
+            }
+            Ok(())
+        });
+        // A watch reports a change once, and a refusal must hold for every later call too.
+        checked.inspect_err(|_| self.access = Watch::default())
     }
 
     fn route(&mut self, message: &Message) -> Result {
@@ -122,6 +143,7 @@ impl Local {
     }
 
     fn collect(&mut self, events: &mut Vec<Event>) -> Result {
+        self.check_access()?;
         for output in self.outputs.drain(..) {
             match output {
                 Output::Deliver(delivered) => events.push(Event::Delivery(Delivery {
@@ -311,7 +333,7 @@ impl End for Local {
         tokio::select! {
             Some(event) = self.receiver.recv() => self.handle(event),
             Ok(()) = self.alarms.changed() => {}
-            () = sleep_until(self.next_tick), if self.session.needs_tick() => {
+            () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
                 self.next_tick = Instant::now() + TICK;
                 self.session.tick(&mut self.outputs);
             }
