@@ -54,3 +54,12 @@ def test_a_clients_binding_is_deleted_whatever_its_types(case: Case) -> None:
     path = "bindings/$/e/amq.headers/q/q"
     case.expect(204, f"DELETE {path}/{case.get(path)[0]['properties_key']}")
     equal(case.get(path), [])
+
+
+def test_a_binding_is_named_by_its_key_escaped_once_or_twice(case: Case) -> None:
+    case.queue("q")
+    path = "bindings/$/e/amq.topic/q/q"
+    for key, name in [("a.#", "a.%23"), ("a.#", "a.%2523"), ("a/*", "a%2F*"), ("a b", "a+b"), ("5%", "5%25")]:
+        case.expect(201, f"POST {path}", {"routing_key": key})
+        case.expect(204, f"DELETE {path}/{name}")
+        equal(case.get(path), [])

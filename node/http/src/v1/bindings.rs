@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use warren_broker::field_json::encoded;
@@ -93,6 +93,13 @@ fn properties_key(key: &[u8], arguments: &FieldTable) -> String {
     }
 }
 
+/// A name in the spelling of [`properties_key`]. Tools escape the key once or twice, and RabbitMQ writes `+` for a space.
+fn canonical(name: &str) -> String {
+    let (key, digest) = name.split_at(name.find('~').unwrap_or(name.len()));
+    let key: Vec<u8> = percent_decode_str(&key.replace('+', " ")).collect();
+    format!("{}{digest}", percent_encode(&key, ESCAPED_IN_KEY))
+}
+
 fn view(binding: &Binding) -> Value {
     json!({
         "vhost": &*binding.vhost,
@@ -117,9 +124,9 @@ async fn list(call: Call) -> Result {
 }
 
 async fn existing(call: &Call) -> Result<Binding> {
-    let metadata = call.broker.metadata();
+    let (metadata, name) = (call.broker.metadata(), canonical(call.param("props")));
     let look = || {
-        let named = |binding: &Binding| properties_key(&binding.key, &arguments(binding)) == call.param("props");
+        let named = |binding: &Binding| properties_key(&binding.key, &arguments(binding)) == name;
         selected(call, &metadata.projections().load(), call.param("vhost"))
             .map(|all| all.into_iter().find(named))
             .transpose()
