@@ -76,7 +76,7 @@ pub async fn import(
         }
     }
     let count = Count::default();
-    let importing = broker.import_definitions(document, &count).by(actor.name());
+    let importing = broker.import_definitions_as(actor, document, &count).by(actor.name());
     tokio::pin!(importing);
     let imported = loop {
         match tokio::time::timeout(INTERVAL, &mut importing).await {

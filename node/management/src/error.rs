@@ -95,6 +95,7 @@ impl From<AdminError> for Error {
             AdminError::NoSuchQueue { .. } => Code::NotFound,
             AdminError::VhostLimit { .. } | AdminError::Contended(_) => Code::Unavailable,
             AdminError::VhostProtected(_)
+            | AdminError::UserProtected
             | AdminError::QueueNotEmpty { .. }
             | AdminError::QueueInUse { .. }
             | AdminError::Invalid(_) => Code::Invalid,

@@ -3,8 +3,12 @@
 import re
 from dataclasses import replace
 
+import pika
+from scenario import collect
+
 from .case import Case, basic, becomes, equal, has
 
+REPLY_TO = "amq.rabbitmq.reply-to"
 TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
 # The first match gives the tag that a route must require. Stated here, so that the server's table is not its own judge.
 RULES = [
@@ -79,6 +83,7 @@ def test_permissions_bind_administrators_too(case: Case) -> None:
         "DELETE queues/$/q",
         "DELETE queues/$/q/contents",
         "GET queues/$/q/peek",
+        "GET stream/$/q/tracking",
         "PUT exchanges/$/n",
         "POST bindings/$/e/amq.topic/q/q",
         "POST queues/$/q/get",
@@ -94,6 +99,51 @@ def test_policymakers_cannot_lift_limits(case: Case) -> None:
     policy = {"pattern": ".", "priority": 1, "definition": {"max-length": 1}}
     user.expect(401, "PUT parameters/operator_policy/$/p", {"value": policy})
     user.expect(201, "PUT policies/$/p", policy)
+
+
+def test_a_user_put_without_a_password_has_none(case: Case) -> None:
+    user = case.user("u", "management")
+    user.expect(200, "GET whoami")
+    case.expect(204, "PUT users/$-u", {"tags": "management"})
+    user.expect(401, "GET whoami")
+
+
+def test_only_the_command_line_changes_a_protected_user(case: Case) -> None:
+    user, name = case.user("p", "management,protected"), f"{case.vhost}-p"
+    case.user("other", "")
+    record = case.get("users/$-p")
+    for request, body in [
+        ("PUT users/$-p", {"password": "new", "tags": "protected"}),
+        ("DELETE users/$-p", None),
+        ("POST users/bulk-delete", {"users": [f"{case.vhost}-other", name]}),
+        ("POST definitions", {"users": [record | {"tags": ["management"]}]}),
+        ("POST definitions", {"users": [{"name": name, "tags": record["tags"], "password": "new"}]}),
+    ]:
+        assert "Protected users cannot be modified" in case.expect(400, request, body)["reason"]
+    case.expect(200, "GET users/$-other")
+    for unchanged in [record, {"name": name, "tags": "protected,management", "password": "secret"}]:
+        case.expect(204, "POST definitions", {"users": [unchanged]})
+    user.expect(200, "GET whoami")
+    case.ctl(0, "change_password", name, "new")
+    case.ctl(0, "delete_user", name)
+    case.expect(404, "GET users/$-p")
+
+
+def test_a_direct_reply_stays_in_its_vhost(case: Case) -> None:
+    requester, replies = case.channel(), []
+    requester.confirm_delivery()
+    requester.queue_declare("requests", durable=True)
+    requester.basic_consume(REPLY_TO, lambda *delivery: replies.append(delivery[3]), auto_ack=True)
+    requester.basic_publish("", "requests", b"", pika.BasicProperties(reply_to=REPLY_TO))
+    address = requester.basic_get("requests", auto_ack=True)[1].reply_to
+    for node in [0, 1]:
+        outside = replace(case.on(node), vhost="%2F")
+        equal(outside.publish(address, "outside"), {"routed": False})
+        outside.expect(404, f"GET v2/vhosts/$/queues/{address}")
+        case.on(node).expect(200, f"GET v2/vhosts/$/queues/{address}")
+        case.on(node).publish(address, "inside")
+    collect(requester.connection, replies, 2, 30)
+    equal(replies, [b"inside"] * 2)
 
 
 def test_refusals_say_why(case: Case) -> None:
@@ -135,7 +185,7 @@ def test_a_token_works_on_all_nodes_until_the_password_changes(case: Case) -> No
     case.user("u", "management")
     session = case.login(f"{case.vhost}-u", "secret")
     becomes(lambda: replace(session, port=case.on(2).port).send("GET", "whoami").status, 200)
-    case.expect(204, "PUT users/$-u", {"tags": ["monitoring"]})
+    case.expect(204, "PUT users/$-u", case.get("users/$-u") | {"tags": ["monitoring"]})
     has(session.get("whoami"), tags=["monitoring"])
     case.expect(204, "PUT users/$-u", {"tags": "management", "password": "new"})
     session.expect(401, "GET whoami")

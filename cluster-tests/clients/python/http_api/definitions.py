@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from .case import Case, becomes, equal, has
+from .case import FULL, Case, becomes, equal, has
 
 SECTIONS = ["queues", "exchanges", "bindings", "policies", "parameters"]
 
@@ -54,3 +54,11 @@ def test_an_import_overwrites_only_what_is_mutable(case: Case) -> None:
     case.expect(204, "POST definitions/$", {"exchanges": [{"name": "x", "type": "fanout"}], "policies": [policy]})
     has(case.get("exchanges/$/x"), type="topic")
     has(case.get("policies/$/p"), **policy)
+
+
+def test_an_importer_may_use_the_vhosts_that_it_creates(case: Case) -> None:
+    importer, name = case.user("i", "administrator", None), f"{case.vhost}-i"
+    narrow = {"user": name, "vhost": f"{case.vhost}-narrow", "configure": "", "write": "", "read": "a"}
+    vhosts = [{"name": case.vhost + suffix} for suffix in ["", "-new", "-narrow"]]
+    importer.expect(204, "POST definitions", {"vhosts": vhosts, "permissions": [narrow]})
+    equal(case.get("users/$-i/permissions"), [narrow, {"user": name, "vhost": f"{case.vhost}-new", **FULL}])

@@ -3,11 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
+use warren_metastore::records::User;
+
 use crate::access::Principal;
 use crate::metadata::Metadata;
 
 const ADMINISTRATOR: &str = "administrator";
 const POLICYMAKER: &str = "policymaker";
+/// The tag of users whom only operators may change or delete.
+const PROTECTED: &str = "protected";
 
 /// On whose behalf an administrative operation runs.
 #[derive(Debug, Clone)]
@@ -47,6 +51,11 @@ impl Actor {
         }
     }
 
+    /// Whether a user's password, tags and existence are out of this actor's reach.
+    pub fn is_barred_from(&self, user: &User) -> bool {
+        matches!(self, Actor::User(_)) && user.has_tag(PROTECTED)
+    }
+
     /// Also admits policymakers who have permissions in the virtual host.
     pub fn require_policymaker(&self, metadata: &Metadata, vhost: &str) -> Result<(), Denied> {
         self.policymaker_in(vhost, |user| user.may_enter(metadata, vhost))
@@ -74,8 +83,6 @@ impl fmt::Display for Actor {
 
 #[cfg(test)]
 mod tests {
-    use warren_metastore::records::User;
-
     use super::*;
 
     fn tagged(tag: &str) -> Actor {

@@ -1,6 +1,7 @@
 //! Super streams, and the clients of the stream protocol.
 
 use serde_json::{Value, json};
+use warren_broker::access::{Permission, Resource};
 use warren_broker::operations::stream::Partition;
 use warren_management::stats::{Kind, Query};
 use warren_management::streams::{self, Client, Side};
@@ -88,7 +89,9 @@ fn view(client: &Client) -> Value {
 }
 
 async fn tracking(call: Call) -> Result {
-    let stream = call.broker.stream(call.param("vhost"), call.param("queue")).await?;
+    let (vhost, name) = (call.param("vhost"), call.param("queue"));
+    call.broker.check(&call.user, vhost, Permission::Read, Resource::Queue(name))?;
+    let stream = call.broker.stream(vhost, name).await?;
     call.item(json!(streams::tracking(&call.broker, &stream).await?))
 }
 

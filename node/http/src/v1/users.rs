@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use warren_broker::access::salt;
 use warren_broker::definitions::export::limits;
-use warren_broker::operations::admin::Password;
+use warren_broker::operations::admin::{AdminError, Password};
 use warren_management::{Code, access};
 use warren_metastore::records::{HashingAlgorithm, User};
 
@@ -66,7 +66,8 @@ async fn put(call: Call) -> Result {
     stored(call.broker.put_user(&call.actor(), call.param("user"), password(&body)?, &tags).await?)
 }
 
-fn password(body: &Json) -> Result<Option<Password<'_>>> {
+/// A body without one ends logins by password, as in RabbitMQ.
+fn password(body: &Json) -> Result<Password<'_>> {
     // The hash's length tells the algorithm.
     if body
         .optional_text("hashing_algorithm")?
@@ -75,10 +76,9 @@ fn password(body: &Json) -> Result<Option<Password<'_>>> {
         return Err(ApiError::bad_request("hashing_algorithm is not supported"));
     }
     Ok(match (body.optional_text("password")?, body.optional_text("password_hash")?) {
-        (None, None) => None,
-        (None | Some(""), None | Some("")) => Some(Password::None),
-        (Some(plain), None | Some("")) => Some(Password::Plain(plain)),
-        (None | Some(""), Some(hash)) => Some(Password::Hashed(hash)),
+        (None | Some(""), None | Some("")) => Password::None,
+        (Some(plain), None | Some("")) => Password::Plain(plain),
+        (None | Some(""), Some(hash)) => Password::Hashed(hash),
         (Some(_), Some(_)) => return Err(ApiError::bad_request("both_password_and_password_hash_are_provided")),
     })
 }
@@ -89,7 +89,14 @@ async fn delete(call: Call) -> Result {
 }
 
 async fn delete_many(call: Call) -> Result {
-    for name in call.json()?.list("users")?.ok_or_else(|| missing("users"))? {
+    let names = call.json()?.list("users")?.ok_or_else(|| missing("users"))?;
+    // One protected user refuses the whole request, before anybody is deleted.
+    for name in &names {
+        if let Err(error @ AdminError::UserProtected) = call.broker.user_to_change(&call.actor(), name) {
+            return Err(error.into());
+        }
+    }
+    for name in names {
         match access::delete_user(&call.broker, &call.actor(), &name).await {
             Err(error) if error.code == Code::NoSuchUser => {}
             result => result?,

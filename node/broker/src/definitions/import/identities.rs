@@ -1,5 +1,7 @@
 //! Users and what they may do.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -7,6 +9,7 @@ use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
 use super::{Made, Run, is_nothing, lines, name};
 use crate::definitions::document::{self, tags};
+use crate::operations::admin::AdminError;
 use crate::operations::policy::limits;
 use crate::operations::rules;
 
@@ -32,6 +35,12 @@ impl Run<'_> {
                 self.broker.config.passwords.set(&mut user, password).map_err(|error| error.to_string())?;
             }
             (None, _) => {}
+        }
+        if let Some(known) = self.broker.metadata.user(&of.name)
+            && self.actor.is_barred_from(&known)
+            && !restates(of, &user, &known)
+        {
+            return Err(AdminError::UserProtected.to_string());
         }
         if let Some(why) = login_obstacle(&user) {
             self.notice(format!("user '{}' cannot log in with a password: {why}", of.name));
@@ -77,6 +86,14 @@ impl Run<'_> {
         expressions(&[&of.write, &of.read])?;
         Ok(Some((permission.set(), 3 * of.user.len() + 3 * of.vhost.len() + of.write.len() + of.read.len())))
     }
+}
+
+/// Whether `new`, which was made from `of`, has the tags and the password of `known`, as in an export of this cluster.
+fn restates(of: &document::User, new: &records::User, known: &records::User) -> bool {
+    let same_hash = (&new.password_hash, new.hashing_algorithm) == (&known.password_hash, known.hashing_algorithm);
+    let same_text =
+        of.password.as_ref().is_some_and(|text| known.verify(text.as_bytes()) && new.verify(text.as_bytes()));
+    (same_hash || same_text) && BTreeSet::from_iter(&new.tags) == BTreeSet::from_iter(&known.tags)
 }
 
 fn login_obstacle(user: &records::User) -> Option<String> {

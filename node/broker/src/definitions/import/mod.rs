@@ -76,6 +76,7 @@ pub struct ImportError {
 /// A document that is being imported.
 struct Run<'a> {
     broker: &'a Broker,
+    actor: &'a Actor,
     count: &'a Count,
     notices: Mutex<Vec<String>>,
     more_notices: AtomicUsize,
@@ -87,16 +88,27 @@ struct Run<'a> {
 type Made = Result<Option<(Write, usize)>, String>;
 
 impl Broker {
-    /// Carries out a document. Queues and bindings wait for the nodes that the cluster is meant to have.
+    /// [`import_definitions_as`](Self::import_definitions_as) for operators.
     pub async fn import_definitions(
         self: &Arc<Self>,
+        document: Document,
+        count: &Count,
+    ) -> Result<Imported, ImportError> {
+        self.import_definitions_as(&Actor::Operator, document, count).await
+    }
+
+    /// Carries out a document for an administrator. Queues and bindings wait for the nodes that the cluster is meant
+    /// to have.
+    pub async fn import_definitions_as(
+        self: &Arc<Self>,
+        actor: &Actor,
         document: Document,
         count: &Count,
     ) -> Result<Imported, ImportError> {
         let target = self.config.target_cluster_size;
         let nodes = self.metadata.nodes().len();
         let (now, later) = if nodes < target { document.split() } else { (document, Document::default()) };
-        let mut imported = self.import_now(&now, count).await?;
+        let mut imported = self.import_now(actor, &now, count).await?;
         let waiting = later.queues.len() + later.bindings.len();
         if waiting > 0 {
             imported.is_partial = true;
@@ -112,8 +124,8 @@ impl Broker {
         Ok(imported)
     }
 
-    async fn import_now(&self, document: &Document, count: &Count) -> Result<Imported, ImportError> {
-        let run = Run::new(self, count);
+    async fn import_now(&self, actor: &Actor, document: &Document, count: &Count) -> Result<Imported, ImportError> {
+        let run = Run::new(self, actor, count);
         run.all(document).await?;
         let mut notices = run.notices.into_inner();
         match run.more_notices.into_inner() {
@@ -138,7 +150,7 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
             continue;
         }
         let Some(document) = here.waiting_definitions.lock().front().cloned() else { return };
-        match here.import_now(&document, &Count::default()).await {
+        match here.import_now(&Actor::Operator, &document, &Count::default()).await {
             Ok(imported) => {
                 tracing::info!(objects = imported.objects, "queues and bindings of definitions were imported");
                 imported.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
@@ -161,9 +173,10 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
 }
 
 impl<'a> Run<'a> {
-    fn new(broker: &'a Broker, count: &'a Count) -> Self {
+    fn new(broker: &'a Broker, actor: &'a Actor, count: &'a Count) -> Self {
         Run {
             broker,
+            actor,
             count,
             notices: Mutex::default(),
             more_notices: AtomicUsize::new(0),

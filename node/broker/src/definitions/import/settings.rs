@@ -57,7 +57,14 @@ impl Run<'_> {
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
                     self.broker.check_vhost_limit(&of.name).map_err(|error| error.to_string())?;
-                    self.broker.new_vhost(vhost)
+                    let create = self.broker.new_vhost(vhost);
+                    match self.actor {
+                        // As in RabbitMQ, the creator may use it at once. The document's permissions come later and win.
+                        Actor::User(user) if user.is_internal() => {
+                            create.and(records::Permission::full(&user.name, &of.name).set())
+                        }
+                        Actor::User(_) | Actor::Operator => create,
+                    }
                 }
             };
             match metadata.write(write).await {

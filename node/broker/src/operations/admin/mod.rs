@@ -26,6 +26,8 @@ pub enum AdminError {
     NoSuchUser(String),
     #[error("User \"{0}\" already exists")]
     UserExists(String),
+    #[error("Protected users cannot be modified via the HTTP API")]
+    UserProtected,
     #[error("Virtual host '{0}' does not exist")]
     NoSuchVhost(String),
     #[error("cannot create vhost '{name}': vhost limit of {limit} is reached")]

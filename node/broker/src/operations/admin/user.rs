@@ -46,6 +46,12 @@ impl Broker {
         self.metadata().user(name).ok_or_else(|| AdminError::NoSuchUser(name.to_owned()))
     }
 
+    /// Looks up a user that must exist, and not be protected from the actor.
+    pub fn user_to_change(&self, actor: &Actor, name: &str) -> Result<Arc<Stored<User>>, AdminError> {
+        let user = self.existing_user(name)?;
+        if actor.is_barred_from(&user) { Err(AdminError::UserProtected) } else { Ok(user) }
+    }
+
     /// Creates a user without tags or permissions. Fails if the name is taken.
     pub async fn add_user(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
@@ -64,12 +70,12 @@ impl Broker {
         Ok(())
     }
 
-    /// Creates or changes a user in one write, and returns whether it existed. Without `password`, the old one stays.
+    /// Creates or changes a user in one write, and returns whether it existed.
     pub async fn put_user(
         &self,
         actor: &Actor,
         name: &str,
-        password: Option<Password<'_>>,
+        password: Password<'_>,
         tags: &[String],
     ) -> Result<bool, AdminError> {
         actor.require_administrator()?;
@@ -77,7 +83,7 @@ impl Broker {
         rules::user_tags(tags)?;
         let change = |user: &mut User| {
             user.tags = tags.to_vec();
-            password.map_or(Ok(()), |password| password.apply(user, &self.config.passwords))
+            password.apply(user, &self.config.passwords)
         };
         if self.metadata().user(name).is_none() {
             let mut user = User { name: name.into(), ..User::default() };
@@ -91,7 +97,7 @@ impl Broker {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.update_user(name, change).by(actor.name()).await?;
+        self.update_user(actor, name, change).by(actor.name()).await?;
         tracing::info!(%actor, user = name, ?tags, "user updated");
         Ok(true)
     }
@@ -99,7 +105,7 @@ impl Broker {
     /// Replaces or clears a user's password. Open connections stay open.
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
-        self.update_user(name, |user| password.apply(user, &self.config.passwords)).by(actor.name()).await?;
+        self.update_user(actor, name, |user| password.apply(user, &self.config.passwords)).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "password changed");
         Ok(())
     }
@@ -108,7 +114,7 @@ impl Broker {
     pub async fn set_user_tags(&self, actor: &Actor, name: &str, tags: &[String]) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::user_tags(tags)?;
-        self.update_user(name, |user| {
+        self.update_user(actor, name, |user| {
             user.tags = tags.to_vec();
             Ok(())
         })
@@ -121,7 +127,7 @@ impl Broker {
     /// Deletes a user and its permissions. The caller closes its connections.
     pub async fn delete_user(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
-        self.existing_user(name)?;
+        self.user_to_change(actor, name)?;
         self.metadata().write(User::delete(name)).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "user deleted");
         Ok(())
@@ -129,11 +135,12 @@ impl Broker {
 
     async fn update_user(
         &self,
+        actor: &Actor,
         name: &str,
         change: impl Fn(&mut User) -> Result<(), Invalid>,
     ) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS {
-            let stored = self.existing_user(name)?;
+            let stored = self.user_to_change(actor, name)?;
             let mut user = stored.record.clone();
             change(&mut user)?;
             match self.metadata().write(user.update(stored.mod_revision)).await {
