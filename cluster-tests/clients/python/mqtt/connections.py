@@ -98,3 +98,11 @@ def test_websocket_frames_may_split_packets_anywhere(case: Case) -> None:
     equal(raw.input.read(10), b"\x8a\2hi\x82\4\x20\2\0\0")
     raw.send(frame(0x81, b"text"))
     equal(raw.input.read(), b"\x88\2" + (1003).to_bytes(2, "big"))
+
+
+def test_a_bridge_may_report_its_state(case: Case) -> None:
+    observer, bridge, topic = case.paho(), case.raw("site.uplink", version=4), "$SYS/broker/connection/site.uplink/state"
+    observer.subscribe("$SYS/broker/connection/#")
+    bridge.publish(topic, b"1", 1, retain=True)
+    bridge.expect(PUBACK)
+    equal(observer.payloads(1), ["1"])

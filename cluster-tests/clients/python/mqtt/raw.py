@@ -105,9 +105,10 @@ class Raw:
         return list(self.expect(0x90)[-len(filters):])
 
     def publish(self, topic: str, payload: bytes = b"", qos: int = 0, packet_id: int = 1, dup: bool = False,
-                **values: Any) -> None:
+                retain: bool = False, **values: Any) -> None:
         number = struct.pack(">H", packet_id) if qos else b""
-        self.send(packet(0x30 | dup << 3 | qos << 1, text(topic) + number + self.block(PacketTypes.PUBLISH, **values) + payload))
+        first = 0x30 | dup << 3 | qos << 1 | retain
+        self.send(packet(first, text(topic) + number + self.block(PacketTypes.PUBLISH, **values) + payload))
 
     def ack(self, kind: int, packet_id: int, reason: bytes = b"") -> None:
         self.send(packet(kind, struct.pack(">H", packet_id) + reason))

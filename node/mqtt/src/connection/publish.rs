@@ -195,7 +195,10 @@ impl Connection {
     /// Authorises and routes a message, and applies No Local.
     pub(super) fn route(&mut self, message: &Message) -> Result<Route, Fault> {
         let key = message.routing_key();
-        if key.starts_with(b"$SYS.") {
+        // A Mosquitto bridge reports its state there as soon as it has connected, and in its will.
+        let is_bridge_state =
+            || key.strip_prefix(b"$SYS.broker.connection.").is_some_and(|rest| rest.ends_with(b".state"));
+        if key.starts_with(b"$SYS.") && !is_bridge_state() {
             return Err(Fault::new(Reason::NOT_AUTHORIZED, "topics below $SYS/ are reserved"));
         }
         let mut route = self.publisher.route(message.exchange(), &[key], Some(message))?;
