@@ -47,6 +47,8 @@ struct State {
     messages: usize,
     bytes: usize,
     stalled: bool,
+    /// The messages have waited for the broker rather than the subscriber, and not all were taken since.
+    held_back: bool,
     /// `bytes` in the budget, if the last batch found the subscriber stalled.
     charge: Option<Charge>,
     deleted: bool,
@@ -83,11 +85,18 @@ impl Mailbox {
     /// Takes the oldest batch.
     pub fn pop(&self) -> Option<MailBatch> {
         let mut state = self.state.lock();
+        state.held_back &= !state.batches.is_empty();
         let (batch, count) = state.batches.pop_front()?;
         state.messages -= count;
         state.bytes -= batch.0.len();
         state.charge.iter_mut().for_each(|charge| charge.set(charge.bytes() - batch.0.len()));
         Some(batch)
+    }
+
+    /// Lifts the limits for a stalled subscriber until it has caught up, as far as the budget allows. For one whose
+    /// socket is full of retained messages, which go first.
+    pub fn hold_back(&self) {
+        self.state.lock().held_back = true;
     }
 
     /// Ready with false once the queue is deleted, and with true if there are messages and the subscriber is not
@@ -111,8 +120,8 @@ impl Mailbox {
         let limited = state.stalled && self.soft_limit > 0;
         let (max_messages, max_bytes) = match limited {
             true if budget.is_spent() => (self.soft_limit, RESERVE_BYTES),
-            true => (self.soft_limit, MAX_STALLED_BYTES),
-            false => (usize::MAX, MAX_BYTES),
+            true if !state.held_back => (self.soft_limit, MAX_STALLED_BYTES),
+            true | false => (usize::MAX, MAX_BYTES),
         };
         let before = state.messages;
         while state.messages > max_messages || (state.messages > 1 && state.bytes > max_bytes) {
@@ -193,6 +202,19 @@ impl Mailboxes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn messages_that_were_held_back_are_kept_until_the_subscriber_has_caught_up() {
+        let mailboxes = Mailboxes::new(Meter::new(1 << 20));
+        let mailbox = mailboxes.open(GroupId(1), 200);
+        assert!(mailbox.poll(&Context::from_waker(Waker::noop()), true).is_pending());
+        mailbox.hold_back();
+        let batch = MailBatch(vec![0, 0, 0, 1, 7].into());
+        for kept in [500, 200] {
+            (0..500).for_each(|_| mailboxes.deliver([GroupId(1)].into_iter(), &batch));
+            assert_eq!(std::iter::from_fn(|| mailbox.pop()).count(), kept);
+        }
+    }
 
     #[test]
     fn stalled_subscribers_share_the_budget_and_cost_a_reader_nothing() {

@@ -36,6 +36,9 @@ impl Connection {
     /// Leaves `replay` set if it has to wait.
     pub(super) fn replay_retained(&mut self) {
         let Some(mut replay) = self.replay.take() else { return };
+        if let Some(mailbox) = &self.mailbox {
+            mailbox.messages.hold_back();
+        }
         loop {
             let subscription = self.subscriptions.get(&replay.current).map(|(subscription, _)| subscription.clone());
             while let (Some(subscription), Some(container)) = (&subscription, replay.messages.front()) {
