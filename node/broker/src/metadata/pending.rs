@@ -10,6 +10,9 @@ use warren_metastore::tree::MetaError;
 
 use crate::events::{INTERNAL_USER, acting_user};
 
+/// Twice the writes that a node has in flight, so that at least half of these were abandoned.
+const PRUNE_AT: usize = 1024;
+
 /// What a write is answered with.
 pub(crate) type Answer = Result<Reply, MetaError>;
 
@@ -33,6 +36,10 @@ struct Writing {
 impl Pending {
     /// A write that is about to be sent; where its answer will come.
     pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<Answer> {
+        if self.writes.len() >= PRUNE_AT {
+            // A caller that drops its write does not end it.
+            self.writes.retain(|_, writing| !writing.answer.is_closed());
+        }
         let (answer, answered) = oneshot::channel();
         self.writes.insert(seq, Writing { answer, done: None, hurries: false, user: acting_user() });
         answered
