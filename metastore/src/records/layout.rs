@@ -45,6 +45,7 @@ const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
+const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
 
 /// Components of runtime parameters that are records of their own.
 const POLICY: &str = "policy";
@@ -163,6 +164,10 @@ pub(crate) fn mqtt_assignments(vhost: &str) -> Path {
 
 pub(crate) fn mqtt_retained(vhost: &str) -> Path {
     self::vhost(vhost).child(word(MQTT_RETAINED))
+}
+
+pub(crate) fn mqtt_takeovers() -> Path {
+    path([word(ROOT), word(MQTT_TAKEOVERS)])
 }
 
 pub(crate) fn users() -> Path {

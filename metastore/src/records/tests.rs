@@ -612,3 +612,25 @@ fn excess_mqtt_assignments_are_evicted_settled_ones_first() {
     let evicted: Vec<u64> = (0..16_384).filter(|origin| of(*origin).member(&log.machine.tree()).is_none()).collect();
     assert!(matches!(evicted[..], [0..1024, 5_000]), "{evicted:?}");
 }
+
+#[test]
+fn a_missed_mqtt_takeover_fences_only_older_connections_on_its_node() {
+    let (mut log, missed) = (broker(), MqttTakeover::new(NodeId(1), "/", "device"));
+    let stale = log.machine.tree();
+    write_all(&mut log, missed.put(&stale, 20));
+    let tree = log.machine.tree();
+    assert_eq!(MqttTakeover::list(&tree, NodeId(1)).collect::<Vec<_>>(), [("/", "device", 20)]);
+    for view in [&stale, &tree] {
+        assert_eq!(abort(&log.write(&missed.require_none_after(view, 10))), AbortCode::InUse);
+    }
+    write_all(&mut log, [missed.require_none_after(&tree, 30)]);
+    let others = [MqttTakeover::new(NodeId(2), "/", "device"), MqttTakeover::new(NodeId(1), "other", "device")];
+    write_all(&mut log, others.map(|other| other.require_none_after(&tree, 10)));
+
+    write_all(&mut log, missed.put(&tree, 40));
+    write_all(&mut log, missed.delete(&tree));
+    let tree = log.machine.tree();
+    assert_eq!((missed.epoch(&tree), MqttTakeover::nodes(&tree)), (Some(40), vec![NodeId(1)]));
+    write_all(&mut log, missed.delete(&tree));
+    assert_eq!(MqttTakeover::nodes(&log.machine.tree()), []);
+}
