@@ -242,11 +242,16 @@ impl Flows {
         Some(Resumed { packet_id: flow.packet_id, qos, dup: flow.sent })
     }
 
+    /// The unsettled delivery of a message that the client has not acknowledged.
+    pub fn held(&self, fingerprint: u64) -> Option<u64> {
+        self.outbound.iter().filter(|flow| flow.fingerprint == Some(fingerprint)).find_map(|flow| flow.delivery_tag)
+    }
+
     /// Takes a second delivery of a QoS 2 message, and returns the delivery tag to acknowledge now. While PUBREC is
     /// awaited the flow keeps the newer delivery, since the queue may have taken the older one back.
     pub fn supersede(&mut self, fingerprint: u64, delivery_tag: u64) -> u64 {
-        let flow = self.outbound.iter_mut().find(|flow| flow.fingerprint == Some(fingerprint));
-        let held = flow.and_then(|flow| flow.delivery_tag.as_mut());
+        let mut flows = self.outbound.iter_mut().filter(|flow| flow.fingerprint == Some(fingerprint));
+        let held = flows.find_map(|flow| flow.delivery_tag.as_mut());
         held.map_or(delivery_tag, |held| std::mem::replace(held, delivery_tag))
     }
 
@@ -458,8 +463,8 @@ mod tests {
     fn a_second_delivery_is_held_until_pubrec() {
         let mut flows = Flows::default();
         let packet_id = flows.begin(Qos::Two, Some(7), Some(1));
-        assert_eq!(flows.supersede(7, 2), 1);
+        assert_eq!((flows.supersede(7, 2), flows.held(7)), (1, Some(2)));
         assert_eq!(flows.acknowledge(Ack::Pubrec, packet_id, Reason::SUCCESS), Ok(Some(Some(2))));
-        assert_eq!(flows.supersede(7, 3), 3);
+        assert_eq!((flows.supersede(7, 3), flows.held(7)), (3, None));
     }
 }

@@ -9,6 +9,7 @@ mod encoder;
 mod fault;
 mod flows;
 mod login;
+mod overtaking;
 mod retained;
 mod service;
 mod sessions;

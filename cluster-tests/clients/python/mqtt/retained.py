@@ -1,6 +1,7 @@
 """Retained messages."""
 
 from mqtt.case import Case, Paho, equal
+from mqtt.raw import PUBACK, Raw
 
 
 def retained(client: Paho, name: str, **options: int) -> list[str]:
@@ -40,3 +41,45 @@ def test_subscription_options_apply(case: Case) -> None:
         client.publish("t", retain=True, ContentType="text/plain")
         stored, live = client.get(), client.get()
         equal((stored.retain, stored.properties.ContentType, live.retain), (True, "text/plain", as_published))
+
+
+def crowd(case: Case) -> tuple[Raw, list[str]]:
+    """Retains more than a socket holds, with QoS 0. Returns the publisher and the topics."""
+    publisher, topics = case.raw(version=4), [f"t/a/{number}" for number in range(300)]
+    for topic in topics:
+        publisher.publish(topic, bytes(50_000), retain=True)
+    publisher.publish("stored", qos=1)
+    publisher.expect(PUBACK)
+    return publisher, topics
+
+
+def test_a_persistent_subscriber_gets_the_newest_value_last(case: Case) -> None:
+    (publisher, topics), subscriber = crowd(case), case.session("c")
+
+    def publish(topic: str, payload: bytes, retain: bool = True) -> None:
+        publisher.publish(topic, payload, 1, retain=retain)
+        publisher.expect(PUBACK)
+
+    # These are replayed last, so their updates enter the queue first.
+    for name in ["changed", "passed", "quiet"]:
+        publish(f"t/z/{name}", b"old")
+    subscriber.subscribe("t/#")
+    publish("t/z/changed", b"new")
+    publish("t/z/passed", b"new", retain=False)
+    state = {}
+    while "t/z/quiet" not in state:
+        message = subscriber.message()
+        state[message.topic] = message.payload
+    equal([state[f"t/z/{name}"] for name in ["changed", "passed", "quiet"]], [b"new", b"new", b"old"])
+    equal(len(state), len(topics) + 3)
+
+
+def test_a_qos_0_subscriber_misses_no_update_while_its_replay_waits(case: Case) -> None:
+    publisher, topics = crowd(case)
+    subscriber = case.raw()
+    subscriber.subscribe("t/#", options=0)
+    for topic in [*topics, "t/end"]:
+        publisher.publish(topic, b"new", 1)
+        publisher.expect(PUBACK)
+    state = dict(iter(lambda: subscriber.message()[:2], ("t/end", b"new")))
+    equal([topic for topic in topics if state[topic] != b"new"], [])

@@ -164,13 +164,18 @@ impl Connection {
             (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
             return (Outcome::InFlight, true);
         }
-        match self.flows.supersede(fingerprint, delivery.delivery_tag) {
-            tag if tag == delivery.delivery_tag => (Outcome::Done, false),
-            older => {
-                self.settle(older, Settlement::Ack);
-                (Outcome::InFlight, false)
-            }
+        if delivery.tag != SessionQueue::Qos1.consumer_tag()
+            && let Some(older) = self.flows.held(fingerprint)
+        {
+            let held = &mut self.assignments.get_or_insert_default().held;
+            let Some(at) = held.iter().position(|(tag, _)| *tag == older) else {
+                // The copy that was handed over stays. This one may be late, and have been its source.
+                return (self.drop_duplicate(), false);
+            };
+            // The shared queue still has the message, so its assignment is not settled.
+            held.swap_remove(at);
         }
+        (self.keep_newer_copy(fingerprint, delivery), false)
     }
 
     fn hand_over(&mut self, member: &str, queue: &Arc<str>, delivery: &Delivered) -> Outcome {

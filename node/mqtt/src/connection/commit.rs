@@ -18,6 +18,8 @@ pub struct Staged {
     retaining: Vec<Token>,
     publishes: Vec<(Route, QueuedMessage, PublishOptions)>,
     settlements: Vec<(u64, Settlement)>,
+    /// The session's record is to be saved even if it is unchanged, which fails if another connection has taken it.
+    pub needs_owner: bool,
 }
 
 impl Staged {
@@ -34,7 +36,9 @@ impl Connection {
     }
 
     fn has_unsaved_flows(&self) -> bool {
-        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0)) || self.requested() > 0
+        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0))
+            || self.requested() > 0
+            || self.staged.needs_owner
     }
 
     #[inline]
@@ -62,9 +66,9 @@ impl Connection {
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
+        let (unsaved, requested) = (self.has_unsaved_flows(), self.requested());
         let mut staged = std::mem::take(&mut self.staged);
-        let requested = self.requested();
-        if self.has_unsaved_flows() {
+        if unsaved {
             let writes = self.take_requests().into_iter().chain(self.save_record()).collect();
             if let Err(fault) = self.mqtt.write(writes).await {
                 // To the client and the queues, this node has crashed before the batch.

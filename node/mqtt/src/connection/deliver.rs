@@ -158,12 +158,15 @@ impl Connection {
                 (Outcome::Done, may_repeat || !delivery.redelivered)
             }
             _ if self.is_window_full() => (Outcome::Blocked, false),
-            (_, Some(delivery)) => match self.begin_delivery(&mut publish, &prepared, delivery) {
-                true => (Outcome::InFlight, true),
-                false => (Outcome::Done, false),
-            },
+            (_, Some(delivery)) => self.begin_delivery(&mut publish, &prepared, delivery),
         });
         if wanted {
+            if let Some(replays) = &mut self.queued_replays
+                && source == Source::Own(SessionQueue::Qos1)
+                && !prepared.template.attributes.replayed
+            {
+                replays.sent_live(publish.topic, publish.payload);
+            }
             self.encoder.write(&publish, buffer, &mut self.transport.output);
         }
         self.last_delivery = Some(prepared);
@@ -199,8 +202,13 @@ impl Connection {
         Ok((Box::new(Prepared { source, head, template, share }), message.body().clone()))
     }
 
-    /// Gives a delivery its packet identifier. False for a QoS 2 message that the client has had.
-    fn begin_delivery(&mut self, publish: &mut Publish<'_>, prepared: &Prepared, delivery: &Delivered) -> bool {
+    /// Gives a delivery its packet identifier. Also returns whether to send it.
+    fn begin_delivery(
+        &mut self,
+        publish: &mut Publish<'_>,
+        prepared: &Prepared,
+        delivery: &Delivered,
+    ) -> (Outcome, bool) {
         let (attributes, tag) = (prepared.template.attributes, Some(delivery.delivery_tag));
         let own = matches!(prepared.source, Source::Own(_));
         let fingerprint = (own && self.record.is_some()).then(|| {
@@ -209,7 +217,12 @@ impl Connection {
         });
         if let Some(resumed) = fingerprint.and_then(|fingerprint| self.flows.resume(fingerprint, tag)) {
             (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
-            return true;
+            return (Outcome::InFlight, true);
+        }
+        if publish.qos == Qos::Two
+            && let Some(fingerprint) = fingerprint.filter(|fingerprint| self.flows.held(*fingerprint).is_some())
+        {
+            return (self.keep_newer_copy(fingerprint, delivery), false);
         }
         if own && !delivery.redelivered {
             // A queue redelivers before it delivers anything new.
@@ -217,13 +230,34 @@ impl Connection {
             self.flows
                 .abandon_suspended(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
         }
+        if own && attributes.replayed && self.is_replay_outdated(publish) {
+            return (self.drop_duplicate(), false);
+        }
         let identity = Identity { origin: attributes.origin, sequence: attributes.sequence };
         if publish.qos == Qos::Two && self.flows.note_sent(identity) {
-            return false;
+            return (self.drop_duplicate(), false);
         }
         publish.dup = own && delivery.redelivered && publish.qos == Qos::One;
         publish.packet_id = self.flows.begin(publish.qos, fingerprint, tag);
-        true
+        (Outcome::InFlight, true)
+    }
+
+    /// Takes another delivery of a QoS 2 message. Its queue may have taken the earlier one back, so until PUBREC this
+    /// one can be the last copy.
+    pub(super) fn keep_newer_copy(&mut self, fingerprint: u64, delivery: &Delivered) -> Outcome {
+        match self.flows.supersede(fingerprint, delivery.delivery_tag) {
+            tag if tag == delivery.delivery_tag => self.drop_duplicate(),
+            older => {
+                self.settle(older, Settlement::Ack);
+                Outcome::InFlight
+            }
+        }
+    }
+
+    /// Only the session's owner knows what the client has had, so the acknowledgement waits for a commit.
+    pub(super) fn drop_duplicate(&mut self) -> Outcome {
+        self.staged.needs_owner = self.record.is_some();
+        Outcome::Done
     }
 
     pub(super) fn acknowledged(&mut self, kind: Ack, packet_id: u16, reason: Reason) -> Result<(), Violation> {

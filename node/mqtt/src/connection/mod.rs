@@ -35,6 +35,7 @@ pub use publish::queued;
 
 use crate::encoder::Encoder;
 use crate::flows::Flows;
+use crate::overtaking::QueuedReplays;
 use crate::service::{Mqtt, Permits};
 use crate::sessions::Queues;
 use crate::subscriptions::Subscriptions;
@@ -88,6 +89,7 @@ struct Connection {
     detached: bool,
     last_delivery: Option<Box<deliver::Prepared>>,
     replay: Option<Box<replay::Replay>>,
+    queued_replays: Option<Box<QueuedReplays>>,
 }
 
 struct Will {

@@ -248,6 +248,7 @@ impl Connection {
             detached: false,
             last_delivery: None,
             replay: None,
+            queued_replays: None,
             mqtt,
         })
     }

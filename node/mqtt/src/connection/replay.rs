@@ -1,9 +1,13 @@
 //! Sends retained messages to new subscriptions (section 3.3.1.3).
+//!
+//! A topic's newest value must come last. Live messages wait while retained ones are sent directly. Those that go through
+//! a persistent session's queue mix with live ones there, and are dropped if a newer value has overtaken them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use warren_broker::clock::now_ms;
+use warren_metastore::records::MqttRetained;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::{Publish, Qos};
 
@@ -57,6 +61,18 @@ impl Connection {
         }
     }
 
+    /// Whether the client gets a newer value than this retained message from its queue.
+    pub(super) fn is_replay_outdated(&mut self, publish: &Publish<'_>) -> bool {
+        let is_current = || {
+            let key = self.mqtt.settings.translation.key(publish.topic);
+            let stored = MqttRetained::get(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &key);
+            stored
+                .and_then(|stored| retained::parse(&stored.container))
+                .is_some_and(|now| now.body()[..] == *publish.payload)
+        };
+        self.queued_replays.get_or_insert_default().is_outdated(publish.topic, publish.payload, is_current)
+    }
+
     /// False if it has to wait.
     fn replay_one(&mut self, message: &Message, subscription: &Subscription, last: &mut Option<Identity>) -> bool {
         let template = Template::new(message, [subscription].into_iter(), Qos::Zero, self.version, &self.mqtt.settings);
@@ -77,6 +93,8 @@ impl Connection {
                 sequence: last.sequence,
             };
             self.session.publish(std::slice::from_ref(queue), queued(&message.with_mqtt_attributes(attributes)));
+            let limit = self.mqtt.settings.max_retained_messages;
+            self.queued_replays.get_or_insert_default().enqueued(publish.topic, publish.payload, limit);
             return true;
         }
         if !self.has_room() || (publish.qos != Qos::Zero && self.is_window_full()) {

@@ -148,6 +148,9 @@ impl Connection {
         let pattern = self.mqtt.settings.translation.key(filter);
         let binding = self.stored_binding(&pattern)?;
         self.subscriptions.remove(&pattern);
+        if self.expiry > 0 {
+            self.queued_replays.get_or_insert_default().has_gaps = true;
+        }
         Ok(binding.map(|binding| binding.delete()))
     }
 
