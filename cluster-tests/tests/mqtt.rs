@@ -50,7 +50,7 @@ impl Nodes {
 #[test]
 fn clients_work_on_any_node() {
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
-    nodes.pass("connections,sessions,messages,shares,retained,interop,operations", &Value::Null);
+    nodes.pass("connections,sessions,messages,shares,rights,retained,interop,operations", &Value::Null);
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
 
     nodes.pass("maintenance:before_the_stop", &Value::Null);
@@ -75,6 +75,14 @@ fn quorum_sessions_survive_the_loss_of_nodes() {
     nodes.cluster.kill_all();
     nodes.cluster.start_all();
     nodes.pass("faults:after_restart", &Value::Null);
+}
+
+#[test]
+fn frozen_nodes_lose_and_overwrite_nothing() {
+    for (queue_type, modules) in [("classic", "stalls"), ("quorum", "stalls:qos_2")] {
+        let lines = format!("mqtt.durable_queue_type = {queue_type}\nconsumer_disconnected_timeout = 1000");
+        Nodes::start(3, &lines).pass(modules, &Value::Null);
+    }
 }
 
 #[test]

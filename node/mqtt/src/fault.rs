@@ -51,13 +51,17 @@ impl From<BrokerError> for Fault {
 
 impl From<WriteError> for Fault {
     fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse }) => {
-                Fault::new(Reason::SESSION_TAKEN_OVER, "the connection no longer owns its session")
-            }
-            other => Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, other),
+        if is_fenced(&error) {
+            Fault::new(Reason::SESSION_TAKEN_OVER, "the connection no longer owns its session")
+        } else {
+            Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, error)
         }
     }
+}
+
+/// Whether a write failed because its session has another owner.
+pub fn is_fenced(error: &WriteError) -> bool {
+    matches!(error, WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse }))
 }
 
 impl From<Invalid> for Fault {

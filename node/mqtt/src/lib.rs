@@ -9,6 +9,7 @@ mod encoder;
 mod fault;
 mod flows;
 mod login;
+mod majority;
 mod overtaking;
 mod retained;
 mod service;
@@ -18,6 +19,7 @@ mod subscriptions;
 mod sweeper;
 mod transport;
 mod turns;
+mod warnings;
 
 pub use service::Mqtt;
 pub use settings::{RequestLimits, Settings, WebSocketSettings};

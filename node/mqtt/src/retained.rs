@@ -21,7 +21,6 @@ pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITES_PER_COMMAND: usize = 500;
 /// Age at which a count is stale. It includes this node's later writes, but not those of other nodes.
 const RECOUNT_AFTER: Duration = Duration::from_secs(1);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Retained publishes by routing key. One without a payload deletes.
 pub type Updates = BTreeMap<String, Message>;
@@ -47,7 +46,6 @@ impl Usage {
 #[derive(Default)]
 pub struct Quotas {
     usage: Mutex<HashMap<Arc<str>, Usage>>,
-    warned: Mutex<Option<Instant>>,
 }
 
 pub fn parse(container: &Arc<[u8]>) -> Option<Message> {
@@ -76,7 +74,13 @@ pub fn matching(tree: &Tree, vhost: &str, pattern: &str) -> Vec<Arc<[u8]>> {
 
 impl Mqtt {
     /// Commits retained publishes. A message over a limit deletes the outdated one of its topic.
-    pub(crate) async fn retain(&self, vhost: &Arc<str>, updates: Updates) -> Result<(), WriteError> {
+    /// Each command begins with a `guard`, which aborts it if the publisher has lost its client identifier.
+    pub(crate) async fn retain(
+        &self,
+        vhost: &Arc<str>,
+        updates: Updates,
+        mut guard: impl FnMut() -> Write,
+    ) -> Result<(), WriteError> {
         let updates: Vec<_> = updates.into_iter().collect();
         for chunk in updates.chunks(WRITES_PER_COMMAND) {
             let tree = self.broker.metadata().tree();
@@ -84,7 +88,7 @@ impl Mqtt {
                 true => MqttRetained::put(vhost, key, [&message.head()[..], message.body()].concat().into()),
                 false => MqttRetained::delete(vhost, key),
             });
-            let write = writes.fold(Write::new(Vec::new()), Write::and);
+            let write = writes.fold(guard(), Write::and);
             self.broker.metadata().write_within(write, STORE_TIMEOUT).await?;
         }
         Ok(())
@@ -110,9 +114,7 @@ impl Mqtt {
             usage.bytes += size;
             return true;
         }
-        let mut warned = self.quotas.warned.lock();
-        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned = Some(Instant::now());
+        if self.warnings.retained_limit.is_due() {
             tracing::warn!(
                 vhost = &**vhost,
                 key,

@@ -10,10 +10,12 @@ use warren_net::{Handler, Socket};
 use warren_proto::mqtt::Reason;
 
 use crate::fault::Fault;
+use crate::majority::Outage;
 use crate::retained::Quotas;
 use crate::settings::Settings;
 use crate::transport::{Framing, Transport, http2};
 use crate::turns::Turns;
+use crate::warnings::Warnings;
 use crate::{connection, sweeper};
 
 /// A connection's places within the node's limits.
@@ -24,6 +26,8 @@ pub struct Mqtt {
     pub(crate) broker: Arc<Broker>,
     pub(crate) settings: Settings,
     pub(crate) quotas: Quotas,
+    pub(crate) outage: Outage,
+    pub(crate) warnings: Warnings,
     /// For connections that end.
     pub(crate) closing: Turns,
     /// For delayed wills and sessions that expire.
@@ -41,8 +45,19 @@ impl Mqtt {
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
-        let (quotas, closing, expiring, tasks) = Default::default();
-        let mqtt = Arc::new(Mqtt { broker, settings, quotas, closing, expiring, connections, websockets, tasks });
+        let (quotas, outage, warnings, closing, expiring, tasks) = Default::default();
+        let mqtt = Arc::new(Mqtt {
+            broker,
+            settings,
+            quotas,
+            outage,
+            warnings,
+            closing,
+            expiring,
+            connections,
+            websockets,
+            tasks,
+        });
         mqtt.tasks.spawn("mqtt sweeper", Arc::downgrade(&mqtt), sweeper::run);
         mqtt
     }

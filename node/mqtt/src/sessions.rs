@@ -16,6 +16,9 @@ use crate::fault::Fault;
 use crate::service::Mqtt;
 use crate::subscriptions::SessionQueue;
 
+/// Changes in one metadata command, at most. Each repeats the name of its queue or client.
+pub const PER_COMMAND: usize = 128;
+
 /// The queues of a session, indexed by [`SessionQueue`].
 pub type Queues = [Option<Arc<QueueTarget>>; 2];
 
@@ -70,6 +73,15 @@ impl Mqtt {
             self.broker.metadata().write(write).await?;
         }
         Ok(())
+    }
+
+    /// Applies writes that need not succeed, since a later sweep finds what they leave.
+    pub(crate) async fn tidy(&self, mut writes: Vec<Write>) {
+        while !writes.is_empty() {
+            if let Err(fault) = self.write(writes.split_off(writes.len().saturating_sub(PER_COMMAND))).await {
+                return tracing::debug!(reason = fault.text, "failed to tidy MQTT records");
+            }
+        }
     }
 
     /// Applies `writes` and creates the record anew, so that earlier connections can no longer change it.

@@ -18,7 +18,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::message::Message;
 
 use crate::connection::queued;
-use crate::fault::Fault;
+use crate::fault::{Fault, is_fenced};
 use crate::service::Mqtt;
 use crate::{retained, sessions};
 
@@ -42,10 +42,11 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         let (broker, nodes) = (&mqtt.broker, mqtt.broker.metadata().nodes());
         let absent = nodes.iter().filter(|node| !broker.links().is_up(node.id));
         down = absent.map(|node| (node.id, down.get(&node.id).map_or(0, |sweeps| sweeps + 1))).collect();
-        if !broker.metadata().has_majority() {
+        if mqtt.outage().is_some() {
             continue;
         }
         let leads = nodes.iter().map(|node| node.id).find(|node| !down.contains_key(node)) == Some(broker.me());
+        mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
         let is_lost = |node| {
             !broker.metadata().has_node(node) || down.get(&node).is_some_and(|sweeps| *sweeps >= NODE_DOWN_SWEEPS)
         };
@@ -77,7 +78,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
                 .count()
                 .await;
             if leads {
-                mqtt.tidy_assignments(MqttAssignment::evict(&tree, &vhost)).await;
+                mqtt.tidy(MqttAssignment::evict(&tree, &vhost)).await;
             }
         }
     }
@@ -127,11 +128,12 @@ impl Mqtt {
             // The will stays stored until it is published: this node may die, or not learn that its write committed.
             record.will_due_ms = Some(now_ms() + WILL_LEASE_MS);
             self.write(vec![guard, record.put()]).await?;
-            if let Err(fault) = self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will)).await {
+            // If this node stalls now, the client may be back before the will is retained.
+            guard = record.require_created(create_revision);
+            if let Err(fault) = self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard).await {
                 tracing::warn!(vhost, client_id, reason = fault.text, "will not published");
             }
             record.will_due_ms = None;
-            guard = record.require_created(create_revision);
         }
         let mut writes = vec![guard];
         if has_passed(record.expires_ms()) {
@@ -144,10 +146,11 @@ impl Mqtt {
     }
 
     /// It was authorised when it was stored.
-    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>) -> Result<(), Fault> {
+    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>, guard: &Write) -> Result<(), Fault> {
         let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
         // Retained before it is routed, so that no new subscriber misses both.
-        let will = self.release_will(&vhost, &will).await;
+        let will = will.with_received_at(now_ms());
+        self.retain_will(&vhost, &will, guard).await?;
         let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
         let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
@@ -156,15 +159,18 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Starts the expiry interval of a will, and retains it if it asks for that.
-    pub(crate) async fn release_will(&self, vhost: &Arc<str>, will: &Message) -> Message {
-        let will = will.with_received_at(now_ms());
+    /// Retains a will if it asks for that. Fails only if `guard` finds that the client is back.
+    pub(crate) async fn retain_will(&self, vhost: &Arc<str>, will: &Message, guard: &Write) -> Result<(), Fault> {
         if will.mqtt_attributes().retain && self.settings.retain {
             let update = [(will.routing_key_str().to_owned(), will.clone())];
-            if let Err(error) = self.retain(vhost, update.into()).await {
-                tracing::warn!(vhost = &**vhost, key = will.routing_key_str(), %error, "failed to retain will");
+            match self.retain(vhost, update.into(), || guard.clone()).await {
+                Ok(()) => {}
+                Err(error) if is_fenced(&error) => return Err(error.into()),
+                Err(error) => {
+                    tracing::warn!(vhost = &**vhost, key = will.routing_key_str(), %error, "failed to retain will")
+                }
             }
         }
-        will
+        Ok(())
     }
 }

@@ -11,8 +11,14 @@ use crate::queue_rpc::client_ids::{Claim, Takeover};
 impl Broker {
     /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
     pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
-        let nodes = self.metadata.nodes().iter().map(|node| node.id).filter(|node| self.links.is_up(*node)).collect();
+        let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
         self.links.claim(nodes, (vhost, client_id), order).await
+    }
+
+    /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
+    /// returns whether any is left. Later claims get a higher epoch.
+    pub fn end_older_claims(&self, vhost: &str, client_id: &str, epoch: u64) -> bool {
+        self.links.end_older_claims(&(vhost.into(), client_id.into()), epoch)
     }
 
     /// Places a new queue and returns its record. The caller checks permissions and limits, and writes it.

@@ -2,8 +2,8 @@
 //!
 //! A new connection sends a *claim* with an epoch from a hybrid clock to all nodes. Each closes its older connections of
 //! that identifier and replies once they have ended, so their wills precede whatever the new one publishes. A node
-//! with a newer connection sends that one's claim back. Nothing is stored: nodes repeat their claims to a peer that
-//! comes back, and of two connections the one with the higher epoch survives.
+//! with a newer connection sends that one's claim back. Nodes repeat their claims to a peer that comes back, and of
+//! two connections the one with the higher epoch survives. Until then the frontend fences the nodes that did not reply.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -71,6 +71,15 @@ pub struct Claim {
     epoch: u64,
     /// Resolves when the connection has to end.
     pub takeover: oneshot::Receiver<Takeover>,
+    /// The nodes that were not waited for, and so may still have an older connection.
+    pub missed_by: Box<[NodeId]>,
+}
+
+impl Claim {
+    /// Orders the connections of a client identifier: a later one has a higher epoch.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
 }
 
 impl Drop for Claim {
@@ -89,34 +98,57 @@ impl Drop for Claim {
 }
 
 impl Links {
-    /// Takes a client identifier, and waits until its other connections on `nodes` have ended.
+    /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
     pub(crate) async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
         let ((sender, takeover), (done, mut granted)) = (oneshot::channel(), oneshot::channel());
+        let (nodes, mut missed_by): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.is_up(*node));
         let epoch = {
             let ids = &mut *self.client_ids.lock();
             ids.clock = (ids.clock + 1).max(now_ms() << COUNTER_BITS);
             let holder = Holder { epoch: ids.clock, takeover: Some(sender), successors: Vec::new() };
             ids.holders.entry(key.clone()).or_default().push(holder);
-            ids.waiting
-                .insert(ids.clock, (nodes.iter().copied().filter(|node| !ids.silent.contains(node)).collect(), done));
+            let (silent, awaited): (Vec<NodeId>, _) = nodes.iter().partition(|node| ids.silent.contains(*node));
+            missed_by.extend(silent);
+            ids.waiting.insert(ids.clock, (awaited, done));
             ids.clock
         };
-        let claim = Claim { links: Arc::clone(self), key, epoch, takeover };
+        let mut claim = Claim { links: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
         for node in nodes.iter().filter(|node| **node != self.me) {
             self.send_claim(*node, &claim.key, epoch, order.cancel_will);
         }
         self.claimed(self.me, &claim.key, epoch, order);
         let deadline = Instant::now() + TAKEOVER_TIMEOUT;
         while timeout(PEER_CHECK, &mut granted).await.is_err() {
-            nodes.iter().filter(|node| !self.is_up(**node)).for_each(|node| self.granted(*node, epoch));
+            for node in nodes.iter().filter(|node| !self.is_up(**node)) {
+                missed_by.push(*node);
+                self.granted(*node, epoch);
+            }
             let ids = &mut *self.client_ids.lock();
             if Instant::now() >= deadline
                 && let Some((late, _)) = ids.waiting.remove(&epoch)
             {
-                ids.silent.extend(late.into_iter().filter(|node| *node != self.me));
+                ids.silent.extend(late.iter().filter(|node| **node != self.me));
+                missed_by.extend(late);
             }
         }
+        missed_by.sort_unstable();
+        missed_by.dedup();
+        claim.missed_by = missed_by.into();
         claim
+    }
+
+    /// Applies a claim that this node has missed. Returns whether it still has an older connection.
+    pub(crate) fn end_older_claims(&self, key: &Key, epoch: u64) -> bool {
+        let mut ids = self.client_ids.lock();
+        ids.clock = ids.clock.max(epoch);
+        let mut found = false;
+        for older in ids.holders.get_mut(key).into_iter().flatten().filter(|holder| holder.epoch < epoch) {
+            found = true;
+            if let Some(takeover) = older.takeover.take() {
+                let _ = takeover.send(Takeover { cancel_will: true });
+            }
+        }
+        found
     }
 
     /// Repeats all claims to a peer that may have missed them.

@@ -19,10 +19,8 @@ use super::deliver::Outcome;
 use super::{Connection, queued};
 use crate::flows::MAX_RESERVED;
 use crate::service::Mqtt;
+use crate::sessions::PER_COMMAND;
 use crate::subscriptions::SessionQueue;
-
-/// Changes in one metadata command, at most. Each repeats the name of its queue.
-const PER_COMMAND: usize = 128;
 
 /// A connection's unfinished work. The prefetch of its consumers bounds each list.
 #[derive(Default)]
@@ -251,15 +249,6 @@ impl Mqtt {
             return;
         }
         let (mqtt, writes) = (Arc::clone(self), MqttAssignment::settle(&self.broker.metadata().tree(), assignments));
-        tokio::spawn(async move { mqtt.tidy_assignments(writes).await });
-    }
-
-    /// What fails is evicted in the end.
-    pub(crate) async fn tidy_assignments(&self, mut writes: Vec<Write>) {
-        while !writes.is_empty() {
-            if let Err(fault) = self.write(writes.split_off(writes.len().saturating_sub(PER_COMMAND))).await {
-                return tracing::debug!(reason = fault.text, "failed to update MQTT assignments");
-            }
-        }
+        tokio::spawn(async move { mqtt.tidy(writes).await });
     }
 }

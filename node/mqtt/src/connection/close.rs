@@ -1,5 +1,6 @@
 //! Ends a connection: its will, its session and its socket.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::SemaphorePermit;
@@ -9,10 +10,12 @@ use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::client_ids::Claim;
 use warren_metastore::machine::Write;
 use warren_proto::amqp091::FrameSink;
+use warren_proto::message::Message;
 use warren_proto::mqtt::{Properties, Reason, Version, write};
 
 use super::{Connection, Will, queued};
 use crate::fault::{End, Fault};
+use crate::retained::STORE_TIMEOUT;
 use crate::service::Mqtt;
 use crate::sessions;
 use crate::transport::Transport;
@@ -25,9 +28,10 @@ impl Connection {
         self.write_acks();
         let committed = self.commit().await;
         self.session.flush();
+        let stopping = matches!(&end, End::Error(fault) if fault.reason == Reason::SERVER_SHUTTING_DOWN);
         let reason = self.announce(committed.map_or_else(End::Error, |()| end));
         if let Some(will) = self.will.take()
-            && let Err(fault) = self.publish_will(*will).await
+            && let Err(fault) = self.publish_will(*will, stopping).await
         {
             tracing::warn!(client_id = &*self.client_id, reason = fault.text, "will not published");
         }
@@ -59,23 +63,47 @@ impl Connection {
     }
 
     /// Publishes the will, or leaves it in the session's record until its delay is over.
-    async fn publish_will(&mut self, Will { message, delay }: Will) -> Result<(), Fault> {
+    async fn publish_will(&mut self, Will { message, delay }: Will, stopping: bool) -> Result<(), Fault> {
         self.route(&message)?;
         if let (delay @ 1.., Some(stored)) = (delay.min(self.expiry), &mut self.record) {
             stored.record.will = [&message.head()[..], message.body()].concat();
             stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
             return Ok(());
         }
-        let message = {
-            let retained = message.mqtt_attributes().retain;
-            if retained && self.mqtt.closing.is_busy() {
-                self.cancel_consumers();
-            }
-            let _turn = if retained { take_turn(&self.mqtt, &mut self.claim).await } else { None };
-            self.mqtt.release_will(&self.caller.vhost, &message).await
-        };
+        let (mqtt, retained) = (Arc::clone(&self.mqtt), message.mqtt_attributes().retain);
+        if retained && mqtt.closing.is_busy() {
+            self.cancel_consumers();
+        }
+        let turn = if retained { take_turn(&mqtt, &mut self.claim).await } else { None };
+        let message = message.with_received_at(now_ms());
+        self.confirm_will(&message, stopping).await?;
+        drop(turn);
         let route = self.route(&message)?;
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
+    }
+
+    /// Retains the will if it asks for that, and fails if the client has connected elsewhere without this node knowing.
+    /// Without a majority nobody can tell, and the will is published all the same.
+    async fn confirm_will(&mut self, will: &Message, stopping: bool) -> Result<(), Fault> {
+        let mqtt = Arc::clone(&self.mqtt);
+        // A node that has just resumed needs a moment to find the others, and its clients are the likeliest to have left.
+        let fence = mqtt.broker.metadata().fence(STORE_TIMEOUT);
+        let current = tokio::select! {
+            biased;
+            () = mqtt.outage_lasts(|| STORE_TIMEOUT) => false,
+            () = awaited_in_vain(&mqtt, &mut self.claim, stopping) => false,
+            fenced = fence => fenced.is_ok(),
+        };
+        if self.is_replaced() {
+            return Err(Fault::new(Reason::SESSION_TAKEN_OVER, "the client has connected to another node"));
+        }
+        let guard = self.epoch_guard();
+        let retaining = mqtt.retain_will(&self.caller.vhost, will, &guard);
+        let result = if current { Some(retaining.await) } else { mqtt.with_majority(retaining).await };
+        if result.is_none() && will.mqtt_attributes().retain && mqtt.warnings.retain_failed.is_due() {
+            tracing::warn!(client_id = &*self.client_id, "failed to retain will: no majority");
+        }
+        result.unwrap_or(Ok(()))
     }
 
     /// Stops deliveries, so that shared subscriptions go to their other members. The session stays open for the will.
@@ -99,24 +127,42 @@ impl Connection {
         let closed = session.close();
         let releasing = async move {
             // Sweeps find what a session without a record leaves behind.
-            if record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority()) {
-                let _turn = take_turn(&mqtt, &mut claim).await;
-                match mqtt.write(writes).await {
-                    Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
-                    Err(fault) => {
-                        tracing::warn!(client_id = &*client_id, reason = fault.text, "failed to release MQTT session")
+            let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
+            let turn = if saves { take_turn(&mqtt, &mut claim).await } else { None };
+            let mut saving = std::pin::pin!(async {
+                if saves {
+                    match mqtt.write(writes).await {
+                        Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
+                        Err(fault) => {
+                            tracing::warn!(
+                                client_id = &*client_id,
+                                reason = fault.text,
+                                "failed to release MQTT session"
+                            )
+                        }
                     }
                 }
+                drop(turn);
+                if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
+                    mqtt.mark_settled(assignments.into_settled());
+                }
+            });
+            tokio::select! {
+                () = &mut saving => drop((registration, claim)),
+                // The writes are conditional, so they can go on beside a successor.
+                () = awaited_in_vain(&mqtt, &mut claim, false) => {
+                    drop((registration, claim));
+                    saving.await;
+                }
             }
-            if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
-                mqtt.mark_settled(assignments.into_settled());
-            }
-            drop((registration, claim));
         };
         tokio::join!(releasing, meanwhile(transport)).1
     }
 
     fn last_writes(&mut self) -> Vec<Write> {
+        if let Some(deferred) = self.deferred.take() {
+            return [self.fence()].into_iter().chain(deferred).collect();
+        }
         let queues = self.queues.iter().flatten();
         let Some(stored) = &mut self.record else {
             return queues.filter(|queue| !queue.durable).map(sessions::delete_queue).collect();
@@ -128,6 +174,14 @@ impl Connection {
         (stored.record.expiry, stored.record.disconnected_ms) = (self.expiry, Some(now_ms()));
         self.save_record().into_iter().chain(sessions::change_expiry(&self.queues, self.expiry)).collect()
     }
+}
+
+/// Resolves once the majority is lost, if a successor or the node's stop waits for this connection.
+async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut Claim, stopping: bool) {
+    if !stopping && !claim.takeover.is_terminated() {
+        let _ = (&mut claim.takeover).await;
+    }
+    mqtt.majority_lost().await;
 }
 
 /// A connection whose client is back skips the queue: its will must precede what the new one publishes.

@@ -1,5 +1,8 @@
 //! Writes a batch's changes to the metadata before the client or a queue sees their effects.
 
+use std::sync::Arc;
+
+use warren_broker::metadata::WriteError;
 use warren_broker::session::confirms::Token;
 use warren_broker::{BrokerError, PublishOptions, QueuedMessage, Route, Settlement};
 use warren_metastore::machine::Write;
@@ -7,7 +10,7 @@ use warren_proto::message::Message;
 use warren_proto::mqtt::Reason;
 
 use super::Connection;
-use crate::fault::Fault;
+use crate::fault::{Fault, is_fenced};
 use crate::retained::Updates;
 
 /// What waits for the next commit: the work of one read of the socket, at most.
@@ -77,8 +80,13 @@ impl Connection {
                 return Err(fault);
             }
         }
-        if let Err(error) = self.mqtt.retain(&self.caller.vhost, staged.retained).await {
-            tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
+        if let Err(error) = self.retain(staged.retained).await {
+            if is_fenced(&error) {
+                return Err(error.into());
+            }
+            if self.mqtt.warnings.retain_failed.is_due() {
+                tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
+            }
             // The client will send these again.
             let failed = |token: Token| staged.retaining.binary_search(&token).is_ok();
             staged.publishes.retain(|(.., options)| !options.token.is_some_and(failed));
@@ -94,6 +102,19 @@ impl Connection {
         staged.settlements.into_iter().for_each(|(tag, settlement)| self.settle(tag, settlement));
         // However full the output is: no other member could send what was just assigned.
         let _ = (0..requested).all(|_| self.deliver_next());
+        Ok(())
+    }
+
+    /// The connection does nothing else meanwhile, so this does not wait for a majority that is lost.
+    async fn retain(&mut self, updates: Updates) -> Result<(), WriteError> {
+        if updates.is_empty() {
+            return Ok(());
+        }
+        let (mqtt, vhost) = (Arc::clone(&self.mqtt), Arc::clone(&self.caller.vhost));
+        let connection = &mut *self;
+        let storing = mqtt.retain(&vhost, updates, move || connection.fence());
+        mqtt.with_majority(storing).await.unwrap_or(Err(WriteError::NoQuorum))?;
+        self.fenced();
         Ok(())
     }
 

@@ -5,6 +5,7 @@ mod assignments;
 mod close;
 mod commit;
 mod deliver;
+mod fencing;
 mod open;
 mod oversized;
 mod publish;
@@ -12,6 +13,7 @@ mod queues;
 mod replay;
 mod resume;
 mod retain_only;
+mod rights;
 mod run;
 mod shares;
 mod subscribe;
@@ -27,6 +29,7 @@ use warren_broker::intake::Inflow;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::Claim;
 use warren_broker::{Broker, Delivered, EventReceiver, Publisher, Session};
+use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, Stored};
 use warren_proto::message::Message;
 use warren_proto::mqtt::Version;
@@ -60,6 +63,8 @@ struct Connection {
     /// The session expiry interval, in seconds.
     expiry: u32,
     record: Option<Box<Stored<MqttSession>>>,
+    /// What a clean start has yet to write, because there was no majority.
+    deferred: Option<Vec<Write>>,
     subscriptions: Subscriptions,
     queues: Queues,
     flows: Flows,

@@ -13,6 +13,7 @@ use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{ConnectionInfo, MqttState, Publisher, Session};
+use warren_metastore::records::MqttTakeover;
 use warren_proto::amqp091::{FrameSink, ShortStr};
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
@@ -97,8 +98,10 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
                 connection.release().await.close(Reason::PACKET_TOO_LARGE).await;
                 return None;
             };
-            match connection.open_session(connect.clean_start).await {
+            match connection.open_session(connect).await {
                 Ok(present) => {
+                    // The session may have kept its expiry interval.
+                    let properties = connection.connack_properties(connect).unwrap_or(properties);
                     connection.greet(connect, present, Properties(&properties));
                     return Some(connection);
                 }
@@ -127,7 +130,17 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
     let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
-    let claim = broker.claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
+    mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start)?;
+    let missed = MqttTakeover::new(broker.me(), &login.vhost, &login.client_id).epoch(&broker.metadata().tree());
+    if let Some(epoch) = missed {
+        // This connection is the later one, whatever the clocks say.
+        broker.end_older_claims(&login.vhost, &login.client_id, epoch);
+    }
+    let mut claim = broker.claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
+    // An assigned identifier has had no other connection, and nodes without the flag would never delete the records.
+    if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
+        claim.missed_by = Box::default();
+    }
     Ok(Admitted { login, permits, admission, claim })
 }
 
@@ -228,6 +241,7 @@ impl Connection {
             will: None,
             expiry: session_expiry(connect, settings),
             record: None,
+            deferred: None,
             subscriptions: Default::default(),
             queues: Default::default(),
             flows: Default::default(),
@@ -279,10 +293,10 @@ impl Connection {
     /// `None` if the client cannot receive even those that it must know.
     fn connack_properties(&self, connect: &Connect<'_>) -> Option<Vec<u8>> {
         let roomy = self.encoder.max_packet_size >= MAX_CONNACK;
-        let shortened = connect.properties.number(id::SESSION_EXPIRY) > Some(self.expiry);
+        let changed = connect.properties.number(id::SESSION_EXPIRY).unwrap_or(0) != self.expiry;
         let settings = &self.mqtt.settings;
         let all = [
-            (roomy || shortened, id::SESSION_EXPIRY, Value::Long(self.expiry)),
+            (roomy || changed, id::SESSION_EXPIRY, Value::Long(self.expiry)),
             (roomy, id::MAXIMUM_PACKET_SIZE, Value::Long(settings.max_packet_size as u32)),
             (roomy, id::TOPIC_ALIAS_MAXIMUM, Value::Short(settings.topic_alias_maximum)),
             (connect.client_id.is_empty(), id::ASSIGNED_CLIENT_ID, Value::Text(&self.client_id)),

@@ -8,7 +8,7 @@ use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Invalid, MqttSession, Record, Stored};
-use warren_proto::mqtt::Reason;
+use warren_proto::mqtt::{Connect, Reason};
 
 use super::Connection;
 use crate::fault::Fault;
@@ -18,12 +18,12 @@ use crate::subscriptions::{SessionQueue, Subscription};
 
 impl Connection {
     /// Returns whether a session was resumed.
-    pub(super) async fn open_session(&mut self, clean_start: bool) -> Result<bool, Fault> {
-        match self.try_open_session(clean_start).await {
+    pub(super) async fn open_session(&mut self, connect: &Connect<'_>) -> Result<bool, Fault> {
+        match self.try_open_session(connect).await {
             // A deadline of the session has changed its record, rather than another connection.
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && self.is_session_unowned() => {
                 self.flows = Flows::default();
-                self.try_open_session(clean_start).await
+                self.try_open_session(connect).await
             }
             result => result,
         }
@@ -34,9 +34,12 @@ impl Connection {
         stored.is_ok_and(|stored| stored.is_none_or(|record| record.disconnected_ms.is_some()))
     }
 
-    async fn try_open_session(&mut self, clean_start: bool) -> Result<bool, Fault> {
-        let mqtt = Arc::clone(&self.mqtt);
+    async fn try_open_session(&mut self, connect: &Connect<'_>) -> Result<bool, Fault> {
+        let (mqtt, clean_start) = (Arc::clone(&self.mqtt), connect.clean_start);
         let stored = self.current_record(clean_start).await?;
+        // Again, since this node's metadata may have been behind.
+        mqtt.check_takeover(&self.caller.user, &self.caller.vhost, &self.client_id, clean_start)?;
+        let same_session = stored.as_ref().map(|stored| stored.require_created(stored.create_revision));
         let mut writes: Vec<Write> =
             stored.iter().map(|stored| stored.require_unchanged(stored.mod_revision)).collect();
         let mut previous = stored.map(|stored| stored.record);
@@ -55,14 +58,28 @@ impl Connection {
         // Queues without a record were imported.
         let survived = previous.is_some() || queues.iter().any(Option::is_some);
         if !survived && self.expiry == 0 {
-            return mqtt.write(writes).await.map(|()| false);
+            // Its will shows that an earlier connection may have had one, which must not follow this CONNECT.
+            let fences = connect.will.is_some() && !self.claim.missed_by.is_empty();
+            if (fences || !writes.is_empty())
+                && mqtt.with_majority(self.write(writes.clone())).await.transpose()?.is_none()
+            {
+                // Until the majority is back, a sweep may change the record.
+                self.deferred =
+                    Some(same_session.iter().chain(&writes[same_session.iter().len()..]).cloned().collect());
+            }
+            return Ok(false);
+        }
+        if let Some(previous) = &previous
+            && self.expiry < previous.expiry
+            && !self.may_end(&previous.shares)
+        {
+            self.expiry = previous.expiry;
         }
 
         let mut record = MqttSession { queues: queues.iter().flatten().count() as u32, ..self.new_record() };
         let intact = previous.as_ref().is_none_or(|previous| self.inherit(previous, &mut record, &mut writes));
         self.flows = Flows::decode(&record.flows).ok_or(Invalid { what: MqttSession::WHAT })?;
-        let shared =
-            record.shares.iter().filter_map(|share| mqtt.broker.metadata().queue_target(&record.vhost, &share.queue));
+        let shared = mqtt.shared_queues(&record);
         let consumed: Vec<Arc<QueueTarget>> = queues.iter().flatten().cloned().chain(shared).collect();
         for queue in &consumed {
             self.check_queue(Permission::Read, &queue.name)?;
@@ -73,7 +90,7 @@ impl Connection {
             }
         }
         writes.extend(sessions::change_expiry(&queues, self.expiry));
-        self.record = Some(mqtt.acquire(writes, record).await?);
+        self.acquire(writes, record).await?;
         self.queues = queues;
         self.load_subscriptions()?;
         for queue in &consumed {
@@ -82,20 +99,44 @@ impl Connection {
         Ok(survived && intact)
     }
 
+    /// Writes what a clean start had to leave for later. That must precede any other change of the session.
+    pub(super) async fn write_deferred(&mut self) -> Result<(), Fault> {
+        let Some(writes) = self.deferred.clone() else { return Ok(()) };
+        match self.write(writes).await {
+            // The old session has ended meanwhile, or is no longer this connection's to end.
+            Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && !self.is_replaced() => {}
+            result => result?,
+        }
+        self.deferred = None;
+        Ok(())
+    }
+
+    /// The same, unless the majority is lost again.
+    pub(super) async fn try_write_deferred(&mut self) -> Result<(), Fault> {
+        Arc::clone(&self.mqtt).with_majority(self.write_deferred()).await.unwrap_or(Ok(()))
+    }
+
     /// The session's record as the cluster has it now. A client that wants no session gets by without a majority.
     async fn current_record(&mut self, clean_start: bool) -> Result<Option<Stored<MqttSession>>, Fault> {
-        let (mqtt, vhost) = (&self.mqtt, &self.caller.vhost);
+        let (mqtt, vhost, client_id) = (&self.mqtt, &self.caller.vhost, &self.client_id);
         let metadata = mqtt.broker.metadata();
+        let apply_deadlines = async {
+            if mqtt.apply_deadlines(vhost, client_id).await.is_ok() {
+                return Ok(());
+            }
+            // A timer may have done the same just now.
+            mqtt.apply_deadlines(vhost, client_id).await
+        };
         if !clean_start || self.expiry > 0 {
             metadata.fence(mqtt.broker.config().metadata_limits.timeout).await?;
-        } else if metadata.has_majority() {
-            let _ = metadata.fence(std::time::Duration::from_secs(1)).await;
+            apply_deadlines.await?;
+        } else {
+            if metadata.has_majority() {
+                let _ = metadata.fence(std::time::Duration::from_secs(1)).await;
+            }
+            mqtt.with_majority(apply_deadlines).await.transpose()?;
         }
-        if mqtt.apply_deadlines(vhost, &self.client_id).await.is_err() {
-            // A timer may have done the same just now.
-            mqtt.apply_deadlines(vhost, &self.client_id).await?;
-        }
-        mqtt.record_of(vhost, &self.client_id)
+        mqtt.record_of(vhost, client_id)
     }
 
     /// Carries the previous record over. Returns false if a queue was deleted meanwhile: the client is then told that

@@ -73,6 +73,9 @@ impl Connection {
                     if !self.oversized.is_empty() {
                         Box::pin(self.settle_oversized()).await;
                     }
+                    if self.deferred.is_some() && self.mqtt.outage().is_none() {
+                        Box::pin(self.try_write_deferred()).await?;
+                    }
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
@@ -119,7 +122,10 @@ impl Connection {
         if self.expiry == 0 && session_expiry > Some(0) {
             return Violation::protocol("a session expiry interval of 0 cannot be raised").into();
         }
-        self.expiry = session_expiry.unwrap_or(self.expiry).min(self.mqtt.settings.max_session_expiry);
+        let wanted = session_expiry.unwrap_or(self.expiry).min(self.mqtt.settings.max_session_expiry);
+        if wanted >= self.expiry || self.may_end(self.shares()) {
+            self.expiry = wanted;
+        }
         self.will.take_if(|_| reason == Reason::SUCCESS);
         End::Disconnected
     }
@@ -127,6 +133,10 @@ impl Connection {
     async fn taken_over(&mut self, order: Option<Takeover>) -> End {
         // A client that reconnects at once can overtake its own last packets, and its DISCONNECT.
         for _ in 0..TAKEOVER_READS {
+            // They would follow what a successor that did not wait has published.
+            if self.is_replaced() {
+                break;
+            }
             if let Err(end) = self.read().await {
                 return end;
             }

@@ -66,10 +66,13 @@ impl Connection {
         Ok(Reason(options.qos as u8))
     }
 
-    pub(super) fn leave_share(&mut self, queue: &str) -> Option<Write> {
+    pub(super) fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
+        let Some(at) = self.shares().iter().position(|share| share.queue == queue) else { return Ok(None) };
+        // The last member deletes the queue, and the session may have been resumed by another user.
+        self.check_queue(Permission::Configure, queue)?;
         self.detach(queue);
-        let share = self.record.as_mut()?.record.shares.extract_if(.., |share| share.queue == queue).next()?;
-        Some(share.leave(&self.caller.vhost, &self.client_id))
+        let share = self.record.as_mut().map(|stored| stored.record.shares.remove(at));
+        Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)))
     }
 
     fn detach(&mut self, queue: &str) {
@@ -124,7 +127,8 @@ impl Connection {
             let queue = self.queue_of(share).ok_or_else(queue_deleted)?;
             if self.must_replace(&queue, share) {
                 // Another member declared it first.
-                self.mqtt.write(vec![self.declare_group(share)?]).await?;
+                let declare = self.declare_group(share)?;
+                self.write(vec![declare]).await?;
                 continue;
             }
             match self.attach(&share.queue).await {

@@ -37,8 +37,10 @@ impl Connection {
         Violation::malformed("the topic filter has too many levels").unless(shallow)?;
         self.commit().await?;
         self.session.flush();
+        self.write_deferred().await?;
         if self.record.is_none() && filters.iter().any(|(filter, _)| filter.starts_with(topic::SHARE)) {
-            self.record = Some(self.mqtt.acquire(Vec::new(), self.new_record()).await?);
+            let record = self.new_record();
+            self.acquire(Vec::new(), record).await?;
         }
         let (mut reasons, mut result) = (Vec::new(), Ok(()));
         for chunk in filters.chunks(FILTERS_PER_COMMAND) {
@@ -68,9 +70,9 @@ impl Connection {
         // A write would make this node see all retained messages that were acknowledged before it.
         if changes.writes.is_empty()
             && self.replay.is_some()
-            && let Err(error) = self.mqtt.broker.metadata().fence(STORE_TIMEOUT).await
+            && !matches!(self.mqtt.with_majority(self.mqtt.broker.metadata().fence(STORE_TIMEOUT)).await, Some(Ok(())))
         {
-            tracing::warn!(client_id = &*self.client_id, %error, "retained messages may be out of date");
+            tracing::warn!(client_id = &*self.client_id, "retained messages may be out of date");
         }
         self.apply(changes).await?;
         reasons.append(&mut planned);
@@ -143,7 +145,7 @@ impl Connection {
 
     fn remove_filter(&mut self, filter: &str) -> Result<Option<Write>, Fault> {
         if let Some(queue) = shared_queue(filter) {
-            return Ok(self.leave_share(&queue));
+            return self.leave_share(&queue);
         }
         let pattern = self.mqtt.settings.translation.key(filter);
         let binding = self.stored_binding(&pattern)?;
@@ -161,7 +163,7 @@ impl Connection {
         (self.last_publish, self.last_delivery) = (None, None);
         writes.extend(self.save_record());
         // After a failure the record here may be ahead of the stored one, and must not be saved.
-        self.mqtt.write(writes).await.inspect_err(|_| self.record = None)?;
+        self.write(writes).await.inspect_err(|_| self.record = None)?;
         for name in queues {
             self.attach(&name).await?;
         }

@@ -67,7 +67,8 @@ impl Connection {
             self.pause = TICK;
             return Ok(());
         }
-        self.pause = if self.session.needs_tick() { (self.pause * 4).min(CONSUMER_TICK) } else { IDLE_TICK };
+        let expects_change = self.session.needs_tick() || self.deferred.is_some();
+        self.pause = if expects_change { (self.pause * 4).min(CONSUMER_TICK) } else { IDLE_TICK };
         (self.last_publish, self.last_delivery) = (None, None);
         self.transport.shrink();
         self.backlog.shrink_to_fit();

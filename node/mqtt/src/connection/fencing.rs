@@ -1,0 +1,80 @@
+//! Keeps a connection that was replaced from changing what its successor has stored.
+//!
+//! Normally the successor waits for its end. It cannot wait for a node that is stalled or cut off, and records the
+//! takeover in the metadata instead: at once if it has a will, and otherwise with its first write.
+
+use warren_metastore::machine::Write;
+use warren_metastore::records::{MqttSession, MqttTakeover};
+use warren_metastore::tree::Tree;
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::service::Mqtt;
+
+impl Connection {
+    fn missed_takeover(&self) -> MqttTakeover {
+        MqttTakeover::new(self.mqtt.broker.me(), &self.caller.vhost, &self.client_id)
+    }
+
+    /// Whether a successor has gone ahead without waiting, as far as this node's metadata shows.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.missed_takeover().epoch(&self.mqtt.broker.metadata().tree()) > Some(self.claim.epoch())
+    }
+
+    /// Aborts a command if this connection was replaced.
+    pub(super) fn epoch_guard(&self) -> Write {
+        self.missed_takeover().require_none_after(&self.mqtt.broker.metadata().tree(), self.claim.epoch())
+    }
+
+    /// What a command of an open connection begins with. Once one is applied, call [`fenced`](Self::fenced).
+    pub(super) fn fence(&self) -> Write {
+        let tree = self.mqtt.broker.metadata().tree();
+        let record = |node: &_| {
+            let write = MqttTakeover::new(*node, &self.caller.vhost, &self.client_id).put(&tree, self.claim.epoch());
+            if write.is_none() && self.mqtt.warnings.takeover_limit.is_due() {
+                tracing::warn!(%node, "too many MQTT takeovers for an unreachable node; not recording more");
+            }
+            write
+        };
+        self.claim.missed_by.iter().filter_map(record).fold(self.epoch_guard(), Write::and)
+    }
+
+    pub(super) fn fenced(&mut self) {
+        self.claim.missed_by = Box::default();
+    }
+
+    /// Applies writes as one command, unless this connection was replaced.
+    pub(super) async fn write(&mut self, mut writes: Vec<Write>) -> Result<(), Fault> {
+        writes.insert(0, self.fence());
+        self.mqtt.write(writes).await?;
+        self.fenced();
+        Ok(())
+    }
+
+    /// The same, and creates the session's record anew, so that earlier connections can no longer change it.
+    pub(super) async fn acquire(&mut self, mut writes: Vec<Write>, record: MqttSession) -> Result<(), Fault> {
+        writes.insert(0, self.fence());
+        self.record = Some(self.mqtt.acquire(writes, record).await?);
+        self.fenced();
+        Ok(())
+    }
+}
+
+impl Mqtt {
+    /// Ends this node's connections that were replaced. Returns the deletions of the takeovers that fence nothing.
+    pub(crate) fn sweep_takeovers(&self, tree: &Tree, leads: bool) -> Vec<Write> {
+        let (broker, mut writes) = (&self.broker, Vec::new());
+        for node in MqttTakeover::nodes(tree) {
+            let removed = leads && !broker.metadata().has_node(node);
+            if node != broker.me() && !removed {
+                continue;
+            }
+            for (vhost, client_id, epoch) in MqttTakeover::list(tree, node) {
+                if removed || !broker.end_older_claims(vhost, client_id, epoch) {
+                    writes.extend(MqttTakeover::new(node, vhost, client_id).delete(tree));
+                }
+            }
+        }
+        writes
+    }
+}

@@ -1,0 +1,61 @@
+//! What a user needs to take over another connection's session. A client identifier is no credential.
+
+use std::sync::Arc;
+
+use warren_broker::access::{Permission, Principal, Resource};
+use warren_broker::{BrokerError, Publisher};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{MqttSession, MqttShare};
+use warren_proto::message::Message;
+
+use super::Connection;
+use crate::fault::Fault;
+use crate::service::Mqtt;
+
+impl Mqtt {
+    /// The queues of a session's shared subscriptions. The last member to leave one deletes it.
+    pub(super) fn shared_queues(&self, record: &MqttSession) -> Vec<Arc<QueueTarget>> {
+        let metadata = self.broker.metadata();
+        record.shares.iter().filter_map(|share| metadata.queue_target(&record.vhost, &share.queue)).collect()
+    }
+
+    /// Checks that a user may end or resume what is stored under a client identifier. This precedes the takeover,
+    /// which by itself ends a session that does not persist.
+    pub(super) fn check_takeover(
+        &self,
+        user: &Arc<Principal>,
+        vhost: &Arc<str>,
+        client_id: &str,
+        clean_start: bool,
+    ) -> Result<(), Fault> {
+        let Some(record) = self.record_of(vhost, client_id)? else { return Ok(()) };
+        let permission = if clean_start || record.expiry == 0 { Permission::Configure } else { Permission::Read };
+        let own = self.queues_of(vhost, client_id).into_iter().flatten().filter(|queue| queue.durable);
+        for queue in own.chain(self.shared_queues(&record)) {
+            self.broker.check(user, vhost, permission, Resource::Queue(&queue.name))?;
+        }
+        // Any new connection cancels a delayed will. That takes the right to publish it, or RabbitMQ's to delete its queue.
+        if record.will_due_ms.is_some()
+            && self
+                .broker
+                .check(user, vhost, Permission::Configure, Resource::Queue(&format!("mqtt-will-{client_id}")))
+                .is_err()
+            && let Ok(will) = Message::parse(record.record.will.into())
+        {
+            let mut publisher = Publisher::new(Arc::clone(&self.broker), Arc::clone(user), Arc::clone(vhost));
+            let routed = publisher.route(will.exchange(), &[will.routing_key()], Some(&will));
+            if let Err(refused @ BrokerError::AccessRefused(_)) = routed {
+                return Err(refused.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    /// Whether the user may shorten the expiry interval of a session with these shared subscriptions. As in RabbitMQ,
+    /// the session's own queues are no obstacle to one who may read them.
+    pub(super) fn may_end(&self, shares: &[MqttShare]) -> bool {
+        shares.iter().all(|share| self.check_queue(Permission::Configure, &share.queue).is_ok())
+    }
+}
