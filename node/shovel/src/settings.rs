@@ -5,12 +5,11 @@ use std::fmt;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueDeclare};
+use warren_proto::amqp091::Method;
 
-use crate::end::topology::{bind, durable_queue, short};
 use crate::fields::Parsed;
 use crate::job::Kind;
-use crate::shovel::Shovel;
+use crate::shovel::{Shovel, declarations};
 use crate::shutdown::Shutdown;
 use crate::tls::TlsDefaults;
 
@@ -101,7 +100,7 @@ impl Static {
         let (name, value) = match key {
             ["declare", index] => {
                 let index = index.parse().map_err(|_| "declarations are numbered")?;
-                self.declarations.insert((prefix, index), declaration(text)?);
+                self.declarations.insert((prefix, index), declarations::parse(text)?);
                 return Ok(());
             }
             ["uris", _] => {
@@ -120,23 +119,10 @@ impl Static {
     }
 
     pub fn parse(&self) -> Parsed<Shovel> {
-        let mut shovel = Shovel::parse(&Value::Object(self.definition.clone()))?;
-        for ((prefix, _), method) in &self.declarations {
-            let side = if *prefix == "src-" { &mut shovel.source } else { &mut shovel.destination };
-            side.declarations.push(method.clone());
-        }
-        Ok(shovel)
+        let of = |side: &str| {
+            let methods = self.declarations.iter().filter(|((prefix, _), _)| *prefix == side);
+            methods.map(|(_, method)| method.clone()).collect()
+        };
+        declarations::shovel(self.definition.clone(), of("src-"), of("dest-"))
     }
-}
-
-fn declaration(text: &str) -> Result<Method, &'static str> {
-    Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
-        ["queue", name] => QueueDeclare { queue: short(name), ..Default::default() }.into(),
-        ["queue", name, "durable"] => durable_queue(name, FieldTable::new()).into(),
-        ["exchange", name, kind] => {
-            ExchangeDeclare { exchange: short(name), kind: short(kind), durable: true, ..Default::default() }.into()
-        }
-        ["bind", exchange, key, queue] => bind(exchange, key, queue),
-        _ => return Err("expected `queue NAME [durable]`, `exchange NAME TYPE` or `bind EXCHANGE KEY QUEUE`"),
-    })
 }

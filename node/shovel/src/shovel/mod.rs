@@ -1,5 +1,6 @@
 //! A shovel: sets up its two ends, and pumps until it is stopped or finished.
 
+pub mod declarations;
 mod definition;
 mod transform;
 
@@ -122,7 +123,7 @@ async fn open(worker: &Worker, side: &Side) -> Result<(Box<dyn End>, Uri, Termin
     let terminus = if side.protocol.is_local(&uri) { side.terminus.resolved() } else { side.terminus.clone() };
     let predeclared = side.predeclared.unwrap_or(worker.settings.predeclared);
     let declare = |name: &str| durable_queue(name, side.queue_arguments.clone());
-    end.apply(side.declarations.clone()).await?;
+    let terminus = declarations::apply(&mut *end, &side.declarations, terminus).await?;
     let method = match &terminus {
         Terminus::Queue(name) if predeclared => Some(check_queue(name)),
         Terminus::Queue(name) if side.queue_arguments.is_empty() => {
