@@ -39,7 +39,9 @@ impl ProviderSettings {
             }
             ["jwks_uri" | "jwks_url"] => self.jwks_uri = Some(value::secure_url(text)?),
             ["signing_keys", id] => {
-                let key = SigningKey::from_file(&std::fs::read(text)?);
+                let is_inline = text.starts_with('{') || text.starts_with("-----BEGIN");
+                let content = if is_inline { text.as_bytes().to_vec() } else { std::fs::read(text)? };
+                let key = SigningKey::from_file(&content);
                 let key = key.ok_or(SettingError::Expected("a file with a PEM public key or a JWK"))?;
                 self.keys.insert(id.to_owned(), Arc::new(key));
             }
