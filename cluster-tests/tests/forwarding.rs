@@ -133,6 +133,34 @@ fn a_static_shovel_verifies_its_tls_peer() {
     assert!(node.refused_start(TIMEOUT).1.contains("qeueu"));
 }
 
+#[test]
+fn a_static_shovel_in_erlang_terms_reads_from_the_queue_that_it_declared() {
+    let mut cluster = Setup::new().shovels().lay_out(1);
+    let terms = r#"[{rabbit, [{consumer_timeout, undefined}]}, {rabbitmq_shovel, [{shovels, [{tap, [
+        {source, [{uris, ["amqp://"]}, {queue, <<>>}, {declarations, [
+            {'queue.declare', [exclusive]}, {'queue.bind', [{exchange, <<"amq.fanout">>}]}]}]},
+        {destination, [{uris, ["amqp://"]}, {publish_fields, [{exchange, <<>>}, {routing_key, <<"copy">>}]},
+            {publish_properties, [{app_id, <<"tap">>}]},
+            {declarations, [{'queue.declare', [{queue, <<"copy">>}, durable,
+                {arguments, [{<<"x-queue-type">>, longstr, <<"quorum">>}]}]}]}]},
+        {reconnect_delay, 0.5}]}]}]}]."#;
+    let file = cluster.folder().join("advanced.config");
+    std::fs::write(&file, terms).unwrap();
+    cluster[0].set_variable("RABBITMQ_ADVANCED_CONFIG_FILE", file.to_str().unwrap());
+    cluster.start_all();
+    let node = &cluster[0];
+    await_status(node, "state", "running");
+    Program::paste(&format!(
+        "import pika
+channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
+channel.queue_declare('copy', durable=True, arguments={{'x-queue-type': 'quorum'}})
+channel.basic_publish('amq.fanout', '', 'hello')
+_, properties, body = next(channel.consume('copy', inactivity_timeout=60))
+assert (properties.app_id, body) == ('tap', b'hello')",
+        node.amqp_port()
+    ));
+}
+
 fn federate_from_a_broker_without_federation(upstream: &Node) {
     let cluster = Setup::new().shovels().start(1);
     let value = json!({"uri": format!("amqp://guest:guest@127.0.0.1:{}", upstream.amqp_port())});

@@ -169,3 +169,15 @@ fn list_channels_shows_every_channel_of_every_node() {
         assert!(text.contains(&format!("{}\tguest\t1\t3", consumers.trim())), "{text}{consumers}");
     });
 }
+
+#[test]
+fn a_node_with_data_starts_beside_what_would_stop_a_first_boot() {
+    let mut cluster = Setup::new().start(1);
+    cluster[0].ctl_ok(&["add_vhost", "kept"]);
+    std::fs::write(cluster[0].database("rabbit_serial"), "1.").unwrap();
+    cluster[0].set_variable("RABBITMQ_MNESIA_DIR", "/nonexistent");
+    cluster[0].stop(warren_cluster_tests::Stop::Terminate);
+    cluster.start_all();
+    assert!(cluster[0].ctl_ok(&["list_vhosts"]).contains("kept"));
+    assert!(cluster[0].log().contains("MNESIA_DIR has no effect"));
+}

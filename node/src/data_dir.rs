@@ -17,6 +17,11 @@ pub fn node_dir(data_dir: &Path, node: &NodeName) -> PathBuf {
     data_dir.join(node.as_str())
 }
 
+/// Whether a node has booted in this folder. One that cannot be searched may have a node, and fails to open anyway.
+pub fn has_node(dir: &Path) -> bool {
+    !dir.join("node.json").symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
 /// A node's admin socket.
 pub fn admin_socket(data_dir: &Path, node: &NodeName) -> PathBuf {
     node_dir(data_dir, node).join("admin.sock")

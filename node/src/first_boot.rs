@@ -1,11 +1,17 @@
 //! Checks that apply only to a node without data.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use warren_broker::WeakPassword;
 
 use crate::config::Configuration;
+use crate::data_dir::{has_node, node_dir};
+
+/// Each of these is only in the directory of a RabbitMQ node.
+const RABBITMQ_FILES: [&str; 5] = ["schema.DAT", "rabbit_serial", "msg_stores", "coordination", "cluster_nodes.config"];
+/// Entries of one directory that are searched for RabbitMQ's nodes.
+const MAX_ENTRIES: usize = 10_000;
 
 /// Why a blank node must not start.
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +22,40 @@ pub enum FirstBootError {
     /// It could create a user that the credential validator rejects.
     #[error("default_pass: {0}")]
     DefaultPassword(#[from] WeakPassword),
+    /// It would come up empty, with the default user, in the place of a RabbitMQ node.
+    #[error(
+        "{} holds the data of RabbitMQ, which Warren does not open; nothing was changed. {} Give Warren a directory of its \
+         own with WARREN_DATA_DIR",
+        .0.display(),
+        migration(.0)
+    )]
+    RabbitMqData(PathBuf),
+}
+
+/// Checks that a node which has never booted does not take the place of RabbitMQ's. Only reads.
+pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootError> {
+    let Configuration { data_dir, node, rabbitmq_data_dir, .. } = configuration;
+    let own = node_dir(data_dir, node);
+    if has_node(&own) {
+        return Ok(());
+    }
+    // A new container has another host name, and so another node name, than the one that wrote the volume.
+    let bases = [data_dir].into_iter().chain(rabbitmq_data_dir).flat_map(|base| [base.clone(), base.join("mnesia")]);
+    let others = bases.flat_map(|base| {
+        let entries = base.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);
+        entries.map(|entry| entry.path()).chain([base])
+    });
+    let is_rabbitmq = |dir: &PathBuf| RABBITMQ_FILES.iter().any(|name| dir.join(name).exists()) && !has_node(dir);
+    [own].into_iter().chain(others).find(is_rabbitmq).map_or(Ok(()), |dir| Err(FirstBootError::RabbitMqData(dir)))
+}
+
+/// Only Mnesia's tables can be read without RabbitMQ.
+fn migration(dir: &Path) -> String {
+    let messages = "to move messages too, start RabbitMQ on it and run `warren migrate cutover`.";
+    match dir.join("schema.DAT").exists() {
+        true => format!("`warren migrate mnesia {} --out definitions.json` reads its definitions; {messages}", dir.display()),
+        false => "Start RabbitMQ on it and run `warren migrate definitions`, or `warren migrate cutover` to move messages too.".to_owned(),
+    }
 }
 
 /// Checks that a blank node may start.

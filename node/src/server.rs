@@ -227,6 +227,7 @@ struct Server {
 
 impl Server {
     fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, Refused> {
+        first_boot::check_directory(&configuration).map_err(|error| Refused::new(Exit::Config, error.to_string()))?;
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;

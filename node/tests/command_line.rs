@@ -331,6 +331,39 @@ fn definitions_that_cannot_be_read_are_bad_data() {
 }
 
 #[test]
+fn check_config_prints_what_erlang_terms_are_read_as() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = write(folder.path(), "advanced.config", "[{rabbit, [\n{tcp_listeners, []},\n{delegate_count, 4}]}].");
+    let ran = warren(&["ctl", "check_config", &file]);
+    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
+    assert!(ran.stdout.ends_with(&format!("\nlisteners.tcp = none  # {file}:2\n")), "{}", ran.stdout);
+    assert!(ran.stderr.contains(&format!("{file}:3: rabbit.delegate_count has no effect")), "{}", ran.stderr);
+}
+
+#[test]
+fn a_first_boot_on_the_data_of_rabbitmq_is_refused_and_changes_nothing() {
+    for (place, file, command) in [
+        ("w@localhost", "schema.DAT", "warren migrate mnesia"),
+        ("mnesia/rabbit@old", "rabbit_serial", "warren migrate definitions"),
+        ("", "schema.DAT", "warren migrate mnesia"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let (config, data) = (
+            write(folder.path(), "w.conf", "listeners.tcp = none\npeer.ip = 127.0.0.1\nmanagement.tcp.port = none"),
+            folder.path().join("data"),
+        );
+        std::fs::create_dir_all(data.join(place)).unwrap();
+        write(&data.join(place), file, "");
+        let mut server = Command::cargo_bin("warren").unwrap();
+        server.args(["server", "--config", &config, "--node", "w@localhost", "--data-dir"]).arg(&data);
+        let ran = run(server.timeout(std::time::Duration::from_secs(60)));
+        assert_eq!(ran.code, Some(78), "{}", ran.stderr);
+        assert!(ran.stderr.contains(command), "{}", ran.stderr);
+        assert_eq!([&data, &data.join(place)].map(|dir| dir.read_dir().unwrap().count()), [1, 1]);
+    }
+}
+
+#[test]
 fn a_file_with_wrong_definitions_keeps_a_node_from_starting_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
     let definitions = write(folder.path(), "definitions.json", "{\"users\": [");

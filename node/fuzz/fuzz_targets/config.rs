@@ -1,4 +1,4 @@
-//! Configuration files in any encoding, with each value read as every type, and the files of Erlang terms.
+//! Configuration files in any encoding, with each value read as every type, `rabbitmq-env.conf` and `enabled_plugins`.
 
 #![no_main]
 
@@ -17,12 +17,18 @@ mod env_file;
 #[allow(dead_code)]
 #[path = "../../src/config/environment.rs"]
 mod environment;
+#[allow(dead_code, unused_imports)]
+#[path = "../../src/config/erlang/mod.rs"]
+mod erlang;
 #[allow(dead_code)]
 #[path = "../../src/log_rotation.rs"]
 mod log_rotation;
 #[allow(dead_code)]
 #[path = "../../src/config/node_name.rs"]
 mod node_name;
+#[allow(dead_code)]
+#[path = "../../src/config/pattern.rs"]
+mod pattern;
 #[allow(dead_code)]
 #[path = "../../broker/src/plugins.rs"]
 mod plugins;
@@ -32,11 +38,12 @@ mod problem;
 #[allow(dead_code)]
 #[path = "../../src/config/syntax.rs"]
 mod syntax;
-#[path = "../../src/config/unread_files.rs"]
-mod unread_files;
 #[allow(dead_code)]
 #[path = "../../src/config/value.rs"]
 mod value;
+#[allow(dead_code)]
+#[path = "../../src/config/variables.rs"]
+mod variables;
 
 use files::Files;
 use problem::{Origin, Problem};
@@ -53,6 +60,7 @@ mod files {
     #[derive(Default)]
     pub struct Files {
         pub directories: Vec<PathBuf>,
+        pub home: PathBuf,
         pub assignments: Vec<Assignment>,
     }
 
@@ -60,6 +68,8 @@ mod files {
         pub fn load(_: &Path, _: &(), _: &Environment<'_>, _: &mut Vec<Problem>) -> Self {
             Files::default()
         }
+
+        pub fn translate(&mut self, _: &Environment<'_>, _: bool, _: &mut ()) {}
     }
 
     pub fn locate(_: &Path, _: &(), _: &Environment<'_>) -> (Option<PathBuf>, Option<PathBuf>) {
@@ -78,12 +88,11 @@ mod files {
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let Ok(bytes) = encoding::to_utf8(data.to_vec()) else { return };
     let text = String::from_utf8_lossy(&bytes);
-    let names = ["WARREN_CONF_ENV_FILE", "WARREN_ADVANCED_CONFIG_FILE", "WARREN_ENABLED_PLUGINS"];
+    let names = ["WARREN_CONF_ENV_FILE", "WARREN_ENABLED_PLUGINS"];
     let variable = |name: &str| names.contains(&name).then(|| text.to_string());
     let environment = environment::Environment::new(&variable);
-    env_file::EnvFile::load(None, &environment, &mut Vec::new(), &mut Vec::new());
-    unread_files::check(None, &environment, &mut Vec::new());
-    let mut source = enabled_plugins::PluginSource::new(&[], &environment, &[]);
+    env_file::EnvFile::load(None, &environment, &mut Vec::new());
+    let mut source = enabled_plugins::PluginSource::new(&Files::default(), &environment);
     let _ = source.read();
     (source.variable, source.file) = (None, text.to_string().into());
     source.load(true, &mut Vec::new(), &mut Vec::new());

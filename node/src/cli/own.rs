@@ -525,11 +525,17 @@ fn check_config(call: &Call) -> Exit {
     for warning in configuration.misspelt.iter().chain(&configuration.warnings) {
         complain!("Warning: {warning}");
     }
+    if let Err(error) = crate::first_boot::check_directory(&configuration) {
+        complain!("Warning: a first boot would stop: {error}");
+    }
     let files: Vec<String> = configuration.files.iter().map(|file| file.display().to_string()).collect();
-    let text = match files.is_empty() {
+    let mut text = match files.is_empty() {
         true => "There is no configuration file: the defaults are valid.".to_owned(),
         false => format!("The configuration is valid: {}", files.join(", ")),
     };
+    if !configuration.translation.is_empty() {
+        text += &format!("\n\nThe Erlang terms are read as:\n\n{}", configuration.translation.join("\n"));
+    }
     super::print(&format::text(call.formatter(), &text));
     Exit::Ok
 }

@@ -8,6 +8,8 @@ use crate::secrets::Scheme;
 const PREFIX: &str = "encrypted:";
 /// The keys that say how values are decrypted begin with this.
 const DECODER: &str = "config_entry_decoder.";
+/// Their pattern.
+pub const KEYS: &str = "config_entry_decoder.*";
 
 /// Replaces encrypted values by what they are, and takes out the keys that say how.
 pub fn decrypt(assignments: &mut Vec<Assignment>, problems: &mut Vec<Problem>) {

@@ -1,4 +1,4 @@
-//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables are taken from it.
+//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables and of arguments are taken from it.
 //!
 //! The node's name, data directory and ports never are: a node that has run without them would come back empty, or where
 //! its peers do not look for it.
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
 use super::files::{may_exist, read};
+use super::variables::{ARGUMENTS, Unread};
 use super::{Origin, Problem};
 
 /// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
@@ -21,18 +22,18 @@ const PROTECTIVE: [&str; 7] = [
     "NODE_IP_ADDRESS",
 ];
 
-/// The variables that take effect, named as in the file.
+/// The assignments of the script.
 #[derive(Default)]
-pub struct EnvFile(BTreeMap<String, String>);
+pub struct EnvFile {
+    /// Those that take effect, named as in the file.
+    taken: BTreeMap<String, String>,
+    /// The others.
+    pub unread: Vec<Unread>,
+}
 
 impl EnvFile {
     /// Reads the file that the environment names, or else the one in RabbitMQ's `directory`.
-    pub fn load(
-        directory: Option<&Path>,
-        environment: &Environment<'_>,
-        problems: &mut Vec<Problem>,
-        warnings: &mut Vec<Problem>,
-    ) -> Self {
+    pub fn load(directory: Option<&Path>, environment: &Environment<'_>, problems: &mut Vec<Problem>) -> Self {
         let mut file = EnvFile::default();
         let named = environment.value("CONF_ENV_FILE").map(PathBuf::from);
         let path = named.or_else(|| Some(directory?.join("rabbitmq-env.conf")));
@@ -48,21 +49,24 @@ impl EnvFile {
                 continue;
             }
             let protects = PROTECTIVE.contains(&name);
-            if let Some(value) = literal(text).filter(|_| protects && is_plain) {
-                file.0.insert(written.to_owned(), value.to_owned());
-                continue;
+            let is_taken = protects || ARGUMENTS.contains(&name) || name == "ENABLED_PLUGINS";
+            let value = literal(text).filter(|_| is_plain).map(str::to_owned);
+            let origin = Origin::line(&path, index + 1);
+            match (Unread { name: name.to_owned(), value, origin, reason: "this script is not run" }) {
+                Unread { value: Some(value), .. } if is_taken => drop(file.taken.insert(written.to_owned(), value)),
+                unread if protects => problems.push(unread.problem()),
+                unread => file.unread.push(unread),
             }
-            let text = format!("this script is not run, so {name} has no effect: set WARREN_{name} in the environment");
-            let list = if protects { &mut *problems } else { &mut *warnings };
-            list.push(Problem::new(Origin::line(&path, index + 1), text));
         }
         file
     }
 
     /// A variable by its full name. The file holds none that the environment sets.
     pub fn variable(&self, name: &str, environment: &Environment<'_>) -> Option<String> {
-        let get = |name: &str| self.0.get(name).filter(|value| !value.is_empty()).cloned();
-        let own = name.strip_prefix("RABBITMQ_").and_then(|short| get(name).or_else(|| get(short)));
+        let get = |name: &str| self.taken.get(name).cloned();
+        let own = name
+            .strip_prefix("RABBITMQ_")
+            .and_then(|short| get(name).filter(|value| !value.is_empty()).or_else(|| get(short)).or_else(|| get(name)));
         own.or_else(|| environment.raw(name))
     }
 }

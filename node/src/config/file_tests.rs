@@ -6,7 +6,7 @@ use warren_broker::plugins::Plugin;
 use super::tests::{load_file, load_text};
 use super::*;
 
-fn tree(files: &[(&str, &[u8])]) -> TempDir {
+pub(super) fn tree(files: &[(&str, &[u8])]) -> TempDir {
     let root = tempfile::tempdir().unwrap();
     for (name, content) in files {
         let path = root.path().join(name);
@@ -67,11 +67,8 @@ fn encodings_and_line_ends_do_not_change_a_value() {
 }
 
 #[test]
-fn files_that_are_not_interpreted_must_not_protect_anything() {
+fn a_script_that_needs_a_shell_must_not_protect_anything() {
     for (variable, text, starts) in [
-        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[].", true),
-        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [\n% {a, 1}\n]}, {kernel, []}].", true),
-        ("RABBITMQ_ADVANCED_CONFIG_FILE", "[{rabbit, [{tcp_listeners, []}]}].", false),
         ("RABBITMQ_CONF_ENV_FILE", "#NODE_IP_ADDRESS=127.0.0.1\nSERVER_ERL_ARGS=x", true),
         ("RABBITMQ_CONF_ENV_FILE", "export RABBITMQ_NODE_IP_ADDRESS=$(hostname -i)", false),
         ("RABBITMQ_CONF_ENV_FILE", "if false; then\nNODE_IP_ADDRESS=0.0.0.0\nfi", false),
@@ -108,6 +105,27 @@ fn a_list_of_plugins_replaces_the_defaults() {
     let has_mqtt = |text, variables| load_text(text, variables).unwrap().settings.plugins.is_enabled(Plugin::Mqtt);
     assert!(!has_mqtt("", &[]) && has_mqtt("mqtt.vhost = /", &[]));
     assert!(!has_mqtt("mqtt.vhost = /", &[("RABBITMQ_ENABLED_PLUGINS", "")]));
+}
+
+#[test]
+fn a_list_that_was_written_offline_hides_no_mounted_one() {
+    for main in [None, Some("own/rabbitmq.conf")] {
+        let etc = tree(&[("own/rabbitmq.conf", b""), ("rabbitmq/other", b""), ("warren/other", b"")]);
+        let main = main.map(|main| etc.path().join(main).display().to_string());
+        let read = |name: &str| main.clone().filter(|_| name == "RABBITMQ_CONFIG_FILE");
+        let source = || {
+            let environment = Environment::new(&read);
+            let files = Files::load(etc.path(), &Overrides::default(), &environment, &mut Vec::new());
+            plugins::PluginSource::new(&files, &environment)
+        };
+        let written = source().file;
+        std::fs::write(&written, "[rabbitmq_mqtt].").unwrap();
+        assert_eq!(source().load(false, &mut Vec::new(), &mut Vec::new()).names(), ["rabbitmq_mqtt"]);
+        std::fs::write(etc.path().join("rabbitmq/enabled_plugins"), "[rabbitmq_stream].").unwrap();
+        let mut warnings = Vec::new();
+        assert_eq!(source().load(false, &mut Vec::new(), &mut warnings).names(), ["rabbitmq_stream"]);
+        assert_eq!(warnings[0].origin, Origin::File(written));
+    }
 }
 
 #[test]
@@ -151,12 +169,13 @@ fn the_env_file_protects_a_node_but_never_moves_it() {
     let read = |name: &str| match name {
         "RABBITMQ_CONF_ENV_FILE" => Some(format!("{directory}/env")),
         "RABBITMQ_DEFAULT_USER" => Some("admin".to_owned()),
+        "WARREN_DATA_DIR" => Some("/data".to_owned()),
         _ => None,
     };
     let found = load(&Overrides::default(), &Environment::new(&read)).unwrap();
     assert_eq!(found.settings.listeners.amqp()[0].to_string(), "127.0.0.1:5672");
     assert!(found.node.as_str().starts_with("rabbit@"));
-    assert_eq!(found.data_dir, Path::new("/var/lib/warren"));
+    assert_eq!(found.data_dir, Path::new("/data"));
     assert!(found.warnings[0].text.contains("NODENAME") && found.warnings[1].text.contains("MNESIA_BASE"));
     let defaults = found.settings.defaults;
     assert_eq!([defaults.user, defaults.pass, defaults.vhost], ["admin", "a $b", "shop"]);

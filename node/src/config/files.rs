@@ -4,8 +4,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
+use super::erlang::{self, Setting};
 use super::syntax::{self, Assignment, Line};
-use super::{Origin, Overrides, Problem};
+use super::variables::Arguments;
+use super::{Findings, Origin, Overrides, Problem, overlay};
 
 /// Largest configuration file that is read.
 const MAX_FILE: u64 = 8 << 20;
@@ -19,14 +21,18 @@ pub struct Files {
     pub paths: Vec<PathBuf>,
     /// Their settings, in order.
     pub assignments: Vec<Assignment>,
-    /// Where `enabled_plugins` is looked for.
+    /// The settings of those that hold Erlang terms, in order.
+    pub terms: Vec<Setting>,
+    /// Where `enabled_plugins` is looked for, in order.
     pub directories: Vec<PathBuf>,
+    /// Where it is created.
+    pub home: PathBuf,
     /// The chain of files that are being included.
     including: Vec<PathBuf>,
 }
 
 impl Files {
-    /// Reads the main file, then the `conf.d` directories. `etc` is `/etc`.
+    /// Reads the main file, then the `conf.d` directories, then the files of Erlang terms. `etc` is `/etc`.
     pub fn load(
         etc: &Path,
         overrides: &Overrides,
@@ -35,11 +41,11 @@ impl Files {
     ) -> Files {
         let (main, rabbitmq) = locate(etc, overrides, environment);
         let mut files = Files::default();
-        let system = [overrides.config.is_none().then(|| etc.join("warren")), rabbitmq];
+        let system = [overrides.config.is_none().then(|| etc.join("warren")), rabbitmq.clone()];
         if let Some(main) = &main {
-            files.directories.extend(main.parent().map(Path::to_owned));
             files.add(main, environment, problems);
         }
+        let (main_has_lines, main_has_terms) = (!files.assignments.is_empty(), !files.terms.is_empty());
         let more = match environment.value("CONFIG_FILES") {
             Some(pattern) => vec![PathBuf::from(pattern)],
             None => system.iter().rev().flatten().map(|directory| directory.join("conf.d")).collect(),
@@ -47,8 +53,47 @@ impl Files {
         for pattern in more.iter().filter(|pattern| is_glob(pattern) || may_exist(pattern)) {
             files.add_all(pattern, environment, problems);
         }
-        files.directories.extend(system.into_iter().flatten());
+        // RabbitMQ prefers NAME.config to NAME.conf, and reads no advanced.config beside it.
+        let stem = given(overrides, environment).or_else(|| Some(rabbitmq.as_ref()?.join("rabbitmq")));
+        let classic = stem.filter(|stem| !stem.is_file()).map(|stem| stem.with_added_extension("config"));
+        if let Some(classic) = classic.as_ref().filter(|path| may_exist(path) && main.as_ref() != Some(*path)) {
+            files.add(classic, environment, problems);
+        }
+        let classic_terms = files.terms.len();
+        let advanced = environment.value("ADVANCED_CONFIG_FILE").map(PathBuf::from);
+        let advanced = advanced.or_else(|| Some(rabbitmq.as_ref()?.join("advanced.config")));
+        let mut candidates = advanced.into_iter().flat_map(|path| [path.clone(), path.with_added_extension("config")]);
+        if let Some(advanced) = candidates.find(|path| may_exist(path)).filter(|path| !files.paths.contains(path)) {
+            files.add(&advanced, environment, problems);
+        }
+        let classic = if main_has_terms && !main_has_lines { main.clone() } else { classic };
+        if let Some(classic) = classic.filter(|path| may_exist(path) && classic_terms > 0)
+            && (main_has_lines || files.terms.len() > classic_terms)
+        {
+            let why = "RabbitMQ reads this file instead of rabbitmq.conf and advanced.config, which have settings too: \
+                       keep one or the other";
+            problems.push(Problem::new(Origin::File(classic), why));
+        }
+        // A list that `warren plugins` wrote while an image was built must not hide the one that is mounted where
+        // RabbitMQ reads it.
+        let beside_main = main.as_deref().and_then(Path::parent).map(Path::to_owned);
+        files.home = beside_main.clone().unwrap_or_else(|| etc.join("warren"));
+        let [warren, _] = system;
+        files.directories = [rabbitmq, beside_main, warren].into_iter().flatten().collect();
         files
+    }
+
+    /// Turns the Erlang terms of the files, and then of the runtime's arguments, into assignments. Returns those, and the
+    /// arguments. `takes_over` is whether the node reads RabbitMQ's directory.
+    pub fn translate(
+        &mut self,
+        environment: &Environment<'_>,
+        takes_over: bool,
+        findings: &mut Findings,
+    ) -> (Vec<Assignment>, Arguments) {
+        let mut arguments = Arguments::read(environment, takes_over, &mut findings.problems);
+        self.terms.append(&mut arguments.settings);
+        (overlay::apply(&mut self.assignments, &self.terms, findings), arguments)
     }
 
     fn add_all(&mut self, pattern: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
@@ -63,6 +108,14 @@ impl Files {
             Ok(text) => text,
             Err(why) => return problems.push(Problem::new(Origin::File(path.to_owned()), why)),
         };
+        if erlang::is_terms(path, &text) {
+            match erlang::parse_file(path, &text) {
+                Ok(settings) => self.terms.extend(settings),
+                Err(problem) => problems.push(problem),
+            }
+            self.including.pop();
+            return;
+        }
         let directory = path.parent().unwrap_or(path);
         for (index, line) in text.lines().enumerate() {
             let origin = Origin::line(path, index + 1);
@@ -81,9 +134,6 @@ impl Files {
     fn enter(&mut self, path: &Path) -> Result<String, String> {
         if !may_exist(path) {
             return Err(format!("there is no file `{}`", path.display()));
-        }
-        if path.extension().is_some_and(|extension| extension == "config") {
-            return Err(super::unread_files::ERLANG_TERMS.to_owned());
         }
         let canonical = path.canonicalize().map_err(|error| error.to_string())?;
         if self.including.contains(&canonical) {
@@ -113,14 +163,19 @@ impl Files {
 /// The main file, and RabbitMQ's configuration directory unless the node has a file of its own.
 pub fn locate(etc: &Path, overrides: &Overrides, environment: &Environment<'_>) -> (Option<PathBuf>, Option<PathBuf>) {
     let (warren, rabbitmq) = (etc.join("warren"), etc.join("rabbitmq"));
-    let given = overrides.config.clone().or_else(|| environment.value("CONFIG_FILE").map(PathBuf::from));
     let defaults = [warren.join("warren.conf"), rabbitmq.join("rabbitmq.conf")];
-    let main = given.map(with_extension).or_else(|| defaults.iter().find(|path| may_exist(path)).cloned());
+    let main = given(overrides, environment)
+        .map(with_extension)
+        .or_else(|| defaults.iter().find(|path| may_exist(path)).cloned());
     // The system's directories must not leak into a node that was started with its own file.
     let is_own = overrides.config.is_some()
         || environment.raw("WARREN_CONFIG_FILE").is_some_and(|path| !path.is_empty())
         || main.as_ref() == defaults.first();
     (main, (!is_own).then_some(rabbitmq))
+}
+
+fn given(overrides: &Overrides, environment: &Environment<'_>) -> Option<PathBuf> {
+    overrides.config.clone().or_else(|| environment.value("CONFIG_FILE").map(PathBuf::from))
 }
 
 /// Also true of a dangling link or behind a directory that cannot be searched: skipping those would start the node
@@ -131,8 +186,8 @@ pub fn may_exist(path: &Path) -> bool {
 
 /// RabbitMQ lets the extension be left out.
 fn with_extension(path: PathBuf) -> PathBuf {
-    let with = path.with_added_extension("conf");
-    if !path.is_file() && with.is_file() { with } else { path }
+    let with = ["conf", "config"].map(|extension| path.with_added_extension(extension));
+    with.into_iter().find(|with| !path.is_file() && with.is_file()).unwrap_or(path)
 }
 
 fn is_glob(path: &Path) -> bool {

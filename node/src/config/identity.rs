@@ -43,9 +43,14 @@ pub fn apply_environment(
     ports_in_files: bool,
     environment: &Environment<'_>,
     problems: &mut Vec<Problem>,
+    warnings: &mut Vec<Problem>,
 ) -> bool {
     let mut read = Reader { environment, problems };
-    let ip = read.parsed("NODE_IP_ADDRESS", value::ip);
+    let ip = read.parsed("NODE_IP_ADDRESS", |text| if text == "auto" { Ok(None) } else { value::ip(text).map(Some) });
+    let ip = ip.flatten();
+    if let Some((_, origin)) = environment.get("NODE_IP_ADDRESS").filter(|_| ports_in_files && ip.is_some()) {
+        warnings.push(Problem::new(origin, "NODE_IP_ADDRESS has no effect, since listeners.tcp is set"));
+    }
     let port = read.parsed("NODE_PORT", value::port);
     let mut peer_port_given = false;
     if !ports_in_files && (ip.is_some() || port.is_some()) {
@@ -77,51 +82,58 @@ pub fn apply_environment(
             *field = text;
         }
     }
-    log_variables(&mut settings.log, &mut read);
+    log_variables(&mut settings.log, environment, warnings);
     peer_port_given
 }
 
-fn log_variables(log: &mut settings::Log, read: &mut Reader<'_, '_>) {
-    if let Some(dir) = read.environment.value("LOG_BASE") {
+fn log_variables(log: &mut settings::Log, environment: &Environment<'_>, warnings: &mut Vec<Problem>) {
+    if let Some(dir) = environment.value("LOG_BASE") {
         log.dir = Some(dir.into());
         log.file.enabled = true;
     }
-    match read.environment.value("LOGS").as_deref() {
-        None => {}
-        Some("-") => {
+    if let Some((target, origin)) = environment.get("LOGS") {
+        let is_unsupported = target == "-stderr" || target.starts_with("syslog:") || target.starts_with("exchange:");
+        if is_unsupported {
+            warnings.push(Problem::new(origin, format!("`{target}` has no effect: the log goes to standard output")));
+        }
+        if is_unsupported || target == "-" {
             log.console.enabled = true;
             log.file.enabled = false;
-        }
-        Some(path) => {
-            let path = Path::new(path);
+        } else {
+            let path = Path::new(&target);
             log.file.enabled = true;
             log.dir = path.parent().map(Path::to_owned).or(log.dir.take());
             log.file_name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         }
     }
-    // `debug`, `category=level`, `+json`: a comma-separated list.
-    for item in read.environment.value("LOG").unwrap_or_default().split(',').filter(|item| !item.is_empty()) {
-        let parsed = match item.split_once('=') {
-            None if item == "+json" => {
-                log.console.format = LogFormat::Json;
-                log.file.format = LogFormat::Json;
-                continue;
-            }
-            None => keys::log_level(item).map(|level| (None, level)),
-            Some((category, level)) => keys::log_level(level).map(|level| (Some(category), level)),
-        };
-        match parsed {
-            Ok((None, level)) => {
-                log.console.level = level;
-                log.file.level = level;
-            }
-            Ok((Some(category), level)) => {
-                log.categories.retain(|(name, _): &(String, LogLevel)| name != category);
-                log.categories.push((category.to_owned(), level));
-            }
-            Err(why) => read.problems.push(Problem::new(Origin::Environment("WARREN_LOG".to_owned()), why)),
+    let Some((items, origin)) = environment.get("LOG") else { return };
+    for item in items.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        if let Err(why) = log_item(log, item) {
+            warnings.push(Problem::new(origin.clone(), format!("`{item}` has no effect: {why}")));
         }
     }
+}
+
+/// `debug`, `category=level` or `+json`.
+fn log_item(log: &mut settings::Log, item: &str) -> Result<(), String> {
+    match (item, item.split_once('=')) {
+        ("+json" | "-json", _) => {
+            let format = if item == "+json" { LogFormat::Json } else { LogFormat::Plain };
+            (log.console.format, log.file.format) = (format, format);
+        }
+        ("+color" | "-color", _) => return Err("a terminal gets colours unless NO_COLOR is set".to_owned()),
+        ("+single_line" | "-single_line", _) => return Err("an event is always one line".to_owned()),
+        (_, None) => {
+            let level = keys::log_level(item)?;
+            (log.console.level, log.file.level) = (level, level);
+        }
+        (_, Some((category, level))) => {
+            let level = keys::log_level(level)?;
+            log.categories.retain(|(name, _): &(String, LogLevel)| name != category);
+            log.categories.push((category.to_owned(), level));
+        }
+    }
+    Ok(())
 }
 
 struct Reader<'a, 'p> {

@@ -1,4 +1,4 @@
-//! The node's configuration: rabbitmq.conf files and environment variables, read once into typed [`Settings`].
+//! The node's configuration: rabbitmq.conf files, Erlang terms and environment variables, read once into typed [`Settings`].
 //!
 //! [`load`] reports every problem at once, with its file and line. A key that exists in RabbitMQ and has no effect here is
 //! accepted with one warning; an unknown key is an error.
@@ -9,6 +9,7 @@ mod discovery;
 mod encrypted;
 mod env_file;
 pub mod environment;
+mod erlang;
 mod files;
 mod identity;
 mod inert;
@@ -19,6 +20,7 @@ pub mod mqtt;
 mod new_vhosts;
 mod node_name;
 mod outgoing_tls;
+mod overlay;
 mod passwords;
 mod pattern;
 pub mod plugins;
@@ -29,14 +31,15 @@ pub mod settings;
 pub mod stream;
 mod syntax;
 pub mod tls;
-mod unread_files;
 pub mod value;
+mod variables;
 
 use std::path::{Path, PathBuf};
 
 use environment::Environment;
 use files::Files;
 use keys::Draft;
+use problem::Findings;
 pub use problem::{Origin, Problem};
 use settings::{DiskLimit, MemoryLimit, NodeName, Settings};
 
@@ -72,6 +75,10 @@ pub struct Configuration {
     pub recreate_flags: Option<Vec<String>>,
     /// The files that were read, in order.
     pub files: Vec<PathBuf>,
+    /// What the Erlang terms say as `key = value` lines, without secrets.
+    pub translation: Vec<String>,
+    /// RabbitMQ's default data directory, if the node has neither a configuration nor a data directory of its own.
+    pub rabbitmq_data_dir: Option<PathBuf>,
     /// Where the enabled plugins are listed.
     pub plugin_source: plugins::PluginSource,
     /// The settings.
@@ -84,23 +91,25 @@ pub struct Configuration {
 
 /// Reads files and environment. On failure, every problem that was found.
 pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Configuration, Vec<Problem>> {
-    let mut problems = Vec::new();
-    let mut warnings = Vec::new();
+    let mut findings = Findings::default();
     let (_, rabbitmq) = files::locate(Path::new("/etc"), overrides, environment);
-    let script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut problems, &mut warnings);
+    let takes_over = rabbitmq.is_some();
+    let script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut findings.problems);
     let read = |name: &str| script.variable(name, environment);
     let environment = &Environment::new(&read);
-    let Files { paths: files, mut assignments, directories, .. } =
-        Files::load(Path::new("/etc"), overrides, environment, &mut problems);
+    let mut files = Files::load(Path::new("/etc"), overrides, environment, &mut findings.problems);
+    let (twins, arguments) = files.translate(environment, takes_over, &mut findings);
+    let plugin_source = plugins::PluginSource::new(&files, environment);
+    let Files { paths: files, mut assignments, .. } = files;
+    let Findings { problems, warnings, .. } = &mut findings;
     let long = overrides.long_names || environment.flag("USE_LONGNAME");
     let host = environment::host_name(long);
-    let node = identity::node_name(overrides, environment, &host, long, &mut problems);
-    encrypted::decrypt(&mut assignments, &mut problems);
+    let node = identity::node_name(overrides, environment, &host, long, problems);
+    encrypted::decrypt(&mut assignments, problems);
     let mut draft = Draft { host, ..Draft::default() };
-    unread_files::check(rabbitmq.as_deref(), environment, &mut problems);
     let mut peer_port_given = false;
     for assignment in &assignments {
-        apply(&mut draft, assignment, &mut problems, &mut warnings);
+        apply(&mut draft, assignment, problems, warnings);
         let name = assignment.name();
         peer_port_given |= name == "peer.port" || name == "distribution.listener.port_range.min";
     }
@@ -108,38 +117,63 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let misspelt = std::mem::take(&mut draft.misspelt);
     let ports_in_files = draft.listeners.is_set();
     let tls = std::mem::take(&mut draft.tls);
-    let mut settings = finish(draft, &mut problems, &mut warnings);
-    let from_environment = identity::apply_environment(&mut settings, ports_in_files, environment, &mut problems);
+    let mut settings = finish(draft, problems, warnings);
+    let from_environment = identity::apply_environment(&mut settings, ports_in_files, environment, problems, warnings);
     peer_port_given |= from_environment;
     if let Some(node) = &node {
         if let Some(kubernetes) = kubernetes {
-            kubernetes.finish(&mut settings, node, environment, &mut problems, &mut warnings);
+            kubernetes.finish(&mut settings, node, environment, problems, warnings);
         }
-        own_seed(&mut settings, node, peer_port_given, &files, &mut warnings);
-        tls.finish(&mut settings, node, &assignments, &mut problems, &mut warnings);
+        own_seed(&mut settings, node, peer_port_given, &files, warnings);
+        tls.finish(&mut settings, node, &assignments, problems, warnings);
     }
-    let plugin_source = plugins::PluginSource::new(&directories, environment, &assignments);
-    settings.plugins = plugin_source.load(settings.tls.clients.is_some(), &mut problems, &mut warnings);
-    (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, &mut problems, &mut warnings);
+    settings.plugins = plugin_source.load(settings.tls.clients.is_some(), problems, warnings);
+    (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, problems, warnings);
     if let Some(size) = auth::token_frame_max(&assignments) {
         settings.amqp091.initial_frame_max = size;
     }
-    let data_dir = data_dir(overrides, environment);
-    match node {
-        Some(node) if problems.is_empty() => Ok(Configuration {
-            node,
-            data_dir,
-            pid_file: environment.value("PID_FILE").map(PathBuf::from),
-            secret: environment.value("ERLANG_COOKIE"),
-            previous_secret: environment.value("PREVIOUS_ERLANG_COOKIE"),
-            recreate_flags: overrides.recreate_flags.clone(),
-            files,
-            plugin_source,
-            settings,
-            warnings,
-            misspelt,
-        }),
-        _ => Err(problems),
+    problems.iter_mut().for_each(|problem| locate(problem, &assignments));
+    let Some(node) = node else { return Err(findings.problems) };
+    let (data_dir, secret) = (data_dir(overrides, environment), environment.value("ERLANG_COOKIE"));
+    let is_chosen = overrides.data_dir.is_some() || environment.value("DATA_DIR").is_some();
+    let own = crate::data_dir::node_dir(&data_dir, &node);
+    let (queues, streams) = (settings.queues_dir(&node, &own), settings.streams_dir(&node, &own));
+    let directories = variables::Directories { node: own, queues, streams, is_chosen };
+    for variable in script.unread.iter().chain(&variables::unread(environment, takes_over)) {
+        variable.judge(&directories, &mut findings);
+    }
+    let requires_peer_tls = settings.tls.peers.as_ref().is_some_and(|tls| tls.is_required());
+    arguments.judge_flags(secret.as_deref(), requires_peer_tls, &mut findings);
+    let Findings { mut problems, first_boot, mut warnings } = findings;
+    let list = if crate::data_dir::has_node(&directories.node) { &mut warnings } else { &mut problems };
+    list.extend(first_boot);
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let is_in_place = takes_over && !is_chosen && environment.value("MNESIA_BASE").is_none();
+    Ok(Configuration {
+        node,
+        data_dir,
+        pid_file: environment.value("PID_FILE").map(PathBuf::from),
+        secret,
+        previous_secret: environment.value("PREVIOUS_ERLANG_COOKIE"),
+        recreate_flags: overrides.recreate_flags.clone(),
+        files,
+        translation: twins.iter().map(|twin| format!("{}  # {}", twin.redacted(), twin.origin)).collect(),
+        rabbitmq_data_dir: is_in_place.then(|| "/var/lib/rabbitmq".into()),
+        plugin_source,
+        settings,
+        warnings,
+        misspelt,
+    })
+}
+
+/// A problem of several lines together, such as `shovel.static.NAME: ...`, gets the origin of the first.
+fn locate(problem: &mut Problem, assignments: &[syntax::Assignment]) {
+    let Some((key, _)) = problem.text.split_once(": ") else { return };
+    let first = assignments.iter().find(|line| line.key.join(".").starts_with(&format!("{key}.")));
+    if let Some(first) = first.filter(|_| problem.origin == Origin::File("configuration".into())) {
+        problem.origin = first.origin.clone();
     }
 }
 
@@ -334,6 +368,10 @@ fn own_seed(
 }
 
 #[cfg(test)]
+mod erlang_tests;
+#[cfg(test)]
 mod file_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod variable_tests;

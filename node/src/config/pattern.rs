@@ -20,6 +20,19 @@ pub fn matches<'k>(pattern: &str, key: &'k [String]) -> Option<Vec<&'k str>> {
     parts.next().is_none().then_some(free)
 }
 
+/// Whether a key that matches `pattern` can begin with `key` and go on.
+pub fn continues(pattern: &str, key: &[String]) -> bool {
+    let mut expected = pattern.split('.');
+    for part in key {
+        match expected.next() {
+            Some("**") => return true,
+            Some(choices) if choices == "*" || choices.split('|').any(|choice| choice == part) => {}
+            _ => return false,
+        }
+    }
+    expected.next().is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use warren_broker::plugins::{Plugin, Plugins};
 
 use super::environment::Environment;
-use super::syntax::Assignment;
-use super::{Origin, Problem};
+use super::{Files, Origin, Problem};
 
 /// Enabled on a node that has no list.
 const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Federation];
@@ -46,18 +45,21 @@ pub struct PluginSource {
     pub variable: Option<(String, Origin)>,
     /// Plugins that have a key in the configuration.
     configured: Vec<Plugin>,
+    /// Further lists, which `file` hides.
+    hidden: Vec<PathBuf>,
 }
 
 impl PluginSource {
-    /// Uses the first of `directories` that has the file, unless the environment names one.
-    pub(super) fn new(directories: &[PathBuf], environment: &Environment<'_>, assignments: &[Assignment]) -> Self {
-        let mut candidates = directories.iter().map(|directory| directory.join("enabled_plugins"));
-        let file = environment
-            .value("ENABLED_PLUGINS_FILE")
-            .map(PathBuf::from)
-            .or_else(|| candidates.clone().find(|file| file.exists()))
-            .or_else(|| candidates.next())
-            .unwrap_or_default();
+    /// Uses the first of the directories of `files` that has the file, unless the environment names one.
+    pub(super) fn new(files: &Files, environment: &Environment<'_>) -> Self {
+        let candidates = files.directories.iter().map(|directory| directory.join("enabled_plugins"));
+        let mut lists: Vec<PathBuf> = match environment.value("ENABLED_PLUGINS_FILE") {
+            Some(named) => vec![named.into()],
+            None => candidates.filter(|file| super::files::may_exist(file)).collect(),
+        };
+        lists.dedup();
+        let file = if lists.is_empty() { files.home.join("enabled_plugins") } else { lists.remove(0) };
+        let assignments = &files.assignments;
         // Streams are stored without the plugin too, so their directory must not open its port.
         let is_set =
             |prefix: &str| assignments.iter().any(|line| line.key[0] == prefix && line.name() != "stream.data_dir");
@@ -65,6 +67,7 @@ impl PluginSource {
             file: std::path::absolute(&file).unwrap_or(file),
             variable: environment.given("ENABLED_PLUGINS"),
             configured: PREFIXES.iter().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| *plugin).collect(),
+            hidden: lists,
         }
     }
 
@@ -72,11 +75,12 @@ impl PluginSource {
     /// as it is while an image is built.
     pub fn offline(environment: &Environment<'_>) -> Self {
         let (_, rabbitmq) = super::files::locate(Path::new("/etc"), &Default::default(), environment);
-        let script = super::env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut Vec::new(), &mut Vec::new());
+        let script = super::env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut Vec::new());
         let read = |name: &str| script.variable(name, environment);
         let environment = &Environment::new(&read);
-        let files = super::Files::load(Path::new("/etc"), &Default::default(), environment, &mut Vec::new());
-        PluginSource::new(&files.directories, environment, &files.assignments)
+        let mut files = Files::load(Path::new("/etc"), &Default::default(), environment, &mut Vec::new());
+        files.translate(environment, rabbitmq.is_some(), &mut Default::default());
+        PluginSource::new(&files, environment)
     }
 
     /// What `warren plugins` works from.
@@ -109,6 +113,11 @@ impl PluginSource {
             // Enabling the trust store is enough to make RabbitMQ demand client certificates.
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
             list.push(self.problem(format!("plugin {name} is not available in Warren")));
+        }
+        for list in self.hidden.iter().filter(|list| self.variable.is_none() && read_file(list).as_ref() != Ok(&names))
+        {
+            let text = format!("has no effect, since {} lists the plugins", self.file.display());
+            warnings.push(Problem::new(Origin::File(list.clone()), text));
         }
         let plugins = Plugins::resolve(&names);
         for plugin in self.configured.iter().filter(|plugin| !plugins.is_enabled(**plugin)) {

@@ -52,3 +52,14 @@ impl fmt::Display for Problem {
         write!(f, "{}: {}", self.origin, self.text)
     }
 }
+
+/// What is wrong with a configuration, by what follows from it.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// These stop every boot.
+    pub problems: Vec<Problem>,
+    /// These stop a first boot. A node that has data has run with them, so for it they are warnings.
+    pub first_boot: Vec<Problem>,
+    /// These are logged.
+    pub warnings: Vec<Problem>,
+}

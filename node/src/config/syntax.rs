@@ -21,6 +21,20 @@ impl Assignment {
     pub fn name(&self) -> String {
         self.key.iter().map(|part| part.replace('.', "\\.")).collect::<Vec<_>>().join(".")
     }
+
+    /// A line that says the same, but for passwords and keys.
+    pub fn redacted(&self) -> String {
+        let is_password = ["pass", "password", "passphrase"].iter().any(|word| self.name().ends_with(word));
+        let is_key = self.key.iter().any(|part| part == "signing_keys") && !self.value.starts_with('/');
+        let has_credentials = self.value.contains("://") && self.value.contains(['@', '?']);
+        let value = self.value.replace("$(", "\\$(");
+        let value = match value.as_str() {
+            _ if is_password || is_key || has_credentials => "[redacted]".to_owned(),
+            text if text.is_empty() || text.trim() != text => format!("'{text}'"),
+            text => text.replace('#', "\\#"),
+        };
+        format!("{} = {value}", self.name())
+    }
 }
 
 /// What a line says.

@@ -358,7 +358,7 @@ fn reference() -> Vec<(String, &'static str)> {
 }
 
 /// A key for each alternative of a pattern.
-fn expanded(pattern: &str) -> Vec<String> {
+pub(super) fn expanded(pattern: &str) -> Vec<String> {
     match pattern.split('.').find(|part| part.contains('|')) {
         Some(part) => part.split('|').flat_map(|word| expanded(&pattern.replacen(part, word, 1))).collect(),
         None => vec![pattern.to_owned()],

@@ -24,7 +24,12 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("quorum_queue.commands_soft_limit", |d, _, v| {
         set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))
     }),
-    ("consumer_timeout", |d, _, v| set(&mut d.settings.queues.consumer_timeout, more_than_zero(v))),
+    ("consumer_timeout", |d, _, v| {
+        set(
+            &mut d.settings.queues.consumer_timeout,
+            if v == "infinity" { Ok(value::LONGEST) } else { more_than_zero(v) },
+        )
+    }),
     ("consumer_disconnected_timeout", |d, _, v| {
         set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v))
     }),

@@ -1,0 +1,66 @@
+//! The arguments of the Erlang runtime, as in `RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS`.
+
+use super::term::{self, Term, Value};
+use super::{Origin, Problem, Setting, twins};
+
+/// A flag of the runtime itself, such as `+S 4` or `-setcookie secret`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Flag {
+    /// With its sign.
+    pub name: String,
+    /// The words up to the next flag.
+    pub values: Vec<String>,
+}
+
+/// Splits the value of the variable `origin` into the settings of `-app key value ...` and the other flags.
+pub fn parse(text: &str, origin: &Origin) -> Result<(Vec<Setting>, Vec<Flag>), Problem> {
+    let wrong = |text: String| Problem::new(origin.clone(), text);
+    let mut all: Vec<Flag> = Vec::new();
+    for word in words(text).ok_or_else(|| wrong("a quote or bracket is not closed".to_owned()))? {
+        let is_flag = word.strip_prefix(['-', '+']).is_some_and(|name| name.starts_with(char::is_alphabetic));
+        match all.last_mut() {
+            _ if is_flag => all.push(Flag { name: word.to_owned(), values: Vec::new() }),
+            Some(flag) => flag.values.push(word.to_owned()),
+            // As when quotes around the whole value were passed on, which would hide every setting in it.
+            None if word.contains(char::is_whitespace) => {
+                return Err(wrong("expected a flag such as `-rabbit`: remove the quotes around the value".to_owned()));
+            }
+            None => all.push(Flag { name: word.to_owned(), values: Vec::new() }),
+        }
+    }
+    let (mut settings, mut flags) = (Vec::new(), Vec::new());
+    for flag in all {
+        let Some(app) = flag.name.strip_prefix('-').filter(|app| twins::is_application(app)) else {
+            flags.push(flag);
+            continue;
+        };
+        for pair in flag.values.chunks(2) {
+            let [key, value] = pair else { return Err(wrong(format!("expected `-{app} key value`"))) };
+            // Whether a value that is no term matters depends on its key.
+            let term = term::parse(value).ok().flatten().unwrap_or(Term { line: 1, value: Value::Opaque });
+            let key = key.trim_matches('\'').to_owned();
+            settings.push(Setting { app: app.to_owned(), key, term, source: origin.clone() });
+        }
+    }
+    Ok((settings, flags))
+}
+
+/// Splits at blanks outside quotes and brackets. RabbitMQ's script passes quotes on, so they belong to the term.
+fn words(text: &str) -> Option<Vec<&str>> {
+    let (mut depth, mut quote, mut escaped) = (0_usize, None, false);
+    let is_separator = |c: char| {
+        match (quote, c) {
+            _ if escaped => escaped = false,
+            (_, '\\') => escaped = true,
+            (Some(open), _) if c == open => quote = None,
+            (Some(_), _) => {}
+            (None, '"' | '\'') => quote = Some(c),
+            (None, '[' | '{') => depth += 1,
+            (None, ']' | '}') => depth = depth.saturating_sub(1),
+            (None, _) => return depth == 0 && c.is_whitespace(),
+        }
+        false
+    };
+    let words = text.split(is_separator).filter(|word| !word.is_empty()).collect();
+    (depth == 0 && quote.is_none()).then_some(words)
+}

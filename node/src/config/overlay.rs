@@ -1,0 +1,76 @@
+//! Lays Erlang settings over the `key = value` lines, and judges the parts that have no twin.
+
+use super::erlang::{self, Ignored, Setting};
+use super::problem::{Findings, Origin, Problem};
+use super::syntax::Assignment;
+use super::{encrypted, keys, pattern, protective};
+
+/// Erlang settings without a twin that restrict access or place data, with the values that ask for neither and the cure.
+const PROTECTIVE: &[(&str, &[&str], &str)] = &[
+    ("mnesia.dir", &[], "set WARREN_DATA_DIR"),
+    ("rabbit.data_dir|mnesia_base_dir", &[], "set WARREN_DATA_DIR"),
+    ("rabbit.enabled_plugins_file", &[], "set WARREN_ENABLED_PLUGINS_FILE"),
+    ("rabbit|rabbitmq_mqtt|rabbitmq_stream.tcp_listen_options.ip|ifaddr", &[], "give each listener its address"),
+    ("rabbitmq_mqtt.default_user", &["guest"], "set anonymous_login_user and anonymous_login_pass"),
+    ("ssl.protocol_version", &["tlsv1.2"], "set the `versions` of each listener"),
+];
+
+/// Keys that an argument never sets, and whether a first boot stops for that. Arguments may have stood in the environment
+/// of a version that ignored them: its node must stay with its data, and where its peers look for it.
+const NOT_FROM_ARGUMENTS: [(&str, bool); 2] =
+    [("raft|stream.data_dir", true), ("distribution.listener.port_range.min|max", false)];
+
+/// Appends the twins of `settings` to `lines`, drops the lines that they replace, and returns the twins that remain.
+pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut Findings) -> Vec<Assignment> {
+    let keys: Vec<&str> = keys::all().map(|(key, _)| *key).chain([encrypted::KEYS]).collect();
+    let mut twins: Vec<Assignment> = Vec::new();
+    for setting in settings {
+        let mut translation = erlang::translate(setting, &keys);
+        findings.problems.append(&mut translation.problems);
+        translation.ignored.iter().for_each(|ignored| judge(ignored, findings));
+        if translation.lines.iter().any(|line| is_withheld(setting, line, findings)) {
+            continue;
+        }
+        for earlier in [&mut *lines, &mut twins] {
+            for line in earlier.extract_if(.., |line| translation.replaces(line)) {
+                if translation.lines.iter().all(|new| new.key != line.key) {
+                    let (name, origin) = (setting.name(), setting.origin());
+                    let text = format!("{} has no effect: {name} in {origin} replaces it", line.name());
+                    findings.warnings.push(Problem::new(line.origin, text));
+                }
+            }
+        }
+        twins.append(&mut translation.lines);
+    }
+    lines.extend(twins.iter().cloned());
+    twins
+}
+
+fn is_withheld(setting: &Setting, line: &Assignment, findings: &mut Findings) -> bool {
+    let row = NOT_FROM_ARGUMENTS.iter().find(|(key, _)| pattern::matches(key, &line.key).is_some());
+    let (Some((_, stops)), Origin::Environment(_)) = (row, &line.origin) else { return false };
+    let text = format!("{} has no effect as an argument: set {} in a file", setting.name(), line.name());
+    let list = if *stops { &mut findings.first_boot } else { &mut findings.warnings };
+    list.push(Problem::new(line.origin.clone(), text));
+    true
+}
+
+fn judge(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
+    let name = path.join(".");
+    let mut paths = subkeys.iter().map(|key| [&path[..], std::slice::from_ref(key)].concat()).chain([path.clone()]);
+    let row = paths.find_map(|path| PROTECTIVE.iter().find(|(known, ..)| pattern::matches(known, &path).is_some()));
+    let verdict = match row {
+        Some((_, open, _)) if twin.value.split(',').any(|value| open.contains(&value)) => protective::Ignored::Harmless,
+        Some((.., cure)) => protective::Ignored::Refused(format!("Warren cannot apply it; {cure} instead")),
+        None => protective::judge(twin),
+    };
+    let (list, text) = match (verdict, &twin.origin) {
+        (protective::Ignored::Harmless, _) => (&mut findings.warnings, format!("{name} has no effect in Warren")),
+        (protective::Ignored::Misspelt(why), _) => (&mut findings.warnings, format!("{name} has no effect: {why}")),
+        (protective::Ignored::Refused(why), Origin::Environment(_)) => {
+            (&mut findings.first_boot, format!("{name}: {why}"))
+        }
+        (protective::Ignored::Refused(why), _) => (&mut findings.problems, format!("{name}: {why}")),
+    };
+    list.push(Problem::new(twin.origin.clone(), text));
+}
