@@ -372,6 +372,8 @@ mod erlang_tests;
 #[cfg(test)]
 mod file_tests;
 #[cfg(test)]
+mod protective_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod variable_tests;
