@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use warren_net::{Socket, TlsConnector};
@@ -21,6 +23,9 @@ use super::{Introduction, KEEPALIVE_TIMEOUT, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL
 pub(super) const CONNECT_TIME: Duration = Duration::from_millis(600);
 /// For the challenge: two round trips.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
+
+/// Why a request was not sent: its connection had closed before.
+pub(super) const CLOSED: &str = "the connection is closed";
 
 /// How the dialer introduces itself.
 #[derive(Debug, Clone)]
@@ -96,7 +101,7 @@ async fn connect(uri: String, keepalive: Duration) -> Result<PeerClient<Channel>
 async fn connect_over(socket: Socket, uri: String, keepalive: Duration) -> Result<PeerClient<Channel>, DialError> {
     let mut socket = Some(TokioIo::new(socket));
     let once = tower::service_fn(move |_| {
-        std::future::ready(socket.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
+        std::future::ready(socket.take().ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, CLOSED)))
     });
     endpoint(uri, keepalive)?.connect_with_connector(once).await.map(client).map_err(|e| not_connected(&e))
 }
@@ -124,19 +129,45 @@ pub(crate) async fn unix(path: &Path) -> Result<Dialed, DialError> {
     Ok(Dialed { client: connect(format!("unix://{path}"), QUIET_KEEPALIVE).await?, listener: None, tls: false })
 }
 
+/// Gives each of the host's addresses its own timeout, so that a dead one does not hide the others.
+pub(super) async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
+    let mut failure = DialError::Unreachable("the host has no address".into());
+    for resolved in tokio::net::lookup_host(address).await.map_err(|e| not_connected(&e))? {
+        failure = match timeout(CONNECT_TIME, TcpStream::connect(resolved)).await {
+            Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| stream).map_err(|e| not_connected(&e)),
+            Ok(Err(error)) => not_connected(&error),
+            Err(_) => DialError::Unreachable("connecting timed out".into()),
+        };
+    }
+    Err(failure)
+}
+
 /// `host:port`, with the challenge passed both ways.
 pub(crate) async fn tcp(address: &str, secret: &[u8], me: &Identity, keepalive: Duration) -> Result<Dialed, DialError> {
-    let uri = format!("http://{address}");
+    over(|| connect_tcp(address), address, secret, me, keepalive).await
+}
+
+/// [`tcp`] over a stream that `open` makes, which may lead through a relay. It is called a second time if the listener
+/// turns out to have no TLS.
+pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
+    open: impl Fn() -> F,
+    address: &str,
+    secret: &[u8],
+    me: &Identity,
+    keepalive: Duration,
+) -> Result<Dialed, DialError> {
+    let socket = |stream: TcpStream| Socket::new(stream).map_err(|e| not_connected(&e));
     let secured = match &me.tls {
-        Some(tls) => Box::pin(tls.connect(address)).await?,
+        Some(tls) => Box::pin(tls.secure(socket(open().await?)?, address)).await?,
         None => None,
     };
     let tls = secured.is_some();
-    let mut client = match secured {
-        Some(socket) => connect_over(socket, uri, keepalive).await?,
-        None => connect(uri, keepalive).await?,
+    let socket = match secured {
+        Some(secured) => secured,
+        None => socket(open().await?)?,
     };
-    let shaken = tokio::time::timeout(HANDSHAKE_TIME, challenge(&mut client, secret, me)).await;
+    let mut client = connect_over(socket, format!("http://{address}"), keepalive).await?;
+    let shaken = timeout(HANDSHAKE_TIME, challenge(&mut client, secret, me)).await;
     if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&shaken, &me.introduction) {
         introduction.refused(reason);
     }

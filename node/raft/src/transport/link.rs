@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::{Response, Status, Streaming};
 use tracing::{debug, info, warn};
 use warren_proto::ids::NodeId;
-use warren_proto::peer::{Beat, Frame, frame};
+use warren_proto::peer::{Beat, Frame, LaneAck, frame};
 
 use super::dial::{self, DialError, Dialed};
 use super::fragment;
 use super::lane::{Lane, Outbox};
+use super::relay::{self, Route};
 use super::{INCOMPATIBLE_LOG, Inner, KEEPALIVE_INTERVAL, PeerEvent, QUIET_KEEPALIVE};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -23,6 +25,10 @@ const AT_ONCE: Duration = Duration::from_millis(15);
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// Time for the listener to accept a lane.
 const OPEN_TIME: Duration = Duration::from_secs(2);
+/// Interval between tries of the direct link while a peer is reached through a relay.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Tries in a row that must succeed. A change of route breaks the lanes, so a flapping link must not cause one each time.
+const PROBES: usize = 3;
 /// The same refusal of the same peer is logged this often.
 const REPEAT_LOG: Duration = Duration::from_secs(30);
 
@@ -41,6 +47,8 @@ pub(crate) struct Link {
     pub heard: AtomicU64,
     /// Signs that the peer hears this node, on the control lane that is open.
     answers: Mutex<Answers>,
+    /// `None` while no control lane is open.
+    route: watch::Sender<Option<Route>>,
     /// Ends the tasks.
     pub stop: CancellationToken,
     /// The connection that calls use.
@@ -66,8 +74,40 @@ impl Link {
             silences: watch::Sender::new(0),
             heard: AtomicU64::new(0),
             answers: Mutex::default(),
+            route: watch::Sender::new(None),
             stop,
             calls: tokio::sync::Mutex::new(None),
+        }
+    }
+
+    pub(super) fn route(&self) -> Option<Route> {
+        self.route.borrow().clone()
+    }
+
+    /// The relay with which the route begins.
+    pub(super) fn next_relay(&self) -> Option<NodeId> {
+        self.route.borrow().as_ref()?.relays.first().copied()
+    }
+
+    /// Connects to the peer, directly or through `relay`.
+    pub(super) async fn dial(
+        &self,
+        inner: &Inner,
+        relay: Option<NodeId>,
+        keepalive: Duration,
+    ) -> Result<Dialed, DialError> {
+        let open = || async move {
+            match relay {
+                Some(relay) => inner.connect_through(relay, self.node, &[]).await,
+                None => dial::connect_tcp(&self.address).await,
+            }
+        };
+        let dialed = dial::over(open, &self.address, &inner.secret, &inner.identity, keepalive).await?;
+        match &dialed.listener {
+            Some(listener) if listener.name != self.name => {
+                Err(DialError::Unreachable(format!("found node {} at the address of {}", listener.name, self.name)))
+            }
+            _ => Ok(dialed),
         }
     }
 
@@ -123,19 +163,13 @@ impl Link {
 
 /// Starts a link's tasks.
 pub(crate) fn start(inner: &Arc<Inner>, link: &Arc<Link>) {
-    let (control, reachable) = watch::channel(false);
     for lane in Lane::ALL {
         let keeper = Keeper { inner: inner.clone(), link: link.clone(), lane };
-        // The other lanes wait for the control lane, so that a peer that is away costs one dial, not four.
-        let (tell, wait) = match lane {
-            Lane::Control => (Some(control.clone()), None),
-            _ => (None, Some(reachable.clone())),
-        };
         let keeping = async move {
             let stop = keeper.link.stop.clone();
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = keeper.run(tell, wait) => {}
+                () = keeper.run() => {}
             }
         };
         inner.tasks.spawn_on(keeping, inner.threads.of(link.node, lane));
@@ -150,36 +184,46 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(self, tell: Option<watch::Sender<bool>>, mut wait: Option<watch::Receiver<bool>>) {
-        let outbox = &self.link.lanes[self.lane.number()];
+    async fn run(self) {
         let mut backoff = BACKOFF_MIN;
         let mut complaint = Complaint::default();
+        // A direct connection that is to replace a relayed control lane.
+        let mut direct = None;
         loop {
-            if let Some(reachable) = &mut wait
-                && reachable.wait_for(|open| *open).await.is_err()
-            {
+            // The other lanes wait for the control lane, so that a peer that is away costs one dial, not four.
+            if self.lane != Lane::Control && self.link.route.subscribe().wait_for(Option::is_some).await.is_err() {
                 return;
             }
             let began = Instant::now();
             let mut silences = self.link.silences.subscribe();
-            let ended = tokio::select! {
-                ended = self.attempt(outbox, tell.as_ref()) => ended,
-                _ = silences.changed() => Ok(()),
+            let attempt = async {
+                match self.lane {
+                    Lane::Control => self.keep_control(direct.take()).await,
+                    Lane::Append | Lane::Queue | Lane::Bulk => self.follow_route().await.map(|()| None),
+                }
             };
-            if let Some(tell) = &tell {
-                tell.send_replace(false);
+            let ended = tokio::select! {
+                ended = attempt => ended,
+                _ = silences.changed() => Ok(None),
+            };
+            if self.lane == Lane::Control && self.link.route.send_replace(None).is_some() {
                 self.link.answers.lock().at = None;
+                // It took the same route. Calls in progress keep it.
+                *self.link.calls.lock().await = None;
             }
-            if outbox.detach() {
+            if self.outbox().detach() {
                 debug!(peer = %self.link.name, lane = ?self.lane, "lane to peer lost");
                 self.inner.emit(PeerEvent::Gap(self.link.node, self.lane));
                 complaint = Complaint::default();
             }
-            if let Err(error) = ended {
-                if self.lane == Lane::Control && matches!(error, DialError::Refused(_)) {
-                    self.inner.refused(self.link.node);
+            match ended {
+                // At once, before the peer takes the closed lane for this node's death.
+                Ok(Some(dialed)) => {
+                    direct = Some(dialed);
+                    continue;
                 }
-                complaint.about(&self.link, self.lane, &error);
+                Ok(None) => {}
+                Err(error) => complaint.about(&self.link, self.lane, &error),
             }
             // A lane that lived is redialled at once; one that breaks as soon as it opens is not.
             let lived = began.elapsed() > BACKOFF_MAX;
@@ -192,40 +236,107 @@ impl Keeper {
         }
     }
 
-    /// Opens the lane and stays until it ends.
-    async fn attempt(&self, outbox: &Arc<Outbox>, tell: Option<&watch::Sender<bool>>) -> Result<(), DialError> {
-        // The control lane notices a dead path for all; the others' pings only end connections that nobody needs.
-        let keepalive = if self.lane == Lane::Control { KEEPALIVE_INTERVAL } else { QUIET_KEEPALIVE };
-        let mut dialed = dial::tcp(&self.link.address, &self.inner.secret, &self.inner.identity, keepalive).await?;
-        if let Some(listener) = &dialed.listener
-            && listener.name != self.link.name
-        {
-            return Err(DialError::Unreachable(format!(
-                "found node {} at the address of {}",
-                listener.name, self.link.name
-            )));
+    fn outbox(&self) -> &Arc<Outbox> {
+        &self.link.lanes[self.lane.number()]
+    }
+
+    /// Opens the control lane and stays until it ends. A relayed one also ends when the direct link works again, and
+    /// returns a connection over that.
+    async fn keep_control(&self, direct: Option<Dialed>) -> Result<Option<Dialed>, DialError> {
+        let (mut dialed, relays) = match direct {
+            Some(dialed) => (dialed, Vec::new()),
+            None => self.find_route().await?,
+        };
+        let response = self.open(&mut dialed).await?;
+        let (peer, address, tls) = (&self.link.name, &self.link.address, dialed.tls);
+        match relays.first().and_then(|relay| self.inner.link(*relay)) {
+            Some(relay) => warn!(%peer, %address, tls, relay = %relay.name, "no direct link to peer, using a relay"),
+            None => info!(%peer, %address, tls, "connected to peer"),
         }
+        let relayed = !relays.is_empty();
+        let relay_service =
+            (!relayed && response.metadata().contains_key(relay::HEADER)).then(|| dialed.client.clone());
+        self.link.route.send_replace(Some(Route { relays, opened_at: Instant::now(), relay_service }));
+        let mut acks = response.into_inner();
+        let answers = async {
+            self.link.answered();
+            while acks.message().await.map_err(unreachable)?.is_some() {
+                self.link.answered();
+            }
+            Ok(None)
+        };
+        tokio::select! {
+            ended = answers => ended,
+            direct = self.probe_direct(), if relayed => Ok(Some(direct)),
+        }
+    }
+
+    /// Dials the peer for the control lane, through relays if need be.
+    async fn find_route(&self) -> Result<(Dialed, Vec<NodeId>), DialError> {
+        let error = match self.dial_control(None).await {
+            Ok(dialed) => return Ok((dialed, Vec::new())),
+            Err(error) => error,
+        };
+        match error {
+            // The peer has replied, and would say the same on any route.
+            DialError::AuthenticationFailed(_) | DialError::Incompatible(_) => return Err(error),
+            // Reported before a relay is looked for, which keeps the failover after a crash quick. A firewall refuses too.
+            DialError::Refused(_) => self.inner.refused(self.link.node),
+            DialError::Unreachable(_) => {}
+        }
+        let relays = self.inner.find_relays(self.link.node).await.ok_or(error)?;
+        Ok((self.dial_control(relays.first().copied()).await?, relays))
+    }
+
+    /// The control lane notices a dead path for all; the others' pings only end connections that nobody needs.
+    async fn dial_control(&self, relay: Option<NodeId>) -> Result<Dialed, DialError> {
+        self.link.dial(&self.inner, relay, KEEPALIVE_INTERVAL).await
+    }
+
+    /// Returns once the direct link is stable.
+    async fn probe_direct(&self) -> Dialed {
+        let mut in_a_row = 0;
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            match self.dial_control(None).await {
+                Ok(dialed) if in_a_row + 1 == PROBES => return dialed,
+                Ok(_) => in_a_row += 1,
+                Err(_) => in_a_row = 0,
+            }
+        }
+    }
+
+    /// Opens the lane on the control lane's route, and stays until it ends or the control lane takes another.
+    async fn follow_route(&self) -> Result<(), DialError> {
+        let (mut routes, relay) = (self.link.route.subscribe(), self.link.next_relay());
+        let lane = async {
+            let mut dialed = self.link.dial(&self.inner, relay, QUIET_KEEPALIVE).await?;
+            let mut acks = self.open(&mut dialed).await?.into_inner();
+            while acks.message().await.map_err(unreachable)?.is_some() {}
+            Ok(())
+        };
+        let differs =
+            |route: &Option<Route>| route.as_ref().is_some_and(|route| route.relays.first().copied() != relay);
+        let rerouted = async { drop(routes.wait_for(differs).await) };
+        tokio::select! {
+            ended = lane => ended,
+            () = rerouted => Ok(()),
+        }
+    }
+
+    async fn open(&self, dialed: &mut Dialed) -> Result<Response<Streaming<LaneAck>>, DialError> {
+        let outbox = self.outbox();
         let opening = tokio::time::timeout(OPEN_TIME, dialed.client.lane(outbox.attach())).await;
-        let unreachable = |status: tonic::Status| DialError::Unreachable(status.message().to_owned());
         let response = opening.map_err(|_| DialError::Unreachable("the lane was not accepted in time".into()))?;
         let response = response.map_err(unreachable)?;
         outbox.set_fragments(response.metadata().contains_key(fragment::HEADER));
-        let mut acks = response.into_inner();
         outbox.opened();
-        if let Some(tell) = tell {
-            info!(peer = %self.link.name, address = %self.link.address, tls = dialed.tls, "connected to peer");
-            tell.send_replace(true);
-        }
-        if self.lane != Lane::Control {
-            while acks.message().await.map_err(unreachable)?.is_some() {}
-            return Ok(());
-        }
-        self.link.answered();
-        while acks.message().await.map_err(unreachable)?.is_some() {
-            self.link.answered();
-        }
-        Ok(())
+        Ok(response)
     }
+}
+
+fn unreachable(status: Status) -> DialError {
+    DialError::Unreachable(status.message().to_owned())
 }
 
 /// Logs the same trouble once, then now and then.

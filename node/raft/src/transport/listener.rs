@@ -21,8 +21,8 @@ use tracing::{debug, info, warn};
 use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{
-    Beat, CallReply, CallRequest, ChallengeReply, ChallengeRequest, Frame, Hello, LaneAck, Nonce, challenge_reply,
-    challenge_request, frame,
+    Beat, CallReply, CallRequest, ChallengeReply, ChallengeRequest, Frame, Hello, LaneAck, Nonce, RelayGrant,
+    RelayRequest, challenge_reply, challenge_request, frame,
 };
 
 use super::call::{CallHandler, Caller, IncomingCall, Replies};
@@ -30,6 +30,7 @@ use super::connection::{Connection, PeerIdentity, Standing};
 use super::fragment::{self, Malformed, Reassembly};
 use super::lane::Lane;
 use super::liveness::Life;
+use super::relay;
 use super::secret::{self, NONCE_LEN, Side};
 use super::wire::peer_server::{Peer, PeerServer};
 use super::{Inner, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, PeerEvent};
@@ -231,6 +232,17 @@ impl PeerService {
         Ok(secret::prove(&self.inner.secret, Side::Listener, &hello, &nonce))
     }
 
+    /// The node at the other end. Lanes and relays are for nodes that were not removed.
+    fn peer(&self, connection: &Connection) -> Result<Arc<PeerIdentity>, Status> {
+        let Standing::Peer(peer) = connection.standing.lock().clone() else {
+            return Err(Status::permission_denied("lanes are for nodes"));
+        };
+        if self.inner.is_removed(peer.node) {
+            return Err(Status::permission_denied("not a peer of this node any more"));
+        }
+        Ok(peer)
+    }
+
     /// Reads a lane until it ends, is succeeded, or the transport stops.
     async fn deliver(
         self,
@@ -317,12 +329,7 @@ impl Peer for PeerService {
 
     async fn lane(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::LaneStream>, Status> {
         let connection = connection(&request)?;
-        let Standing::Peer(peer) = connection.standing.lock().clone() else {
-            return Err(Status::permission_denied("lanes are for nodes"));
-        };
-        if self.inner.is_removed(peer.node) {
-            return Err(Status::permission_denied("not a peer of this node any more"));
-        }
+        let peer = self.peer(&connection)?;
         let mut frames = request.into_inner();
         let Some(Frame { kind: Some(frame::Kind::Open(open)) }) = frames.message().await? else {
             return Err(Status::invalid_argument("a lane starts with `open`"));
@@ -350,8 +357,15 @@ impl Peer for PeerService {
         let service = self.clone();
         tokio::spawn(service.deliver(peer, lane, inlet, mine, frames, acks));
         let mut response = Response::new(ReceiverStream::new(response));
-        response.metadata_mut().insert(fragment::HEADER, MetadataValue::from_static("1"));
+        for offered in [fragment::HEADER, relay::HEADER] {
+            response.metadata_mut().insert(offered, MetadataValue::from_static("1"));
+        }
         Ok(response)
+    }
+
+    async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayGrant>, Status> {
+        let peer = self.peer(&connection(&request)?)?;
+        self.inner.grant_relay(peer.node, request.get_ref()).map(Response::new)
     }
 
     type CallStream = Pin<Box<dyn Stream<Item = Result<CallReply, Status>> + Send>>;

@@ -6,6 +6,9 @@
 //!
 //! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener answers nothing else.
 //! With [`TransportConfig::tls`] the challenge runs inside mutual TLS.
+//!
+//! A peer that cannot be dialled is reached through other nodes (see `relay.rs`), so every node that is connected to the
+//! cluster at all talks to every other.
 
 mod call;
 mod connection;
@@ -15,6 +18,7 @@ mod lane;
 mod link;
 mod listener;
 mod liveness;
+mod relay;
 mod secret;
 mod serve;
 mod socket_path;
@@ -25,6 +29,8 @@ mod tls;
 mod traffic;
 pub(crate) mod wire;
 
+#[cfg(test)]
+mod relay_tests;
 #[cfg(test)]
 mod tests;
 
@@ -185,6 +191,7 @@ pub(crate) struct Inner {
     #[cfg(feature = "test-service")]
     tested: std::sync::OnceLock<tested::Answering>,
     calls: Arc<Semaphore>,
+    tickets: relay::Tickets,
     events: broadcast::Sender<PeerEvent>,
     /// Numbers the proofs that were accepted.
     orders: AtomicU64,
@@ -242,6 +249,7 @@ impl Transport {
             #[cfg(feature = "test-service")]
             tested: std::sync::OnceLock::new(),
             calls: Arc::new(Semaphore::new(MAX_CALLS)),
+            tickets: relay::Tickets::default(),
             events,
             orders: AtomicU64::new(0),
             refusal_logged: Mutex::default(),
@@ -419,13 +427,13 @@ impl Transport {
                 return client_call(target, &inner.secret, None, method, payload, timeout).await;
             }
         };
-        let link = inner.links.read().get(&node).cloned();
-        let link = link.ok_or_else(|| CallError::Unreachable(format!("no address known for node {node}")))?;
+        let link =
+            inner.link(node).ok_or_else(|| CallError::Unreachable(format!("no address known for node {node}")))?;
         let kept = link.calls.lock().await.clone();
         if let Some(dialed) = kept {
             match call::start(dialed, method, payload.clone(), deadline, timeout).await {
-                // The kept connection broke since and was made anew below us, without a challenge.
-                Err(CallError::AuthenticationFailed(_)) => {}
+                // Nothing was sent, so the call is safe to repeat.
+                Err(CallError::Unreachable(why)) if why.contains(dial::CLOSED) => {}
                 Err(error @ (CallError::Unreachable(_) | CallError::TimedOut(_))) => {
                     *link.calls.lock().await = None;
                     return Err(error);
@@ -433,14 +441,7 @@ impl Transport {
                 outcome => return outcome,
             }
         }
-        let dialing = dial::tcp(&link.address, &inner.secret, &inner.identity, QUIET_KEEPALIVE);
-        let dialed = call::within(deadline, timeout, dialing).await?;
-        if let Some(listener) = &dialed.listener
-            && listener.name != link.name
-        {
-            let text = format!("found node {} at the address of {}", listener.name, link.name);
-            return Err(CallError::Unreachable(text));
-        }
+        let dialed = call::within(deadline, timeout, link.dial(inner, link.next_relay(), QUIET_KEEPALIVE)).await?;
         *link.calls.lock().await = Some(dialed.clone());
         call::start(dialed, method, payload, deadline, timeout).await
     }
@@ -469,6 +470,10 @@ fn is_lost() -> bool {
 impl Inner {
     fn handler(&self, lane: Lane) -> Option<FrameHandler> {
         self.handlers.read()[lane.number()].clone()
+    }
+
+    fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.links.read().get(&node).cloned()
     }
 
     fn call_handler(&self) -> Option<Arc<dyn CallHandler>> {

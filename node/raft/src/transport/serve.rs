@@ -17,6 +17,7 @@ use warren_net::HandshakeError;
 
 use super::connection::{Accepted, Socket};
 use super::listener::Gate;
+use super::relay::PREAMBLE;
 use super::tls::HANDSHAKE_TIMEOUT;
 use super::{Inner, KEEPALIVE_TIMEOUT, MAX_CONNECTIONS, QUIET_KEEPALIVE, TransportError, WINDOW};
 
@@ -91,8 +92,19 @@ impl Listeners {
 }
 
 /// Runs the TLS handshake, if both ends have TLS. Where it is required, a plaintext dialer is told so by the challenge.
+/// A connection that is to be relayed is served here, and is none of this node's own.
 async fn establish(inner: Arc<Inner>, Fresh { socket, remote, permit }: Fresh) -> Option<Accepted> {
-    let mut socket = TcpStream::from_std(socket).and_then(warren_net::Socket::new).ok()?;
+    let stream = TcpStream::from_std(socket).ok()?;
+    let mut first = [0];
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
+    if first[0] == PREAMBLE[0] {
+        inner.tasks.clone().spawn(async move {
+            inner.stop.run_until_cancelled(inner.relay(stream)).await;
+            drop(permit);
+        });
+        return None;
+    }
+    let mut socket = warren_net::Socket::new(stream).ok()?;
     if let Some(tls) = &inner.tls {
         socket = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept_if_offered(socket)).await.ok()? {
             Ok(socket) => socket,

@@ -13,14 +13,14 @@ const A: &str = "a@localhost";
 const B: &str = "b@localhost";
 
 /// Stays bound without listening: the kernel gives the port to nobody else, but a transport may listen on it.
-fn free_address() -> SocketAddr {
+pub(super) fn free_address() -> SocketAddr {
     let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
     socket.set_reuseaddr(true).unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     socket.local_addr().unwrap()
 }
 
-fn config(name: &str, listen: SocketAddr) -> TransportConfig {
+pub(super) fn config(name: &str, listen: SocketAddr) -> TransportConfig {
     TransportConfig {
         me: NodeId::of_name(name),
         name: name.to_owned(),
@@ -34,11 +34,11 @@ fn config(name: &str, listen: SocketAddr) -> TransportConfig {
     }
 }
 
-fn frame(payload: Vec<u8>) -> Frame {
+pub(super) fn frame(payload: Vec<u8>) -> Frame {
     Frame { kind: Some(Kind::Broker(payload.into())) }
 }
 
-fn number(frame: &Frame) -> u64 {
+pub(super) fn number(frame: &Frame) -> u64 {
     match &frame.kind {
         Some(Kind::Broker(b)) => u64::from_le_bytes(b[..8].try_into().unwrap()),
         other => panic!("unexpected {other:?}"),
@@ -46,7 +46,7 @@ fn number(frame: &Frame) -> u64 {
 }
 
 /// Waits until `what` holds.
-async fn eventually(what: impl Fn() -> bool) {
+pub(super) async fn eventually(what: impl Fn() -> bool) {
     for _ in 0..1000 {
         if what() {
             return;
@@ -251,9 +251,26 @@ async fn a_removed_peer_is_refused_until_it_is_set_again() {
     b.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_redials_when_its_kept_connection_has_closed() {
+    let address = free_address();
+    let a = Transport::start(config(A, free_address())).unwrap();
+    for _ in 0..2 {
+        let b = Transport::start(config(B, address)).unwrap();
+        // Without a control lane, whose end would drop the kept connection.
+        b.remove_peer(a.me());
+        b.on_call(Arc::new(Echo));
+        a.set_peer(b.me(), B, &address.to_string());
+        let replies = a.call(CallTarget::Node(b.me()), "who", "", Duration::from_secs(10)).await.unwrap();
+        replies.collect().await.unwrap();
+        b.shutdown().await;
+        eventually(|| a.has_exited(b.me())).await;
+    }
+}
+
 /// Forwards connections to `target`. Those that exist while `cut` is set never get anything through again, as with TCP
 /// when its pauses have grown long.
-async fn proxy(target: SocketAddr, cut: tokio::sync::watch::Receiver<bool>) -> SocketAddr {
+pub(super) async fn proxy(target: SocketAddr, cut: tokio::sync::watch::Receiver<bool>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -306,7 +323,7 @@ async fn lanes_are_back_within_a_second_after_a_partition() {
     b.shutdown().await;
 }
 
-struct Echo;
+pub(super) struct Echo;
 
 impl CallHandler for Echo {
     fn call(&self, call: IncomingCall, replies: Replies) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use warren_net::{HandshakeError, PeerTls, Socket, TlsConnector};
 
-use super::dial::{CONNECT_TIME, DialError, not_connected};
+use super::dial::DialError;
 
 /// Time for a TLS handshake on the peer port.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,10 +21,8 @@ pub(crate) enum DialTls {
 }
 
 impl DialTls {
-    /// Connects to `host:port`. `None` means that the listener has no TLS and plaintext is allowed.
-    pub(super) async fn connect(&self, address: &str) -> Result<Option<Socket>, DialError> {
-        let stream = connect_tcp(address).await?;
-        let socket = stream.set_nodelay(true).and_then(|()| Socket::new(stream)).map_err(|e| not_connected(&e))?;
+    /// Runs the handshake with the node at `host:port`. `None` means that it has no TLS and plaintext is allowed.
+    pub(super) async fn secure(&self, socket: Socket, address: &str) -> Result<Option<Socket>, DialError> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let (handshake, required) = match self {
             DialTls::Node(tls) => (timeout(HANDSHAKE_TIMEOUT, tls.connect(socket, host)).await, tls.is_required()),
@@ -46,17 +43,4 @@ impl DialTls {
             }
         }
     }
-}
-
-/// Gives each of the host's addresses its own timeout, so that a dead one does not hide the others.
-async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
-    let mut failure = DialError::Unreachable("the host has no address".into());
-    for resolved in tokio::net::lookup_host(address).await.map_err(|e| not_connected(&e))? {
-        failure = match timeout(CONNECT_TIME, TcpStream::connect(resolved)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => not_connected(&error),
-            Err(_) => DialError::Unreachable("connecting timed out".into()),
-        };
-    }
-    Err(failure)
 }
