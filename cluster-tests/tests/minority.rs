@@ -1,5 +1,7 @@
 //! Nodes without a majority of their cluster: what they refuse, what goes on, and that nothing is left behind.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -248,4 +250,31 @@ fn exclusive_queues_of_a_killed_node_are_gone_before_it_serves_again() {
     let bindings = cluster[0].ctl_rows(&["list_bindings"]).expect("the node answers");
     assert!(bindings.iter().all(|row| row["destination_name"] != "mine"), "{bindings:?}");
     drop(held);
+}
+
+#[test]
+fn a_node_that_no_metadata_leader_reaches_says_so() {
+    let mut cluster = Setup::new().http().start(3);
+    let await_state = |cluster: &Cluster, (exit, gauge, http): (i32, u8, &str)| {
+        let diagnostics =
+            |verb| cluster[0].command().args(["diagnostics", "-n", cluster[0].name(), verb]).output().unwrap();
+        wait_for("the health checks and the metric", SOON, || {
+            let mut socket = TcpStream::connect(("127.0.0.1", cluster.http_port(0))).unwrap();
+            socket.write_all(b"GET /api/health/checks/metadata-store/leader HTTP/1.0\r\n\r\n").unwrap();
+            let metrics = String::from_utf8(diagnostics("metrics").stdout).unwrap();
+            let agree = std::io::read_to_string(socket).unwrap().split(' ').nth(1) == Some(http)
+                && metrics.contains(&format!("\nwarren_metadata_leader_reachable {gauge}\n"))
+                && diagnostics("check_metadata_leader").status.code() == Some(exit);
+            agree.then_some(())
+        });
+    };
+    await_state(&cluster, (0, 1, "200"));
+    for index in [1, 2] {
+        cluster[index].stop(Stop::Kill);
+    }
+    await_state(&cluster, (69, 0, "503"));
+    wait_for("the warning", SOON, || cluster[0].log().contains("no metadata leader: bindings").then_some(()));
+    cluster.restart(1);
+    await_state(&cluster, (0, 1, "200"));
+    wait_for("its end", SOON, || cluster[0].log().contains("metadata leader is reachable again").then_some(()));
 }

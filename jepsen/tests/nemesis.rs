@@ -10,11 +10,12 @@ use clap::Parser;
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
-use serde_json::Value;
+use serde_json::{Value, json};
+use warren_jepsen::cluster::tls::require_peer_tls;
 use warren_jepsen::cluster::{Cluster, Settings};
 use warren_jepsen::context::Context;
 use warren_jepsen::history::{Actor, Recorder};
-use warren_jepsen::host::{self, Cut, Host, Wanted};
+use warren_jepsen::host::{self, Cut, Host, Links, Wanted};
 use warren_jepsen::nemesis::{
     self, Aim, Blip, Change, ClockStep, Driver, Effect, Fault, Form, Partition, Planned, SPARE, Target,
 };
@@ -59,10 +60,11 @@ impl Ground {
                 return None;
             }
         };
+        let tls = || require_peer_tls(folder.path(), &*host.network, nodes).unwrap();
         let settings = Settings {
             binary: program,
             secret: "secret".to_owned(),
-            lines: Vec::new(),
+            lines: options.peer_tls.then(tls).unwrap_or_default(),
             arguments: Vec::new(),
             folder: folder.path().join("nodes"),
         };
@@ -360,4 +362,44 @@ async fn a_wiped_node_catches_up_before_the_next_is_wiped_and_a_failed_sync_ends
     let lines = journal(ground.folder.path());
     let stop = lines.iter().find(|line| line["id"] == "wipe" && line["action"] == "stop").unwrap();
     assert_eq!(stop["caught_up"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_cut_from_the_metadata_leader_is_served_through_a_relay_until_the_link_heals() {
+    const LIMIT: Duration = Duration::from_secs(60);
+    let Some(ground) = Ground::lay_out("--nodes 3 --peer-tls").await else { return };
+    let cluster = &ground.context.cluster;
+    let await_relayed = async |expected: Value| {
+        let deadline = Instant::now() + LIMIT;
+        loop {
+            let status = cluster.node(0).rows("ctl", &["cluster_status"], LIMIT).await.unwrap().remove(0);
+            if status["relayed_links"] == expected && status["running_nodes"].as_array().unwrap().len() == 3 {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{status}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    for how in [Cut::Drop, Cut::Reject] {
+        let leader = cluster.leader("metadata").await.unwrap();
+        let (relay, cut_off) = (cluster.node((leader + 1) % 3), cluster.node((leader + 2) % 3));
+        let mut links = Links::default();
+        links.cut_both(leader, cut_off.index(), how);
+        cluster.network.apply(&links).await.unwrap();
+        let (a, b, via) = (cluster.node(leader).name(), cut_off.name(), relay.name());
+        await_relayed(json!({a: {b: [via]}, b: {a: [via]}})).await;
+
+        let shown = async |tool, command: &[&str]| {
+            let output = cut_off.tool(tool, command, LIMIT).await.unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        shown("ctl", &["add_vhost", &format!("{how:?}")]).await;
+        shown("diagnostics", &["check_metadata_leader"]).await;
+        assert!(shown("ctl", &["cluster_status"]).await.contains(&format!("Node {b} reaches {a} through {via}")));
+        assert!(shown("diagnostics", &["metrics"]).await.contains(&format!("warren_peer_relayed{{peer=\"{a}\"}} 1")));
+
+        cluster.network.apply(&Links::default()).await.unwrap();
+        await_relayed(json!({})).await;
+    }
 }

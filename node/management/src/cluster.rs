@@ -26,10 +26,15 @@ pub struct ClusterStatus {
     pub alarms: Vec<AlarmInfo>,
     /// The nodes from which each has diverged. Only the legacy store diverges.
     pub partitions: BTreeMap<String, Vec<String>>,
+    /// The peers that each node reaches only through others, with those relays, nearest first.
+    pub relayed_links: BTreeMap<String, Relays>,
     pub listeners: BTreeMap<String, Vec<ListenerInfo>>,
     pub feature_flags: Vec<FlagInfo>,
     pub metadata_leader: Option<String>,
 }
+
+/// Names of relays by the name of the peer that they lead to.
+pub type Relays = BTreeMap<String, Vec<String>>;
 
 /// The product and version of a node.
 #[derive(Debug, Clone, Serialize)]
@@ -63,6 +68,19 @@ pub struct NodeFacts {
     product_version: Option<String>,
     ready: bool,
     partitions: Vec<String>,
+    relays: Relays,
+}
+
+fn relays(broker: &Broker) -> Relays {
+    let transport = broker.transport();
+    let names =
+        |peer| transport.relays_to(peer).into_iter().map(|relay| peers::name(broker, relay)).collect::<Vec<_>>();
+    transport
+        .peers()
+        .into_iter()
+        .map(|(peer, name, _)| (name, names(peer)))
+        .filter(|(_, via)| !via.is_empty())
+        .collect()
 }
 
 /// This node's contribution to [`status`].
@@ -74,6 +92,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
         product_version: Some(identity::VERSION.to_owned()),
         ready: process.is_ready(),
         partitions: process.broker().map(|broker| broker.partitions()).unwrap_or_default(),
+        relays: process.broker().map(|broker| relays(broker)).unwrap_or_default(),
     }
 }
 
@@ -95,7 +114,7 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
     };
     for node in &nodes {
         let name = node.name.to_string();
-        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, product_version, ready, partitions }) =
+        let Some(NodeFacts { cpu_cores, listeners, rabbitmq_version, product_version, ready, partitions, relays }) =
             facts.remove(&node.id)
         else {
             status.maintenance_status.insert(name, "unknown");
@@ -114,6 +133,9 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
         status.listeners.insert(name.clone(), listeners);
         if !partitions.is_empty() {
             status.partitions.insert(name.clone(), partitions);
+        }
+        if !relays.is_empty() {
+            status.relayed_links.insert(name.clone(), relays);
         }
         if ready {
             status.running_nodes.push(name);

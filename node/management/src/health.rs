@@ -14,6 +14,10 @@ use crate::{Process, Result, vhosts};
 /// RabbitMQ's name for the metadata store's group.
 const METADATA: &str = "rabbitmq_metadata";
 
+/// Why the check for a metadata leader fails.
+pub const NO_METADATA_LEADER: &str =
+    "no metadata leader is reachable: bindings, users and permissions may be out of date";
+
 /// A queue, or the metadata store, that fails a check.
 #[derive(Debug, Clone, Serialize)]
 #[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]

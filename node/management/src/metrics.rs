@@ -106,6 +106,8 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
         page.family(name, help, databases.iter().map(|d| (format!("{{database=\"{}\"}}", d.name), value(d))));
     }
     of_peers(&mut page, broker);
+    let reaches_leader = one(broker.metadata().reaches_leader().into());
+    page.family("warren_metadata_leader_reachable", "Whether changes of the metadata reach this node.", reaches_leader);
     page.family("rabbitmq_connections", "Client connections.", one(broker.connections().len() as u64));
     let queues = broker.metadata().projections().load().queues().count();
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
@@ -277,6 +279,10 @@ fn of_peers(page: &mut Page, broker: &Broker) {
         .into_iter()
         .map(|(node, name, _)| (format!("{{peer=\"{}\"}}", escaped(&name)), u64::from(transport.is_up(node))));
     page.family("warren_peer_up", "Whether the peer is up.", up);
+    let relayed = transport.peers().into_iter().map(|(node, name, _)| {
+        (format!("{{peer=\"{}\"}}", escaped(&name)), u64::from(!transport.relays_to(node).is_empty()))
+    });
+    page.family("warren_peer_relayed", "Whether the peer is reached through another node.", relayed);
     let waiting = transport.waiting().into_iter().flat_map(|(node, lanes)| {
         let peer = label(node);
         Lane::ALL

@@ -96,6 +96,14 @@ pub fn metadata_has_data(broker: &Broker) -> Outcome {
     Err(unavailable(why))
 }
 
+/// `check_metadata_leader`: changes of the metadata reach this node.
+pub fn metadata_leader(broker: &Broker) -> Outcome {
+    if broker.metadata().reaches_leader() {
+        return text(format!("Changes of the metadata reach node {}", broker.name()));
+    }
+    Err(unavailable(format!("On node {}, {}", broker.name(), health::NO_METADATA_LEADER)))
+}
+
 pub fn virtual_hosts(state: &NodeState) -> Outcome {
     let (node, down) = (&state.configuration.node, health::vhosts_down(state)?);
     if state.is_ready() && down.is_empty() {

@@ -115,6 +115,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "await_online_quorum_plus_one" => checks::quorum_plus_one(broker).await,
         "check_if_metadata_store_is_initialized" => checks::metadata_is_initialized(broker),
         "check_if_metadata_store_is_initialized_with_data" => checks::metadata_has_data(broker),
+        "check_metadata_leader" => checks::metadata_leader(broker),
         "check_for_quorum_queues_without_an_elected_leader" => checks::leaders(broker, request).await,
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync" => checks::initial_sync(broker),
         "has_reached_target_cluster_size" => checks::has_reached_target_cluster_size(state, broker),

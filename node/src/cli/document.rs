@@ -197,6 +197,7 @@ fn cluster_status(value: &Value) -> String {
         }
         None => out.push_str("(none)\n"),
     }
+    relayed_links(&mut out, &value["relayed_links"]);
     heading(&mut out, "Listeners");
     for listeners in value["listeners"].as_object().into_iter().flat_map(|map| map.values()) {
         for item in listeners.as_array().into_iter().flatten() {
@@ -205,6 +206,18 @@ fn cluster_status(value: &Value) -> String {
     }
     list(&mut out, "Feature flags", &value["feature_flags"], feature_flag);
     out
+}
+
+/// RabbitMQ has no such section, so it is left out while all links are direct.
+fn relayed_links(out: &mut String, links: &Value) {
+    let Some(links) = links.as_object().filter(|links| !links.is_empty()) else { return };
+    heading(out, "Relayed Links");
+    for (node, peers) in links {
+        for (peer, relays) in peers.as_object().into_iter().flatten() {
+            let relays: Vec<&str> = relays.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+            let _ = writeln!(out, "Node {node} reaches {peer} through {}", relays.join(", "));
+        }
+    }
 }
 
 fn feature_flag(item: &Value) -> String {

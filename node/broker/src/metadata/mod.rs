@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 mod follow;
 pub(crate) mod gate;
+pub(crate) mod leader_watch;
 mod machine;
 mod peers;
 mod pending;

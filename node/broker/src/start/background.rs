@@ -10,6 +10,7 @@ use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::clock::{ClusterClock, restart_ages_after_steps};
 use crate::cluster::{callers, contacts, removal, voters};
+use crate::metadata::leader_watch;
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue::policies;
@@ -69,6 +70,7 @@ pub(super) fn spawn(
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);
     tasks.spawn("maintenance mode", weak(), maintenance::watch);
+    tasks.spawn("metadata leader", broker.metadata.clone(), leader_watch::run);
     tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));
     let state = (weak(), inbox(reports.abandoned), leftovers);
     tasks.spawn("orphaned queues", state, |(broker, abandoned, leftovers)| async move {

@@ -43,6 +43,12 @@ pub fn routes() -> Vec<Route> {
             "The metadata store has a virtual host",
             metadata_with_data,
         ),
+        local(
+            "GET /health/checks/metadata-store/leader",
+            Anyone,
+            "A metadata leader reaches the node",
+            metadata_leader,
+        ),
         local("GET /health/checks/is-in-service", Anyone, "The node has booted and is not drained", in_service),
         local("GET /health/checks/below-node-connection-limit", Anyone, "The node takes more connections", below_limit),
         local("GET /health/checks/ready-to-serve-clients", Anyone, "A new client would be served", ready_for_clients),
@@ -127,6 +133,10 @@ fn metadata(call: &Call) -> Result {
 
 fn metadata_with_data(call: &Call) -> Result {
     expect(health::metadata_has_data(&call.broker), "the metadata store has no virtual host", json!({}))
+}
+
+fn metadata_leader(call: &Call) -> Result {
+    expect(call.broker.metadata().reaches_leader(), health::NO_METADATA_LEADER, json!({}))
 }
 
 fn in_service(call: &Call) -> Result {

@@ -195,6 +195,15 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .about("Checks that the metadata store holds a virtual host"),
     command(
+        "check_metadata_leader",
+        &[],
+        "Checking if a metadata leader reaches node {node} ...",
+        Kind::Result("{text}"),
+    )
+    .of(DIAGNOSTICS)
+    .within(60)
+    .about("Fails if no metadata leader reaches the node"),
+    command(
         "check_if_any_deprecated_features_are_used",
         &[],
         "Checking if any deprecated features are used on node {node} ...",
