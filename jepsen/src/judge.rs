@@ -15,8 +15,8 @@ use crate::check::faults::Faults;
 use crate::check::outcome::{Outcome, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
-    append, dead_letter, flags, membership, migration, ownership, queue_records, references, register_records, remains,
-    run_rules, set_full, single_active_rules, unique_create,
+    append, dead_letter, flags, membership, migration, ownership, propagation, queue_records, references,
+    register_records, remains, run_rules, set_full, single_active_rules, unique_create,
 };
 use crate::history::Record;
 use crate::options::{Expect, Options};
@@ -202,6 +202,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
         "register" | "register-local" => registers(records),
         "meta-append" => vec![("append", append::check(records))],
         "meta-set" => vec![("set-full", set_full::check(records, faults))],
+        "propagation" => vec![("propagation", propagation::check(test.options.nodes, records, faults))],
         "unique-create" => vec![("unique-create", unique_create::check(records))],
         "meta-refs" => vec![("references", references::check(records))],
         "exclusive" => vec![("ownership", ownership::check(records))],

@@ -55,10 +55,16 @@ pub fn shorten(run: &mut Options, seconds: u64) {
 const OFTEN: &str = "--time-before-partition 3 --partition-duration 8 --nemesis-interval 6";
 /// Cuts outlast the time for which publishers may have to wait, so that the rest of each is judged.
 const LONG_CUTS: &str = "--time-before-partition 3 --partition-duration 16";
+/// The same with time for several changes of bindings.
+const RELAYED_CUTS: &str = "--time-before-partition 3 --partition-duration 24";
 
 /// Every change goes through these: arguments of `run`. Calm is for runs whose availability is judged.
 const CI: &[(&str, &str)] = &[
     ("--workload queue --nemesis partition-random-halves --nodes 5 --rate 10 --time-limit 50", LONG_CUTS),
+    (
+        "--workload queue-multi,propagation --nemesis partition-majorities-ring --nodes 5 --rate 10 --time-limit 30 --calm 0",
+        RELAYED_CUTS,
+    ),
     ("--workload queue-multi,amqp10 --nemesis kill,pause --rate 20 --time-limit 40 --peer-tls", OFTEN),
     ("--workload queue --nemesis power-loss-then-pause --rate 20 --time-limit 40", OFTEN),
     ("--workload dead-letter --nemesis partition-leader --rate 20 --time-limit 30 --calm 0", OFTEN),
@@ -106,6 +112,13 @@ const CONTROLS: &[(&str, &str, &str)] = &[
         "dropped-commands",
         "--workload meta-set --failpoint 2:meta.apply=5*return --expect invalid:set-full,recovery --rate 20 --time-limit 20",
         OFTEN,
+    ),
+    (
+        "no-relay",
+        "--workload propagation --nemesis partition-majorities-ring --nodes 5 --failpoint 1:peer.relay=return \
+         --failpoint 2:peer.relay=return --failpoint 3:peer.relay=return --failpoint 4:peer.relay=return \
+         --failpoint 5:peer.relay=return --expect invalid:propagation --time-limit 50 --calm 0",
+        "--time-before-partition 3 --partition-duration 45",
     ),
     (
         "no-effect",
@@ -194,6 +207,8 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("queue,amqp10,mqtt,log,shovel", "kill,partition-random-node", "--concurrency 4"),
     ("crash-all", "kill-all,power-loss-all", "--concurrency 5"),
     ("mqtt-shared", "kill,partition-leader", ""),
+    ("queue-multi,propagation", "partition-majorities-ring", "--partition-duration 24"),
+    ("queue-multi,propagation", "partition-bridge", "--partition-duration 24"),
 ];
 /// Of each pause and of each cut some seconds are late enough to be judged.
 const NIGHTLY_TIMES: &str = "--time-limit 180 --time-before-partition 14";
@@ -302,7 +317,7 @@ mod tests {
         }
         let expected = runs(Set::Negative, Path::new("w"), Path::new("s"), 1);
         let controls: Vec<_> = expected.iter().filter(|run| run.expect.verdict != Validity::Valid).collect();
-        assert_eq!(controls.len(), 9);
+        assert_eq!(controls.len(), 10);
         for options in controls {
             let results = judge(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
             assert!(!options.expect.by.is_empty(), "{}", options.title());

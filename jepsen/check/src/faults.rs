@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::record::Record;
+use crate::run_rules::stops;
 use crate::spans::{number, text};
 
 /// One fault.
@@ -37,13 +38,6 @@ impl Fault {
     /// When it ended; the largest time if it did not.
     pub fn end_ns(&self) -> u64 {
         self.stop_ns.unwrap_or(u64::MAX)
-    }
-
-    /// Whether it separates two nodes that each reach a majority, and so may both lead queues.
-    pub fn separates_leaders(&self, nodes: usize) -> bool {
-        let linked = |a: usize, b: usize| !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a));
-        let may_lead = |node: usize| (0..nodes).filter(|other| linked(node, *other)).count() * 2 > nodes;
-        self.cut.iter().any(|&(from, to)| from.max(to) < nodes && may_lead(from) && may_lead(to))
     }
 }
 
@@ -109,6 +103,20 @@ impl Faults {
     /// The faults that are there at this time.
     pub fn at(&self, at_ns: u64) -> impl Iterator<Item = &Fault> {
         self.all.iter().filter(move |fault| fault.covers(at_ns))
+    }
+
+    /// Whether `node` is connected to a majority of the nodes at this time, directly or through others. Nodes that are
+    /// stopped connect nobody.
+    pub fn connects(&self, nodes: usize, node: usize, at_ns: u64) -> bool {
+        let stopped = |node: usize| self.at(at_ns).any(|fault| stops(fault) && fault.targets.contains(&node));
+        let cut = |a, b| self.at(at_ns).any(|fault| fault.cut.contains(&(a, b)) || fault.cut.contains(&(b, a)));
+        let mut reached = vec![node];
+        while let Some(next) =
+            (0..nodes).find(|to| !reached.contains(to) && !stopped(*to) && reached.iter().any(|from| !cut(*from, *to)))
+        {
+            reached.push(next);
+        }
+        !stopped(node) && reached.len() * 2 > nodes
     }
 
     /// When a fault began or ended for the last time up to then; nothing where none did.

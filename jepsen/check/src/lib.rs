@@ -23,6 +23,7 @@
 //! | [`register_records`] | registers are linearizable; local reads do not go back |
 //! | [`append`] | transactions on lists are strictly serializable |
 //! | [`set_full`] | what was declared is everywhere, what was deleted nowhere, all nodes list the same |
+//! | [`propagation`] | a binding or a deletion that one node confirmed takes effect on all connected nodes |
 //! | [`unique_create`] | one of several creators of a name wins, the others are told |
 //! | [`references`] | what an export shows refers to nothing that it does not show |
 //! | [`ownership`] | exclusive queues live as long as their owners |
@@ -46,6 +47,7 @@ pub mod mqtt;
 pub mod order;
 pub mod outcome;
 pub mod ownership;
+pub mod propagation;
 pub mod queue_records;
 pub mod record;
 pub mod redelivery;

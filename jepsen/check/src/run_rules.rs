@@ -127,10 +127,6 @@ pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outco
         .map(|record| record.time)
         .collect();
     let invokes = records.iter().filter(|record| record.f == "enqueue" && record.kind == Kind::Invoke);
-    let queues: BTreeSet<_> = invokes.clone().map(|record| number(&record.value, "queue")).collect();
-    // A publisher of one queue moves to a node that reaches its leader. For several queues there may be no such node.
-    let leaders_apart =
-        |second: u64| queues.len() > 1 && faults.at(second * SECOND_NS).any(|fault| fault.separates_leaders(nodes));
     let Some(first) = invokes.map(|record| record.time).min() else {
         outcome.unsure("nothing was published");
         return outcome;
@@ -140,7 +136,7 @@ pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outco
     let broken_ns = faults.all.iter().map(|fault| fault.start_ns).filter(|start| *start < stop).min();
     let (mut looked, mut looked_later, mut silent) = (0, 0, Vec::new());
     for second in first / SECOND_NS + 1..stop / SECOND_NS {
-        if excused(nodes, second, faults) || leaders_apart(second) {
+        if excused(nodes, second, faults) {
             continue;
         }
         looked += 1;
@@ -203,6 +199,16 @@ pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults
     }
     outcome.tell("longest-ms", longest);
     outcome
+}
+
+/// Whether no fault explains a delay between these times.
+pub(crate) fn is_settled(nodes: usize, from_ns: u64, to_ns: u64, faults: &Faults) -> bool {
+    (from_ns / SECOND_NS..=to_ns / SECOND_NS).all(|second| !excused(nodes, second, faults))
+}
+
+/// Whether the fault's nodes do not work.
+pub(crate) fn stops(fault: &Fault) -> bool {
+    effect(fault) == Effect::Stops
 }
 
 /// Whether a second may pass without a confirm.

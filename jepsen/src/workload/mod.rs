@@ -18,6 +18,7 @@ mod meta_refs;
 mod meta_set;
 mod migrate;
 mod mqtt;
+mod propagation;
 mod publisher;
 mod queue;
 mod queue_multi;
@@ -138,6 +139,9 @@ const ALL: &[(&str, &str, Make)] = &[
     ("meta-append", "transactions over lists in the metadata", |_| Arc::new(MetaAppend::default())),
     ("meta-set", "queues, exchanges and bindings declared and deleted, listed by every node at the end", |_| {
         Arc::new(MetaSet::default())
+    }),
+    ("propagation", "bindings made and ended through one node, and publishes through all", |_| {
+        Arc::new(propagation::Propagation)
     }),
     ("unique-create", "ten clients declare one name with different arguments", |_| Arc::new(UniqueCreate::default())),
     ("meta-refs", "objects that refer to each other, looked at in exports", |_| Arc::new(MetaRefs)),

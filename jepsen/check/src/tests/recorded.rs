@@ -290,7 +290,7 @@ fn seconds_without_a_confirm_are_excused_shortly_after_a_fault_alone() {
 }
 
 #[test]
-fn publishers_of_several_queues_may_wait_while_possible_leaders_are_apart() {
+fn no_shape_of_partition_excuses_publishers_of_several_queues() {
     let judged = |queues: u64, cut: Json| {
         let publish = |kind, n: u64| (1, kind, "enqueue", json!({"queue": n % queues, "value": n}));
         let partition = |f| vec![(99, Kind::Info, f, json!({"id": "partition-0", "cut": cut}))];
@@ -309,8 +309,32 @@ fn publishers_of_several_queues_may_wait_while_possible_leaders_are_apart() {
     };
     let (bridge, isolated, deaf) =
         (json!([[0, 2], [2, 0]]), json!([[0, 2], [2, 0], [1, 2], [2, 1]]), json!([[0, 2], [1, 2]]));
-    assert_eq!(judged(2, bridge.clone()), Validity::Valid);
-    assert_eq!([judged(1, bridge), judged(2, isolated), judged(2, deaf)], [Validity::Invalid; 3]);
+    assert_eq!(
+        [judged(1, bridge.clone()), judged(2, bridge), judged(2, isolated), judged(2, deaf)],
+        [Validity::Invalid; 4]
+    );
+}
+
+#[test]
+fn a_connected_node_that_routes_by_old_bindings_is_found() {
+    // Node 2 is asked `wait` seconds after a change that node 0 confirmed.
+    let judged = |cut: &Json, change: &'static str, wait, routed: bool| {
+        let key = json!({"key": "k"});
+        let parts = [
+            vec![(99, Kind::Info, "partition-start", json!({"id": "partition-0", "cut": cut}))],
+            idle(14),
+            vec![(1, Kind::Invoke, change, key.clone()), (1, Kind::Ok, change, key.clone())],
+            idle(wait),
+            vec![(2, Kind::Invoke, "route", key), (2, Kind::Ok, "route", json!({"key": "k", "routed": routed}))],
+        ];
+        let mut history = told_by(&parts.concat());
+        history.iter_mut().for_each(|record| record.node = Some(if record.f == "route" { 2 } else { 0 }));
+        crate::propagation::check(3, &refs(&history), &Faults::of(&history)).valid
+    };
+    let (bridge, isolated) = (json!([[0, 2], [2, 0]]), json!([[0, 2], [1, 2]]));
+    assert_eq!([judged(&bridge, "bind", 2, true), judged(&bridge, "unbind", 2, false)], [Validity::Valid; 2]);
+    assert_eq!([judged(&bridge, "bind", 2, false), judged(&bridge, "unbind", 2, true)], [Validity::Invalid; 2]);
+    assert_eq!([judged(&isolated, "bind", 2, false), judged(&bridge, "bind", 0, false)], [Validity::Unknown; 2]);
 }
 
 #[test]
