@@ -27,7 +27,10 @@ impl RabbitMq {
             .env("BENCH_RABBITMQ_VERSION", self.version)
             .env("BENCH_RABBITMQ_DATA", self.data.path())
             .env("BENCH_RABBITMQ_PORT", self.ports.amqp(0).to_string())
-            .env("BENCH_RABBITMQ_PLUGINS", "rabbitmq_shovel_management,rabbitmq_federation_management,rabbitmq_stream_management,rabbitmq_mqtt");
+            .env(
+                "BENCH_RABBITMQ_PLUGINS",
+                "rabbitmq_shovel_management,rabbitmq_federation_management,rabbitmq_stream_management,rabbitmq_mqtt",
+            );
         command
     }
 

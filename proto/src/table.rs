@@ -21,7 +21,7 @@ pub enum TableError {
     /// A type tag that nobody defined.
     #[error("unknown field type {0:#04x}")]
     UnknownType(u8),
-    /// A name that is not UTF-8.
+    /// A name that is not UTF-8, where one must be.
     #[error("a field name is not valid UTF-8")]
     NotUtf8,
     /// More than [`MAX_DEPTH`] levels.
@@ -152,11 +152,24 @@ impl<'a> TableRef<'a> {
 
     fn check_at(&self, depth: usize) -> Result<(), TableError> {
         check_depth(depth)?;
-        self.iter().try_for_each(|field| field?.1.check_at(depth))
+        self.fields().try_for_each(|field| field?.1.check_at(depth))
+    }
+
+    /// Whether the names of all fields are UTF-8, at every level of a [checked](Self::check) table.
+    pub fn has_text_names(&self) -> bool {
+        self.fields()
+            .map_while(Result::ok)
+            .all(|(name, value)| std::str::from_utf8(name).is_ok() && value.has_text_names())
+    }
+
+    /// Those [`fields`](Self::fields) whose names are UTF-8.
+    pub fn iter(&self) -> impl Iterator<Item = Result<(&'a str, ValueRef<'a>), TableError>> + use<'a> {
+        let named = |(name, value): (&'a [u8], _)| Some((std::str::from_utf8(name).ok()?, value));
+        self.fields().filter_map(move |field| field.map(named).transpose())
     }
 
     /// The fields in order; ends after the first that cannot be read.
-    pub fn iter(&self) -> impl Iterator<Item = Result<(&'a str, ValueRef<'a>), TableError>> + use<'a> {
+    pub fn fields(&self) -> impl Iterator<Item = Result<(&'a [u8], ValueRef<'a>), TableError>> + use<'a> {
         let mut octets = Octets::new(self.0);
         std::iter::from_fn(move || {
             if octets.is_empty() {
@@ -172,7 +185,12 @@ impl<'a> TableRef<'a> {
 
     /// The first field of that name, if the table can be read as far as it.
     pub fn get(&self, name: &str) -> Option<ValueRef<'a>> {
-        self.iter().map_while(Result::ok).find(|(n, _)| *n == name).map(|(_, v)| v)
+        self.get_raw(name.as_bytes())
+    }
+
+    /// [`get`](Self::get) for a name that need not be UTF-8.
+    pub fn get_raw(&self, name: &[u8]) -> Option<ValueRef<'a>> {
+        self.fields().map_while(Result::ok).find(|(n, _)| *n == name).map(|(_, v)| v)
     }
 
     /// A copy that owns its content.
@@ -182,10 +200,9 @@ impl<'a> TableRef<'a> {
 
     fn to_table_at(self, depth: usize) -> Result<FieldTable, TableError> {
         check_depth(depth)?;
-        let fields = self.iter().map(|field| {
+        let fields = self.fields().map(|field| {
             let (name, value) = field?;
-            let name = ShortStr::try_from(name).map_err(|_| TableError::Truncated)?;
-            Ok((name, value.to_value_at(depth)?))
+            Ok((ShortStr::truncated_raw(name), value.to_value_at(depth)?))
         });
         Ok(FieldTable(fields.collect::<Result<_, TableError>>()?))
     }
@@ -215,9 +232,8 @@ fn check_depth(depth: usize) -> Result<(), TableError> {
     if depth > MAX_DEPTH { Err(TableError::TooDeep) } else { Ok(()) }
 }
 
-fn read_field<'a>(octets: &mut Octets<'a>) -> Result<(&'a str, ValueRef<'a>), TableError> {
+fn read_field<'a>(octets: &mut Octets<'a>) -> Result<(&'a [u8], ValueRef<'a>), TableError> {
     let name = octets.short().ok_or(TableError::Truncated)?;
-    let name = std::str::from_utf8(name).map_err(|_| TableError::NotUtf8)?;
     Ok((name, read_value(octets)?))
 }
 
@@ -247,6 +263,14 @@ fn read_value<'a>(octets: &mut Octets<'a>) -> Result<ValueRef<'a>, TableError> {
 }
 
 impl<'a> ValueRef<'a> {
+    fn has_text_names(self) -> bool {
+        match self {
+            ValueRef::Table(table) => table.has_text_names(),
+            ValueRef::Array(array) => array.iter().map_while(Result::ok).all(ValueRef::has_text_names),
+            _ => true,
+        }
+    }
+
     fn check_at(self, depth: usize) -> Result<(), TableError> {
         match self {
             ValueRef::Table(table) => table.check_at(depth + 1),

@@ -13,6 +13,11 @@ pub trait HeaderLookup {
     /// The header of this name.
     fn header(&self, name: &str) -> Option<ValueRef<'_>>;
 
+    /// The same for a name that need not be UTF-8.
+    fn raw_header(&self, name: &[u8]) -> Option<ValueRef<'_>> {
+        self.header(std::str::from_utf8(name).ok()?)
+    }
+
     /// The timestamp or a text property, for exchanges that hash one.
     fn property(&self, _property: Property) -> Option<ValueRef<'_>> {
         None
@@ -22,6 +27,10 @@ pub trait HeaderLookup {
 impl HeaderLookup for PropertiesRef<'_> {
     fn header(&self, name: &str) -> Option<ValueRef<'_>> {
         self.headers()?.get(name)
+    }
+
+    fn raw_header(&self, name: &[u8]) -> Option<ValueRef<'_>> {
+        self.headers()?.get_raw(name)
     }
 
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
@@ -34,6 +43,13 @@ impl HeaderLookup for Message {
         Message::header(self, name)
     }
 
+    fn raw_header(&self, name: &[u8]) -> Option<ValueRef<'_>> {
+        match std::str::from_utf8(name) {
+            Ok(name) => Message::header(self, name),
+            Err(_) => self.headers()?.get_raw(name),
+        }
+    }
+
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
         property_value(&self.properties(), property).or_else(|| self.amqp10_property(property))
     }
@@ -42,13 +58,17 @@ impl HeaderLookup for Message {
 fn property_value<'a>(properties: &PropertiesRef<'a>, property: Property) -> Option<ValueRef<'a>> {
     match property {
         Property::Timestamp => properties.timestamp().map(ValueRef::Timestamp),
-        _ => properties.text(property).map(|text| ValueRef::LongStr(text.as_bytes())),
+        _ => properties.bytes(property).map(ValueRef::LongStr),
     }
 }
 
 impl HeaderLookup for TableRef<'_> {
     fn header(&self, name: &str) -> Option<ValueRef<'_>> {
         self.get(name)
+    }
+
+    fn raw_header(&self, name: &[u8]) -> Option<ValueRef<'_>> {
+        self.get_raw(name)
     }
 }
 
@@ -95,7 +115,7 @@ impl HeaderLookup for NoHeaders {
 struct Matcher {
     /// One field that agrees is enough.
     any: bool,
-    fields: Box<[(Box<str>, FieldValue)]>,
+    fields: Box<[(Box<[u8]>, FieldValue)]>,
 }
 
 impl Matcher {
@@ -116,13 +136,13 @@ impl Matcher {
         let ignored = |name: &str| {
             if with_x { name == "x-match" } else { name.starts_with("x-") }
         };
-        let tested = table.iter().filter(|(name, _)| !ignored(name));
-        Matcher { any, fields: tested.map(|(name, value)| (name.into(), value.clone())).collect() }
+        let tested = table.into_iter().filter(|(name, _)| !ignored(name));
+        Matcher { any, fields: tested.map(|(name, value)| (name.as_bytes().into(), value)).collect() }
     }
 
     /// With no field to test, `all` matches every message and `any` none.
     fn matches(&self, headers: &dyn HeaderLookup) -> bool {
-        let agrees = |(name, expected): &(Box<str>, FieldValue)| match headers.header(name) {
+        let agrees = |(name, expected): &(Box<[u8]>, FieldValue)| match headers.raw_header(name) {
             Some(value) => asks_presence(expected) || expected.matches(value),
             None => false,
         };

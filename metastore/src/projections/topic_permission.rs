@@ -42,10 +42,10 @@ impl TopicPermissionView {
         &self.record
     }
 
-    /// Whether the user may do this with a topic: write with a routing key, read with a binding key. One that is no UTF-8
-    /// matches nothing; there is nothing to configure.
+    /// Whether the user may do this with a topic: write with a routing key, read with a binding key. What is not UTF-8
+    /// is matched as U+FFFD. There is nothing to configure.
     pub fn allows(&self, access: Access, topic: &[u8]) -> bool {
-        let Ok(topic) = std::str::from_utf8(topic) else { return false };
+        let topic = &*String::from_utf8_lossy(topic);
         match access {
             Access::Write => self.write.matches(topic),
             Access::Read => self.read.matches(topic),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
+use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::Format;
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
@@ -87,14 +88,26 @@ impl Publisher {
         if self.broker.feature_flags().has_warren_0_2() { Format::Annotated } else { Format::Legacy }
     }
 
+    /// Refuses a routing key or properties that are not UTF-8 while a node of Warren 0.2, which could not deliver them, may be
+    /// in the cluster.
+    pub fn check_readable(&self, routing_key: &[u8], properties: &PropertiesRef<'_>) -> Result<(), BrokerError> {
+        let flags = self.broker.feature_flags();
+        if flags.has_warren_0_3() || std::str::from_utf8(routing_key).is_ok() && properties.is_text() {
+            return Ok(());
+        }
+        flags.require_warren_0_3("a routing key, property or header name that is not UTF-8")
+    }
+
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an
     /// impersonator.
-    pub fn check_user_id(&self, claimed: &str) -> Result<(), BrokerError> {
-        if claimed == &*self.user.name || self.user.has_current_tag(self.broker.metadata(), IMPERSONATOR) {
+    pub fn check_user_id(&self, claimed: impl AsRef<[u8]>) -> Result<(), BrokerError> {
+        let claimed = claimed.as_ref();
+        if claimed == self.user.name.as_bytes() || self.user.has_current_tag(self.broker.metadata(), IMPERSONATOR) {
             return Ok(());
         }
         Err(BrokerError::PreconditionFailed(format!(
-            "user_id property set to '{claimed}' but authenticated user was '{}'",
+            "user_id property set to '{}' but authenticated user was '{}'",
+            String::from_utf8_lossy(claimed),
             self.user.name
         )))
     }

@@ -13,7 +13,7 @@ use warren_net::Socket;
 use warren_proto::amqp091::{
     Assembly, BasicDeliver, BasicGetOk, BasicReturn, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose,
     ConnectionCloseOk, ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Content, FRAME_END, FieldTable, Frame,
-    FrameKind, FrameLimits, Method, OutgoingContent, ProtocolError, PublishRef, ShortStr, write_publish,
+    FrameKind, FrameLimits, Method, OutgoingContent, ProtocolError, RawPublish, ShortStr, write_publish,
 };
 
 use crate::wire::Wire;
@@ -250,7 +250,12 @@ impl Client {
     }
 
     /// Publishes a message whose property block `properties` writes.
-    pub fn publish(&mut self, publish: PublishRef<'_>, properties: impl FnOnce(&mut BytesMut), body: &Bytes) {
+    pub fn publish<'a>(
+        &mut self,
+        publish: impl Into<RawPublish<'a>>,
+        properties: impl FnOnce(&mut BytesMut),
+        body: &Bytes,
+    ) {
         let content =
             OutgoingContent { channel: self.transport.channel(), frame_max: self.frame_max, properties, body };
         write_publish(self.transport.output(), publish, content);

@@ -47,7 +47,8 @@ impl Template {
         version: Version,
         settings: &Settings,
     ) -> Result<Self, Unsendable> {
-        let (attributes, topic) = (message.mqtt_attributes(), settings.translation.topic(message.routing_key_str()));
+        let key = message.routing_key_lossy();
+        let (attributes, topic) = (message.mqtt_attributes(), settings.translation.topic(&key));
         if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
             return Err(Unsendable::Unfit);
         }

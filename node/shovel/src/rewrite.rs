@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use warren_proto::amqp10::{
     self, Binary, Encode, Encoded, Sections, Symbol, Value, descriptor, write_descriptor, write_map,
 };
-use warren_proto::amqp091::{FieldTable, FieldValue, Properties};
+use warren_proto::amqp091::{FieldTable, FieldValue, Properties, Property};
 use warren_proto::message::{CC_ANNOTATION, DeliveryCounts, Message};
 
 use crate::error::Result;
@@ -40,7 +40,7 @@ pub fn restrict_user_id(message: Message, user: Option<&str>) -> Result<Message>
             }
             .apply(&message);
         }
-    } else if message.properties().user_id().is_some_and(|id| Some(id) != user) {
+    } else if message.properties().bytes(Property::UserId).is_some_and(|id| Some(id) != user.map(str::as_bytes)) {
         return properties(message, |properties| properties.user_id = None);
     }
     Ok(message)

@@ -14,6 +14,11 @@ use crate::table::FieldTable;
 /// A long string: arbitrary bytes.
 pub type LongStr = Bytes;
 
+/// Whether a short string in this field may be any bytes. A peer's `reply_text` quotes them, and may be cut inside a character.
+const fn is_binary(field: &str) -> bool {
+    matches!(field.as_bytes(), b"routing_key" | b"consumer_tag" | b"reply_text")
+}
+
 macro_rules! methods {
     ($($name:ident = ($class:literal, $id:literal) { $($field:ident: $ty:ty),* $(,)? })*) => {
         $(
@@ -26,7 +31,7 @@ macro_rules! methods {
                 pub const IDS: (u16, u16) = ($class, $id);
 
                 fn read(#[allow(unused)] r: &mut ArgumentReader<'_>) -> Result<Self, MalformedArguments> {
-                    Ok($name { $($field: Argument::read(r)?,)* })
+                    Ok($name { $($field: Argument::read(r.field(const { is_binary(stringify!($field)) }))?,)* })
                 }
 
                 fn write(&self, #[allow(unused)] w: &mut ArgumentWriter<'_>) {

@@ -34,6 +34,6 @@ pub use put::{Original, PUT_EXCHANGE};
 pub use reply::{ProtocolError, ReplyCode, Scope};
 pub use short_str::{ShortStr, ShortStrError};
 pub use transfer::{
-    DeliverRef, OutgoingContent, PublishRef, method_ids, verbatim, write_ack, write_content, write_deliver,
-    write_get_ok, write_publish, write_return,
+    DeliverRef, OutgoingContent, PublishRef, RawDeliver, RawPublish, method_ids, verbatim, write_ack, write_content,
+    write_deliver, write_get_ok, write_publish, write_raw_return, write_return,
 };

@@ -111,12 +111,20 @@ pub(crate) struct ArgumentReader<'a> {
     octets: Octets<'a>,
     /// The octet that bits are taken from, and the next bit's number.
     bits: Option<(u8, u32)>,
+    /// A short string in the field that is read need not be UTF-8.
+    binary: bool,
 }
 
 impl<'a> ArgumentReader<'a> {
     /// Reads from `source` after its first `skip` bytes, which must be there.
     pub(crate) fn new(source: &'a Bytes, skip: usize) -> Self {
-        ArgumentReader { source, octets: Octets::new(&source[skip..]), bits: None }
+        ArgumentReader { source, octets: Octets::new(&source[skip..]), bits: None, binary: false }
+    }
+
+    /// Begins a field.
+    pub(crate) fn field(&mut self, binary: bool) -> &mut Self {
+        self.binary = binary;
+        self
     }
 
     pub(crate) fn finish(self) -> Result<(), MalformedArguments> {
@@ -201,7 +209,8 @@ integer_arguments!(u8 put_u8, u16 put_u16, u32 put_u32, u64 put_u64);
 impl Argument for ShortStr {
     fn read(r: &mut ArgumentReader<'_>) -> Result<Self, MalformedArguments> {
         let bytes = r.plain(|o| o.short())?;
-        ShortStr::from_bytes(r.source.slice_ref(bytes)).map_err(|_| MalformedArguments::NotUtf8)
+        let read = if r.binary { ShortStr::from_raw } else { ShortStr::from_bytes };
+        read(r.source.slice_ref(bytes)).map_err(|_| MalformedArguments::NotUtf8)
     }
     fn write(&self, w: &mut ArgumentWriter<'_>) {
         put_short(w.plain(), self.as_bytes());

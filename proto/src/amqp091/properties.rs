@@ -1,5 +1,7 @@
 //! Basic properties: read in place from the encoded block, or owned and encoded anew.
 
+use std::borrow::Cow;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::octets::{MalformedArguments, Octets, put_short, put_sized};
@@ -80,7 +82,7 @@ impl<'a> PropertiesRef<'a> {
     /// The block without properties.
     pub const EMPTY: PropertiesRef<'static> = PropertiesRef { block: &[0, 0], flags: 0, at: [2; Property::COUNT + 1] };
 
-    /// Checks the whole block: strings, the headers table and that nothing follows.
+    /// Checks the whole block: lengths, the headers table and that nothing follows.
     pub fn parse(block: &'a [u8]) -> Result<Self, MalformedArguments> {
         let properties = Self::locate(block)?;
         if let Some(headers) = properties.headers() {
@@ -150,11 +152,27 @@ impl<'a> PropertiesRef<'a> {
     }
 
     /// A property that is a short string; `None` for absent ones and for those of other types.
-    pub fn text(&self, property: Property) -> Option<&'a str> {
+    pub fn bytes(&self, property: Property) -> Option<&'a [u8]> {
         match property {
             Property::Headers | Property::DeliveryMode | Property::Priority | Property::Timestamp => None,
-            _ => std::str::from_utf8(self.encoded(property)?.get(1..)?).ok(),
+            _ => self.encoded(property)?.get(1..),
         }
+    }
+
+    /// The same if it is UTF-8. A check that must not be skipped reads [`bytes`](Self::bytes).
+    pub fn text(&self, property: Property) -> Option<&'a str> {
+        std::str::from_utf8(self.bytes(property)?).ok()
+    }
+
+    /// The same with U+FFFD for what is not UTF-8.
+    pub fn lossy(&self, property: Property) -> Option<Cow<'a, str>> {
+        self.bytes(property).map(String::from_utf8_lossy)
+    }
+
+    /// Whether all short strings are UTF-8, the names of headers included.
+    pub fn is_text(&self) -> bool {
+        Property::ALL.into_iter().all(|property| self.text(property).is_some() == self.bytes(property).is_some())
+            && self.headers().is_none_or(|headers| headers.has_text_names())
     }
 
     fn octet(&self, property: Property) -> Option<u8> {
@@ -203,7 +221,7 @@ impl<'a> PropertiesRef<'a> {
 
     /// Everything, owned.
     pub fn to_properties(&self) -> Result<Properties, MalformedArguments> {
-        let text = |property| self.text(property).and_then(|t| ShortStr::try_from(t).ok());
+        let text = |property| self.bytes(property).map(ShortStr::truncated_raw);
         Ok(Properties {
             content_type: text(Property::ContentType),
             content_encoding: text(Property::ContentEncoding),
@@ -226,7 +244,7 @@ impl<'a> PropertiesRef<'a> {
     /// are copied as they are.
     pub fn write_with_headers(&self, added: &[(&str, FieldValue)], out: &mut BytesMut) {
         self.write_with_table(out, |out| {
-            self.copy_headers(out, |name| added.iter().all(|(n, _)| *n != name));
+            self.copy_headers(out, |name| added.iter().all(|(n, _)| n.as_bytes() != name));
             for (name, value) in added {
                 put_short(out, name.as_bytes());
                 value.encode(out);
@@ -236,7 +254,7 @@ impl<'a> PropertiesRef<'a> {
 
     /// Writes the block without the headers of that name.
     pub fn write_without_header(&self, name: &str, out: &mut BytesMut) {
-        self.write_with_table(out, |out| self.copy_headers(out, |n| n != name));
+        self.write_with_table(out, |out| self.copy_headers(out, |n| n != name.as_bytes()));
     }
 
     /// Writes the block with one short string property replaced or added. Others are copied as they are; a property
@@ -250,10 +268,10 @@ impl<'a> PropertiesRef<'a> {
         }
     }
 
-    fn copy_headers(&self, out: &mut BytesMut, keep: impl Fn(&str) -> bool) {
+    fn copy_headers(&self, out: &mut BytesMut, keep: impl Fn(&[u8]) -> bool) {
         let Some(table) = self.headers() else { return };
         let mut rest = table.as_bytes();
-        for (name, _) in table.iter().map_while(Result::ok) {
+        for (name, _) in table.fields().map_while(Result::ok) {
             // The iterator reads the same bytes in the same steps, so each field's extent is what it consumed.
             let Some(len) = field_len(rest) else { return };
             let (field, after) = rest.split_at(len);
@@ -298,10 +316,7 @@ fn skip(property: Property, octets: &mut Octets<'_>) -> Result<(), MalformedArgu
         Property::Headers => octets.long().is_some(),
         Property::DeliveryMode | Property::Priority => octets.u8().is_some(),
         Property::Timestamp => octets.u64().is_some(),
-        _ => {
-            octets.short_str()?;
-            true
-        }
+        _ => octets.short().is_some(),
     };
     if found { Ok(()) } else { Err(MalformedArguments::Truncated) }
 }

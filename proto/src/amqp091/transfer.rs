@@ -8,6 +8,7 @@ use super::frame::{FRAME_END, FRAME_OVERHEAD, FrameKind, put_frame_head};
 use super::method::{BasicAck, BasicDeliver, BasicGetOk, BasicPublish, BasicReturn};
 use super::octets::{MalformedArguments, Octets, put_short};
 use super::reply::{ProtocolError, ReplyCode};
+use super::short_str::fitting;
 
 /// `basic.publish`, borrowed from the frame's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,40 @@ pub struct DeliverRef<'a> {
     pub routing_key: &'a str,
 }
 
+/// [`PublishRef`] with a routing key of any bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "as in PublishRef")]
+pub struct RawPublish<'a> {
+    pub exchange: &'a str,
+    pub routing_key: &'a [u8],
+    pub mandatory: bool,
+    pub immediate: bool,
+}
+
+/// [`DeliverRef`] with a consumer tag and a routing key of any bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "as in DeliverRef")]
+pub struct RawDeliver<'a> {
+    pub consumer_tag: &'a [u8],
+    pub delivery_tag: u64,
+    pub redelivered: bool,
+    pub exchange: &'a str,
+    pub routing_key: &'a [u8],
+}
+
+impl<'a> From<PublishRef<'a>> for RawPublish<'a> {
+    fn from(PublishRef { exchange, routing_key, mandatory, immediate }: PublishRef<'a>) -> Self {
+        RawPublish { exchange, routing_key: routing_key.as_bytes(), mandatory, immediate }
+    }
+}
+
+impl<'a> From<DeliverRef<'a>> for RawDeliver<'a> {
+    fn from(DeliverRef { consumer_tag, delivery_tag, redelivered, exchange, routing_key }: DeliverRef<'a>) -> Self {
+        let (consumer_tag, routing_key) = (consumer_tag.as_bytes(), routing_key.as_bytes());
+        RawDeliver { consumer_tag, delivery_tag, redelivered, exchange, routing_key }
+    }
+}
+
 /// Class and method id of a method frame's payload.
 pub fn method_ids(payload: &[u8]) -> Option<(u16, u16)> {
     let mut octets = Octets::new(payload);
@@ -52,6 +87,20 @@ fn end<T>(octets: &Octets<'_>, value: T) -> Result<T, MalformedArguments> {
 }
 
 impl<'a> PublishRef<'a> {
+    /// Reads a method frame's payload whose ids are those of `basic.publish`. Fails if the routing key is not UTF-8.
+    pub fn decode(payload: &'a [u8]) -> Result<Self, ProtocolError> {
+        let RawPublish { exchange, routing_key, mandatory, immediate } = RawPublish::decode(payload)?;
+        let not_text = |_| ProtocolError::from(MalformedArguments::NotUtf8).in_method(BasicPublish::IDS);
+        Ok(PublishRef {
+            exchange,
+            routing_key: std::str::from_utf8(routing_key).map_err(not_text)?,
+            mandatory,
+            immediate,
+        })
+    }
+}
+
+impl<'a> RawPublish<'a> {
     /// Reads a method frame's payload whose ids are those of `basic.publish`.
     pub fn decode(payload: &'a [u8]) -> Result<Self, ProtocolError> {
         Self::read(payload).map_err(|e| ProtocolError::from(e).in_method(BasicPublish::IDS))
@@ -61,9 +110,9 @@ impl<'a> PublishRef<'a> {
         let mut octets = arguments(payload)?;
         octets.u16().ok_or(MalformedArguments::Truncated)?;
         let exchange = octets.short_str()?;
-        let routing_key = octets.short_str()?;
+        let routing_key = octets.short().ok_or(MalformedArguments::Truncated)?;
         let bits = octets.u8().ok_or(MalformedArguments::Truncated)?;
-        let publish = PublishRef { exchange, routing_key, mandatory: bits & 1 != 0, immediate: bits & 2 != 0 };
+        let publish = RawPublish { exchange, routing_key, mandatory: bits & 1 != 0, immediate: bits & 2 != 0 };
         end(&octets, publish)
     }
 }
@@ -103,22 +152,22 @@ pub fn verbatim(block: &[u8]) -> impl FnOnce(&mut BytesMut) + '_ {
 }
 
 /// Appends `basic.deliver` and its content.
-pub fn write_deliver<P: FnOnce(&mut BytesMut)>(
+pub fn write_deliver<'a, P: FnOnce(&mut BytesMut)>(
     sink: &mut impl FrameSink,
-    deliver: DeliverRef<'_>,
+    deliver: impl Into<RawDeliver<'a>>,
     content: OutgoingContent<'_, P>,
 ) {
     let out = sink.buffer();
-    let DeliverRef { consumer_tag, delivery_tag, redelivered, exchange, routing_key } = deliver;
+    let RawDeliver { consumer_tag, delivery_tag, redelivered, exchange, routing_key } = deliver.into();
     // Grow at most once for the method, header and a small body.
     out.reserve(consumer_tag.len() + exchange.len() + routing_key.len() + 128);
     write_method(out, content.channel, BasicDeliver::IDS, |out| {
-        put_short(out, consumer_tag.as_bytes());
+        put_short(out, consumer_tag);
         out.put_u64(delivery_tag);
         out.put_u8(redelivered.into());
         put_short(out, exchange.as_bytes());
         // An MQTT topic can be longer.
-        put_short(out, &routing_key.as_bytes()[..routing_key.floor_char_boundary(u8::MAX.into())]);
+        put_short(out, fitting(routing_key));
     });
     write_content(sink, content);
 }
@@ -140,25 +189,36 @@ pub fn write_return<P: FnOnce(&mut BytesMut)>(
     routing_key: &str,
     content: OutgoingContent<'_, P>,
 ) {
+    write_raw_return(sink, exchange, routing_key.as_bytes(), content);
+}
+
+/// [`write_return`] with a routing key of any bytes.
+pub fn write_raw_return<P: FnOnce(&mut BytesMut)>(
+    sink: &mut impl FrameSink,
+    exchange: &str,
+    routing_key: &[u8],
+    content: OutgoingContent<'_, P>,
+) {
     write_method(sink.buffer(), content.channel, BasicReturn::IDS, |out| {
         out.put_u16(ReplyCode::NoRoute.code());
         put_short(out, ReplyCode::NoRoute.name().as_bytes());
         put_short(out, exchange.as_bytes());
-        put_short(out, routing_key.as_bytes());
+        put_short(out, routing_key);
     });
     write_content(sink, content);
 }
 
 /// Appends `basic.publish` and its content.
-pub fn write_publish<P: FnOnce(&mut BytesMut)>(
+pub fn write_publish<'a, P: FnOnce(&mut BytesMut)>(
     sink: &mut impl FrameSink,
-    publish: PublishRef<'_>,
+    publish: impl Into<RawPublish<'a>>,
     content: OutgoingContent<'_, P>,
 ) {
+    let publish = publish.into();
     write_method(sink.buffer(), content.channel, BasicPublish::IDS, |out| {
         out.put_u16(0);
         put_short(out, publish.exchange.as_bytes());
-        put_short(out, publish.routing_key.as_bytes());
+        put_short(out, publish.routing_key);
         out.put_u8(u8::from(publish.mandatory) | u8::from(publish.immediate) << 1);
     });
     write_content(sink, content);

@@ -15,6 +15,8 @@ mod keys;
 mod mqtt;
 mod stream;
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::amqp091::{FieldValue, PropertiesRef, Property, TableRef};
@@ -216,9 +218,14 @@ impl Message {
         self.layout.routing_key(&self.head)
     }
 
-    /// The routing key as text; empty if it is none, which no 0-9-1 client can publish.
+    /// The routing key as text; empty if it is not UTF-8.
     pub fn routing_key_str(&self) -> &str {
         std::str::from_utf8(self.routing_key()).unwrap_or_default()
+    }
+
+    /// The routing key with U+FFFD for what is not UTF-8.
+    pub fn routing_key_lossy(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.routing_key())
     }
 
     /// The property block, flags and properties as on the wire. Empty unless the content is AMQP 0-9-1.

@@ -65,6 +65,10 @@ impl<'a> Record<'a> {
         let sections = self.sections.unwrap_or_default();
         let body = self.sections.map_or(self.bytes, |sections| sections.body);
         let address = |name| sections.annotations.get(name).and_then(Value::as_str).filter(|text| text.len() <= 255);
+        let routing_key = match sections.annotations.get("x-routing-key") {
+            Some(Value::Binary(key)) if key.len() <= 255 => key,
+            _ => address("x-routing-key").unwrap_or(stream).as_bytes(),
+        };
         let mut flags = if sections.header.durable == Some(true) { DURABLE } else { 0 };
         if let Some(deaths) = sections.annotations.get("x-opt-deaths") {
             death_annotations(deaths).encode_bare(arena);
@@ -78,7 +82,7 @@ impl<'a> Record<'a> {
             protocol: PROTOCOL_AMQP10,
             flags,
             exchange: address("x-exchange").unwrap_or_default().as_bytes(),
-            routing_key: address("x-routing-key").unwrap_or(stream).as_bytes(),
+            routing_key,
             content: &self.bytes[..self.bytes.len() - body.len()],
             annotations: &annotations,
         };

@@ -70,7 +70,7 @@ impl Channel {
         let (user, vhost) = (&context.caller.user, &context.caller.vhost);
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
             let error = context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
-            Some((ShortStr::from_bytes(tag.clone()).ok()?, error))
+            Some((ShortStr::from_raw(tag.clone()).ok()?, error))
         });
         for (consumer_tag, error) in refused.collect::<Vec<_>>() {
             if !context.cancel_notify {

@@ -7,7 +7,7 @@ use warren_broker::queue::protocol::{Body, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::{
-    BasicCancel, BasicGetOk, DeliverRef, Egress, FrameSink, OutgoingContent, ProtocolError, ReplyCode, ShortStr,
+    BasicCancel, BasicGetOk, Egress, FrameSink, OutgoingContent, ProtocolError, RawDeliver, ReplyCode, ShortStr,
     write_deliver, write_get_ok,
 };
 use warren_proto::message::{DeliveryCounts, Message};
@@ -58,7 +58,7 @@ impl Channel {
                 Output::Credit { .. } => {}
                 Output::Cancelled { tag } => {
                     if context.cancel_notify
-                        && let Ok(consumer_tag) = ShortStr::from_bytes(tag)
+                        && let Ok(consumer_tag) = ShortStr::from_raw(tag)
                     {
                         BasicCancel { consumer_tag, nowait: true }.write_frame(self.number, egress.buffer());
                     }
@@ -66,7 +66,7 @@ impl Channel {
                 Output::Failed { reason, .. } => {
                     outcome = Err(ProtocolError::new(ReplyCode::PreconditionFailed, reason))
                 }
-                Output::TimedOut { tag, queue, count } => match tag.and_then(|tag| ShortStr::from_bytes(tag).ok()) {
+                Output::TimedOut { tag, queue, count } => match tag.and_then(|tag| ShortStr::from_raw(tag).ok()) {
                     Some(consumer_tag) if context.cancel_notify => {
                         tracing::warn!(
                             queue = %queue.name,
@@ -101,12 +101,12 @@ impl Channel {
         let Some(message) = readable(delivered) else {
             return;
         };
-        let deliver = DeliverRef {
-            consumer_tag: std::str::from_utf8(&delivered.tag).unwrap_or_default(),
+        let deliver = RawDeliver {
+            consumer_tag: &delivered.tag,
             delivery_tag: delivered.delivery_tag,
             redelivered: delivered.redelivered,
             exchange: message.exchange(),
-            routing_key: message.routing_key_str(),
+            routing_key: message.routing_key(),
         };
         let content = OutgoingContent {
             channel: self.number,
@@ -126,7 +126,7 @@ impl Channel {
             delivery_tag: delivered.delivery_tag,
             redelivered: delivered.redelivered,
             exchange: ShortStr::truncated(message.exchange()),
-            routing_key: ShortStr::truncated(message.routing_key_str()),
+            routing_key: ShortStr::truncated_raw(message.routing_key()),
             message_count: u32::try_from(ready).unwrap_or(u32::MAX),
         };
         let content = OutgoingContent {

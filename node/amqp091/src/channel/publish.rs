@@ -6,7 +6,7 @@ use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::{PublishOptions, QueuedMessage, Traits};
 use warren_proto::amqp091::{
     BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
-    PublishRef, ReplyCode, TableRef, write_return,
+    RawPublish, ReplyCode, TableRef, write_raw_return,
 };
 use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_expiration};
 
@@ -27,7 +27,7 @@ impl Channel {
     /// Takes the method of a publish.
     pub(super) fn begin_publish(&mut self, payload: Bytes) -> Result<(), ProtocolError> {
         let repeats = self.cache.select(&payload);
-        if !repeats && PublishRef::decode(&payload)?.immediate {
+        if !repeats && RawPublish::decode(&payload)?.immediate {
             let error = ProtocolError::new(ReplyCode::NotImplemented, "immediate=true");
             return Err(error.in_method(BasicPublish::IDS));
         }
@@ -48,13 +48,14 @@ impl Channel {
     }
 
     fn publish_uncached(&mut self, content: Content<Pending>, arena: &mut BytesMut) -> Result<(), ProtocolError> {
-        let publish = PublishRef::decode(&content.method.payload)?;
+        let publish = RawPublish::decode(&content.method.payload)?;
         let properties = PropertiesRef::locate(&content.properties)?;
+        self.publisher.check_readable(publish.routing_key, &properties).map_err(from_broker)?;
         if publish.exchange == PUT_EXCHANGE {
-            return self.put(publish.routing_key, &properties, content.body, arena);
+            return self.put(&String::from_utf8_lossy(publish.routing_key), &properties, content.body, arena);
         }
         let headers = properties.headers();
-        let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key.as_bytes()]);
+        let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;
         let by_key = headers.is_none();
         let route = match self.cache.last() {
@@ -63,14 +64,14 @@ impl Channel {
             }
             _ => self.publisher.route(publish.exchange, &keys, Some(&properties)).map_err(from_broker)?,
         };
-        let ttl_ms = properties.expiration().map(expiry).transpose()?;
+        let ttl_ms = properties.lossy(Property::Expiration).as_deref().map(expiry).transpose()?;
         let traits = Traits { delivery_count: 0, priority: properties.priority(), ttl_ms };
-        if let Some(claimed) = properties.user_id() {
+        if let Some(claimed) = properties.bytes(Property::UserId) {
             self.publisher.check_user_id(claimed).map_err(from_broker)?;
         }
 
         let block = self.stored_properties(&properties, &content.properties)?;
-        let (format, key) = (self.publisher.format(), publish.routing_key.as_bytes());
+        let (format, key) = (self.publisher.format(), publish.routing_key);
         let message = Message::published(format, arena, publish.exchange, key, &block, has_bcc, content.body);
         // The reply address changes with the reply consumer, so a head that holds it is not cached.
         if properties.reply_to() != Some(REPLY_TO) && route.repeatable && self.cache.missed() {
@@ -119,7 +120,7 @@ impl Channel {
             properties: |out: &mut BytesMut| message.write_delivered_properties(counts, out),
             body: message.body(),
         };
-        write_return(egress, message.exchange(), message.routing_key_str(), content);
+        write_raw_return(egress, message.exchange(), message.routing_key(), content);
     }
 
     /// The property block to store: as it was sent, but with the real address of direct replies.

@@ -73,7 +73,7 @@ fn route(
     let properties = sections.properties();
     // Older versions of proton encode an absent user-id as empty.
     if let Some(Binary(user @ [_, ..])) = properties.user_id {
-        let checked = publisher.check_user_id(&String::from_utf8_lossy(user));
+        let checked = publisher.check_user_id(user);
         checked.map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
     }
     let address;

@@ -33,7 +33,7 @@ fn properties(message: &Message) -> Option<FieldTable> {
     let mut block = BytesMut::new();
     message.write_delivered_properties(DeliveryCounts { acquired: 0, failed: None }, &mut block);
     let all = PropertiesRef::locate(&block).ok()?.to_properties().ok()?;
-    let text = |text: Option<ShortStr>| text.map(|text| FieldValue::from(text.as_str()));
+    let text = |text: Option<ShortStr>| text.map(|text| FieldValue::LongStr(text.into_bytes()));
     let number = |number: Option<u8>| number.map(|number| FieldValue::I32(number.into()));
     let fields = [
         ("content_type", text(all.content_type)),

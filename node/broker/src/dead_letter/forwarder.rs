@@ -181,7 +181,7 @@ impl Forwarder {
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             let (queue, vhost, message) = (&*self.source.name, &*self.source.vhost, &rewritten.message);
-            let (exchange, routing_key) = (message.exchange(), message.routing_key_str());
+            let (exchange, routing_key) = (message.exchange(), &*message.routing_key_lossy());
             tracing::warn!(queue, vhost, exchange, routing_key, "dead letters have no route; keeping them");
         }
     }

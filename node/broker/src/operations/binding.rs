@@ -14,7 +14,6 @@ use crate::access::{Permission, Resource, check_topics};
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, no_exchange, no_queue};
 use crate::events::Attributed;
-use crate::field_json;
 use crate::metadata::{Metadata, WriteError};
 use crate::node::Broker;
 
@@ -44,7 +43,7 @@ impl Broker {
         }
         self.check_binding(cx, &spec)?;
         let source = source.ok_or_else(|| no_exchange(&cx.vhost, &spec.source))?;
-        field_json::check_depth(&spec.arguments)?;
+        self.check_arguments(&spec.arguments)?;
         fits(&self.metadata, &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
         match self.metadata.write(binding.put()).by(&cx.user.name).await {

@@ -11,7 +11,6 @@ use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, no_exchange};
 use crate::events::Attributed;
-use crate::field_json;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 
@@ -70,7 +69,7 @@ impl Broker {
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
-            field_json::check_depth(&spec.arguments)?;
+            self.check_arguments(&spec.arguments)?;
         }
         let wanted = Exchange {
             vhost: cx.vhost.clone(),

@@ -28,10 +28,12 @@ pub mod vhost;
 use std::sync::Arc;
 
 use warren_metastore::tree::MetaError;
+use warren_proto::table::{FieldTable, TableRef};
 
 use crate::access::Principal;
 use crate::error::BrokerError;
 use crate::metadata::WriteError;
+use crate::node::Broker;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
@@ -63,6 +65,17 @@ fn write_failed(error: WriteError, what: &str, object: &str) -> BrokerError {
 
 fn refused(error: &MetaError, what: &str, object: &str) -> BrokerError {
     BrokerError::Internal(format!("{what} '{object}' was refused: {error}"))
+}
+
+impl Broker {
+    /// Refuses the arguments of a new queue, exchange or binding if they could not be listed, or not be read by every node.
+    fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {
+        crate::field_json::check_depth(arguments)?;
+        if self.flags.has_warren_0_3() || TableRef::new(&arguments.to_bytes()).has_text_names() {
+            return Ok(());
+        }
+        self.flags.require_warren_0_3("an argument name that is not UTF-8")
+    }
 }
 
 /// Names lose their carriage returns and line feeds in declare, delete, bind and unbind.

@@ -22,7 +22,6 @@ use crate::cluster::identity_file::random_u64;
 use crate::error::{BrokerError, no_queue};
 use crate::events::Attributed;
 use crate::feature_flags::Feature;
-use crate::field_json;
 use crate::metadata::batch::{FEW, Item, write_all};
 use crate::metadata::{WriteError, now_ms};
 use crate::node::{Broker, LeaderLocator, QUEUE_TIMEOUT};
@@ -155,7 +154,7 @@ impl Broker {
         home: Option<NodeId>,
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
-        field_json::check_depth(&spec.arguments)?;
+        self.check_arguments(&spec.arguments)?;
         arguments::check(kind, &spec.arguments, named)?;
         arguments::check_flags(kind, &spec.arguments, &self.flags)?;
         if !Capabilities::of(kind).temporary {

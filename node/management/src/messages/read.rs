@@ -132,7 +132,7 @@ fn view(
     };
     Ok(json!({
         "exchange": message.exchange(),
-        "routing_key": message.routing_key_str(),
+        "routing_key": message.routing_key_lossy(),
         "redelivered": redelivered,
         "message_count": behind,
         "properties": properties::render(properties),

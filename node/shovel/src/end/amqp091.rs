@@ -5,8 +5,8 @@ use bytes::BytesMut;
 use warren_client::Uri;
 use warren_client::amqp091::{self as client, Client};
 use warren_proto::amqp091::{
-    BasicAck, BasicCancel, BasicConsume, BasicNack, BasicQos, ConfirmSelect, Content, FieldTable, Method, PublishRef,
-    QueueDeclareOk, ShortStr,
+    BasicAck, BasicCancel, BasicConsume, BasicNack, BasicQos, ConfirmSelect, Content, FieldTable, Method,
+    QueueDeclareOk, RawPublish, ShortStr,
 };
 use warren_proto::message::{DeliveryCounts, Format, Message};
 
@@ -132,9 +132,9 @@ impl End for Remote {
             return Ok(None);
         }
         let message = message.clone().into_amqp091();
-        let publish = PublishRef {
+        let publish = RawPublish {
             exchange: message.exchange(),
-            routing_key: message.routing_key_str(),
+            routing_key: message.routing_key(),
             mandatory: self.mandatory,
             immediate: false,
         };

@@ -306,6 +306,7 @@ impl End for Local {
             return Err(Error::TooLarge(message.body_size()));
         }
         if self.cached.0 != message.head() || !self.publisher.may_reuse(&self.cached.1) {
+            self.publisher.check_readable(message.routing_key(), &message.properties())?;
             self.route(message)?;
         }
         let (head, route, traits) = &self.cached;

@@ -12,6 +12,7 @@ use warren_metastore::projections::ExchangeView;
 use warren_metastore::records::{Binding, ExchangeKind};
 use warren_proto::amqp091::{
     ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, FieldTable, FieldValue, Method, QueueDelete,
+    ShortStr,
 };
 
 use super::hops::{Hop, Site};
@@ -206,7 +207,7 @@ impl Mirror<'_> {
         Some(ExchangeBind {
             destination: short(internal),
             source: short(&self.worker.key.source),
-            routing_key: short(&String::from_utf8_lossy(key)),
+            routing_key: ShortStr::truncated_raw(key),
             arguments,
             ..Default::default()
         })

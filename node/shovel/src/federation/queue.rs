@@ -90,7 +90,7 @@ fn transform(worker: &Worker, upstream: &Upstream, uri: &Uri) -> Transform {
             let headers = properties.headers.get_or_insert_default();
             if headers.get(RECEIVED_FROM).is_none() {
                 headers.set("x-original-exchange", original.exchange());
-                headers.set("x-original-routing-key", original.routing_key_str());
+                headers.set("x-original-routing-key", FieldValue::LongStr(original.routing_key().to_vec().into()));
             }
             record_visit(headers, &origin, delivery.redelivered);
         })

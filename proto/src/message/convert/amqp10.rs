@@ -56,14 +56,14 @@ impl Message {
         map: &mut MapWriter<'_>,
     ) {
         map.entry(Symbol(EXCHANGE), self.exchange());
-        map.entry(Symbol(ROUTING_KEY), self.routing_key_str());
+        map.entry(Symbol(ROUTING_KEY), string_or_binary(self.routing_key()));
         let mut own = self.annotations().to_table().unwrap_or_default();
         if counts.acquired > 0 {
             own.set("x-acquired-count", counts.acquired as i64);
             counts.failed.into_iter().for_each(|failed| own.set("x-delivery-count", failed as i64));
         }
-        if let Some(kind) = self.properties().text(Property::Type) {
-            own.set(TYPE_ANNOTATION, kind);
+        if let Some(kind) = self.properties().lossy(Property::Type) {
+            own.set(TYPE_ANNOTATION, &*kind);
         }
         let cc = headers.get(KeysHeader::Cc.name()).map(|keys| (CC_ANNOTATION, keys));
         let mut written = HashSet::new();
@@ -119,27 +119,41 @@ fn string(text: Option<&str>) -> Value<'_> {
     text.map_or(Value::Null, |text| Value::String(text.as_bytes()))
 }
 
+fn symbol(text: Option<&str>) -> Value<'_> {
+    text.map_or(Value::Null, |text| Value::Symbol(text.as_bytes()))
+}
+
+/// An AMQP 1.0 string that is not UTF-8 would stop its consumer.
+fn string_or_binary(bytes: &[u8]) -> Value<'_> {
+    if std::str::from_utf8(bytes).is_ok() { Value::String(bytes) } else { Value::Binary(bytes) }
+}
+
 fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut BytesMut) {
-    let symbol = |property| from.text(property).map_or(Value::Null, |text| Value::Symbol(text.as_bytes()));
+    // These have no binary form in AMQP 1.0.
+    let [content_type, content_encoding, app_id, reply_to] =
+        [Property::ContentType, Property::ContentEncoding, Property::AppId, Property::ReplyTo].map(|p| from.lossy(p));
     let id = |property| {
-        let text = from.text(property);
-        let uuid = text.filter(|text| text.starts_with("urn:uuid:")).and_then(|text| Uuid::try_parse(text).ok());
-        uuid.map_or(string(text), |uuid| Value::Uuid(uuid.into_bytes()))
+        let uuid = from
+            .text(property)
+            .filter(|text| text.starts_with("urn:uuid:"))
+            .and_then(|text| Uuid::try_parse(text).ok());
+        let plain = from.bytes(property).map_or(Value::Null, string_or_binary);
+        uuid.map_or(plain, |uuid| Value::Uuid(uuid.into_bytes()))
     };
-    let reply_to = from.reply_to().map(address::of_queue).or_else(|| message.mqtt_reply_address());
+    let reply_to = reply_to.as_deref().map(address::of_queue).or_else(|| message.mqtt_reply_address());
     let correlation_id = match (id(Property::CorrelationId), message.mqtt_correlation_data()) {
         (id @ Value::Uuid(_), _) | (id, None) => id,
         (_, Some(data)) => Value::Binary(data),
     };
     let properties = Properties {
         message_id: id(Property::MessageId),
-        user_id: from.user_id().map(|user| Binary(user.as_bytes())),
+        user_id: from.bytes(Property::UserId).map(Binary),
         reply_to: string(reply_to.as_deref()),
         correlation_id,
-        content_type: symbol(Property::ContentType),
-        content_encoding: symbol(Property::ContentEncoding),
+        content_type: symbol(content_type.as_deref()),
+        content_encoding: symbol(content_encoding.as_deref()),
         creation_time: from.timestamp().map_or(Value::Null, Value::from_seconds),
-        group_id: string(from.text(Property::AppId)),
+        group_id: string(app_id.as_deref()),
         ..Properties::default()
     };
     properties.encode(out);

@@ -36,7 +36,7 @@ impl Message {
         if let Some(content_type) = encoded.or_else(|| text(from.text(Property::ContentType)?.as_bytes())) {
             put(out, id::CONTENT_TYPE, Value::Text(content_type));
         }
-        let correlation = from.text(Property::CorrelationId).map(str::as_bytes).or_else(|| header(CORRELATION_ID));
+        let correlation = from.bytes(Property::CorrelationId).or_else(|| header(CORRELATION_ID));
         if let Some(data) = correlation.filter(|data| data.len() <= usize::from(u16::MAX)) {
             put(out, id::CORRELATION_DATA, Value::Binary(data));
         }
