@@ -84,9 +84,11 @@ fn check_data_of_0_2(prepare: fn(&mut Cluster)) {
         unpack(RELEASE_0_2, Setup::new().shovels().line("mqtt.max_session_expiry_interval_seconds = infinity"));
     // The shovel's URIs are encrypted with this secret, and name port 5672.
     cluster.iter_mut().for_each(|node| node.set_secret("secret-of-a-test-cluster"));
-    cluster[0].configure(|text| {
-        text + "listeners.tcp.2 = 127.0.0.1:5672\nmqtt.listeners.tcp.1 = 127.0.0.1:1883\nstream.listeners.tcp.1 = 127.0.0.1:5552\n"
-    });
+    for (index, node) in cluster.iter().enumerate() {
+        let listeners = [("listeners.tcp.2", 5672), ("mqtt.listeners.tcp.1", 1883), ("stream.listeners.tcp.1", 5552)];
+        let lines = listeners.map(|(key, port)| format!("{key} = 127.0.0.1:{}\n", port + 100 * index));
+        node.configure(|text| text + &lines.concat());
+    }
     cluster.start_all();
     prepare(&mut cluster);
     check_listings(RELEASE_0_2, &cluster);
