@@ -1,7 +1,7 @@
 //! An end at another broker, over AMQP 0-9-1.
 
-use async_trait::async_trait;
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use warren_client::Uri;
 use warren_client::amqp091::{self as client, Client};
 use warren_proto::amqp091::{
@@ -71,46 +71,51 @@ impl Remote {
     }
 }
 
-#[async_trait]
 impl End for Remote {
     fn server_properties(&self) -> FieldTable {
         self.client.server_properties().clone()
     }
 
-    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk> {
-        methods.iter().for_each(|method| self.client.request(method));
-        let mut declared = QueueDeclareOk::default();
-        for _ in methods {
-            match self.client.reply().await {
-                Ok(Method::QueueDeclareOk(reply)) => declared = reply,
-                Ok(_) => {}
-                Err(error @ client::Error::ChannelClosed(..)) => {
-                    self.client.open_channel().await?;
-                    return Err(error.into());
+    fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>> {
+        Box::pin(async move {
+            methods.iter().for_each(|method| self.client.request(method));
+            let mut declared = QueueDeclareOk::default();
+            for _ in methods {
+                match self.client.reply().await {
+                    Ok(Method::QueueDeclareOk(reply)) => declared = reply,
+                    Ok(_) => {}
+                    Err(error @ client::Error::ChannelClosed(..)) => {
+                        self.client.open_channel().await?;
+                        return Err(error.into());
+                    }
+                    Err(error) => return Err(error.into()),
                 }
-                Err(error) => return Err(error.into()),
             }
-        }
-        Ok(declared)
+            Ok(declared)
+        })
     }
 
-    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result {
-        let qos = BasicQos { prefetch_count: subscription.prefetch, ..Default::default() };
-        let consume = BasicConsume {
-            queue: short(subscription.queue),
-            consumer_tag: short(subscription.tag),
-            arguments: subscription.arguments.clone(),
-            ..Default::default()
-        };
-        self.consumer = Some(consume.consumer_tag.clone());
-        self.apply(vec![qos.into(), consume.into()]).await.map(drop)
+    fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let qos = BasicQos { prefetch_count: subscription.prefetch, ..Default::default() };
+            let consume = BasicConsume {
+                queue: short(subscription.queue),
+                consumer_tag: short(subscription.tag),
+                arguments: subscription.arguments.clone(),
+                ..Default::default()
+            };
+            self.consumer = Some(consume.consumer_tag.clone());
+            self.apply(vec![qos.into(), consume.into()]).await.map(drop)
+        })
     }
 
-    async fn unsubscribe(&mut self) -> Result {
-        if let Some(consumer_tag) = self.consumer.take() {
-            self.client.call(BasicCancel { consumer_tag, nowait: false }).await?;
-        }
-        Ok(())
+    fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
+            if let Some(consumer_tag) = self.consumer.take() {
+                self.client.call(BasicCancel { consumer_tag, nowait: false }).await?;
+            }
+            Ok(())
+        })
     }
 
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64) {
@@ -122,9 +127,11 @@ impl End for Remote {
         self.client.pause(paused);
     }
 
-    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
-        self.mandatory = matches!(sink, Sink::Queue);
-        self.apply(vec![ConfirmSelect::default().into()]).await.map(drop)
+    fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            self.mandatory = matches!(sink, Sink::Queue);
+            self.apply(vec![ConfirmSelect::default().into()]).await.map(drop)
+        })
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
@@ -155,27 +162,34 @@ impl End for Remote {
         Ok(self.client.flush()?)
     }
 
-    async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
-        let exchanged = if self.client.events().is_empty() { self.client.exchange().await } else { Ok(()) };
-        while let Some(event) = self.client.events().pop_front() {
-            if let client::Event::Delivery(Content { method, body, .. }) = &event
-                && body.len() > self.max_body
-            {
-                tracing::warn!(size = body.len(), "message left at the upstream: it is larger than max_message_size");
-                self.first_left = self.first_left.min(method.delivery_tag);
-                continue;
+    fn wait<'a>(&'a mut self, events: &'a mut Vec<Event>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let exchanged = if self.client.events().is_empty() { self.client.exchange().await } else { Ok(()) };
+            while let Some(event) = self.client.events().pop_front() {
+                if let client::Event::Delivery(Content { method, body, .. }) = &event
+                    && body.len() > self.max_body
+                {
+                    tracing::warn!(
+                        size = body.len(),
+                        "message left at the upstream: it is larger than max_message_size"
+                    );
+                    self.first_left = self.first_left.min(method.delivery_tag);
+                    continue;
+                }
+                events.push(self.translate(event)?);
             }
-            events.push(self.translate(event)?);
-        }
-        Ok(exchanged?)
+            Ok(exchanged?)
+        })
     }
 
-    async fn close(mut self: Box<Self>) {
-        if self.consumer.is_some() && self.unsubscribe().await.is_ok() {
-            // Unlike a lost consumer, a nack does not count towards Warren's delivery limit.
-            self.client.send(BasicNack { delivery_tag: 0, multiple: true, requeue: true });
-            self.client.close_channel().await;
-        }
-        self.client.close().await;
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.consumer.is_some() && self.unsubscribe().await.is_ok() {
+                // Unlike a lost consumer, a nack does not count towards Warren's delivery limit.
+                self.client.send(BasicNack { delivery_tag: 0, multiple: true, requeue: true });
+                self.client.close_channel().await;
+            }
+            self.client.close().await;
+        })
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use warren_client::Uri;
 use warren_client::amqp10::{self as client, Client, LinkSpec};
 use warren_proto::amqp10::{
@@ -66,55 +66,60 @@ fn delivery(tag: u64, encoded: &[u8], arena: &mut BytesMut) -> Result<Event> {
     Ok(Event::Delivery(Delivery { tag, redelivered: sections.header.first_acquirer != Some(true), message }))
 }
 
-#[async_trait]
 impl End for Remote {
     fn server_properties(&self) -> FieldTable {
         FieldTable::new()
     }
 
-    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk> {
-        for method in methods {
-            let Method::QueueDeclare(declare) = method else {
-                return Err(Error::Unsupported("this declaration over AMQP 1.0"));
+    fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>> {
+        Box::pin(async move {
+            for method in methods {
+                let Method::QueueDeclare(declare) = method else {
+                    return Err(Error::Unsupported("this declaration over AMQP 1.0"));
+                };
+                // The queue may exist anyway; if not, attaching fails.
+                if let Err(error) = self.declare(&declare.queue).await {
+                    tracing::warn!(queue = ?declare.queue, %error, "failed to declare a queue over AMQP 1.0");
+                }
+            }
+            Ok(QueueDeclareOk::default())
+        })
+    }
+
+    fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let filter = Encoded::map(|map| {
+                if let Some(offset) = subscription.arguments.get("x-stream-offset") {
+                    let described = map.key(OFFSET_FILTER);
+                    described.extend_from_slice(&[0]);
+                    OFFSET_FILTER.encode(described);
+                    offset.encode(described);
+                }
+            });
+            let properties = Encoded::map(|map| {
+                if let Some(priority) = subscription.arguments.get("x-priority").and_then(|value| value.as_int()) {
+                    map.entry(Symbol("rabbitmq:priority"), Value::Int(priority as i32));
+                }
+            });
+            let spec = LinkSpec {
+                name: subscription.tag,
+                role: Role::Receiver,
+                address: subscription.queue,
+                settled: false,
+                filter: filter.as_map(),
+                properties: properties.as_map(),
             };
-            // The queue may exist anyway; if not, attaching fails.
-            if let Err(error) = self.declare(&declare.queue).await {
-                tracing::warn!(queue = ?declare.queue, %error, "failed to declare a queue over AMQP 1.0");
-            }
-        }
-        Ok(QueueDeclareOk::default())
+            self.handle = self.client.attach_link(spec).await?;
+            self.prefetch = subscription.prefetch.into();
+            Ok(())
+        })
     }
 
-    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result {
-        let filter = Encoded::map(|map| {
-            if let Some(offset) = subscription.arguments.get("x-stream-offset") {
-                let described = map.key(OFFSET_FILTER);
-                described.extend_from_slice(&[0]);
-                OFFSET_FILTER.encode(described);
-                offset.encode(described);
-            }
-        });
-        let properties = Encoded::map(|map| {
-            if let Some(priority) = subscription.arguments.get("x-priority").and_then(|value| value.as_int()) {
-                map.entry(Symbol("rabbitmq:priority"), Value::Int(priority as i32));
-            }
-        });
-        let spec = LinkSpec {
-            name: subscription.tag,
-            role: Role::Receiver,
-            address: subscription.queue,
-            settled: false,
-            filter: filter.as_map(),
-            properties: properties.as_map(),
-        };
-        self.handle = self.client.attach_link(spec).await?;
-        self.prefetch = subscription.prefetch.into();
-        Ok(())
-    }
-
-    async fn unsubscribe(&mut self) -> Result {
-        self.prefetch = 0;
-        Ok(())
+    fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
+            self.prefetch = 0;
+            Ok(())
+        })
     }
 
     fn acknowledge(&mut self, tags: &[u64], _oldest_kept: u64) {
@@ -128,10 +133,13 @@ impl End for Remote {
         self.client.pause(paused);
     }
 
-    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
-        let Sink::Address(address) = sink else { return Err(Error::Unsupported("publishing without an address")) };
-        self.handle = self.client.attach_link(LinkSpec { name: &self.name, address, ..LinkSpec::default() }).await?;
-        Ok(())
+    fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let Sink::Address(address) = sink else { return Err(Error::Unsupported("publishing without an address")) };
+            self.handle =
+                self.client.attach_link(LinkSpec { name: &self.name, address, ..LinkSpec::default() }).await?;
+            Ok(())
+        })
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
@@ -155,33 +163,37 @@ impl End for Remote {
         Ok(self.client.flush()?)
     }
 
-    async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
-        let mut outcome = Ok(());
-        let on_event = |event: client::Event<'_>| match event {
-            client::Event::Message(id, encoded) => {
-                (self.latest, self.unsettled) = (widen(id, self.latest), self.unsettled + 1);
-                match delivery(self.latest, encoded, &mut self.scratch) {
-                    Ok(event) => events.push(event),
-                    Err(error) => outcome = Err(error),
-                }
-            }
-            client::Event::Outcome(first, last, state) => {
-                let range = widen(first, self.latest)..=widen(last, self.latest);
-                match state {
-                    DeliveryState::Received => {}
-                    DeliveryState::Accepted => events.push(Event::Confirmed(range)),
-                    DeliveryState::Rejected | DeliveryState::Released | DeliveryState::Modified(_) => {
-                        events.push(Event::Rejected(range))
+    fn wait<'a>(&'a mut self, events: &'a mut Vec<Event>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let mut outcome = Ok(());
+            let on_event = |event: client::Event<'_>| match event {
+                client::Event::Message(id, encoded) => {
+                    (self.latest, self.unsettled) = (widen(id, self.latest), self.unsettled + 1);
+                    match delivery(self.latest, encoded, &mut self.scratch) {
+                        Ok(event) => events.push(event),
+                        Err(error) => outcome = Err(error),
                     }
                 }
-            }
-        };
-        self.client.exchange(MAX_WAIT, on_event).await?;
-        outcome
+                client::Event::Outcome(first, last, state) => {
+                    let range = widen(first, self.latest)..=widen(last, self.latest);
+                    match state {
+                        DeliveryState::Received => {}
+                        DeliveryState::Accepted => events.push(Event::Confirmed(range)),
+                        DeliveryState::Rejected | DeliveryState::Released | DeliveryState::Modified(_) => {
+                            events.push(Event::Rejected(range))
+                        }
+                    }
+                }
+            };
+            self.client.exchange(MAX_WAIT, on_event).await?;
+            outcome
+        })
     }
 
-    async fn close(mut self: Box<Self>) {
-        self.client.pause(false);
-        self.client.close().await;
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.client.pause(false);
+            self.client.close().await;
+        })
     }
 }

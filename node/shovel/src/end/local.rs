@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
@@ -240,7 +240,6 @@ async fn execute(broker: &Broker, cx: &Context, method: Method, declared: &mut Q
     Ok(())
 }
 
-#[async_trait]
 impl End for Local {
     fn server_properties(&self) -> FieldTable {
         FieldTable::new()
@@ -248,37 +247,43 @@ impl End for Local {
             .with("capabilities", FieldTable::new().with("consumer_priorities", true))
     }
 
-    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk> {
-        let mut declared = QueueDeclareOk::default();
-        for method in methods {
-            execute(&self.broker, &self.caller, method, &mut declared).await?;
-        }
-        Ok(declared)
+    fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>> {
+        Box::pin(async move {
+            let mut declared = QueueDeclareOk::default();
+            for method in methods {
+                execute(&self.broker, &self.caller, method, &mut declared).await?;
+            }
+            Ok(declared)
+        })
     }
 
-    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result {
-        let queue = self.broker.queue_to_read(&self.caller, subscription.queue).await?;
-        let number = |name| subscription.arguments.get(name).and_then(FieldValue::as_int);
-        let spec = ConsumerSpec {
-            tag: short(subscription.tag).into_bytes(),
-            no_ack: false,
-            exclusive: false,
-            prefetch: subscription.prefetch,
-            priority: number("x-priority").unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32,
-            arguments: subscription.arguments.to_bytes(),
-            user: self.caller.user.name.to_string(),
-            timeout_ms: number("x-consumer-timeout").and_then(|ms| ms.try_into().ok()),
-        };
-        self.consumer = Some(spec.tag.clone());
-        Ok(self.session.consume(&queue, spec).await?)
+    fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let queue = self.broker.queue_to_read(&self.caller, subscription.queue).await?;
+            let number = |name| subscription.arguments.get(name).and_then(FieldValue::as_int);
+            let spec = ConsumerSpec {
+                tag: short(subscription.tag).into_bytes(),
+                no_ack: false,
+                exclusive: false,
+                prefetch: subscription.prefetch,
+                priority: number("x-priority").unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32,
+                arguments: subscription.arguments.to_bytes(),
+                user: self.caller.user.name.to_string(),
+                timeout_ms: number("x-consumer-timeout").and_then(|ms| ms.try_into().ok()),
+            };
+            self.consumer = Some(spec.tag.clone());
+            Ok(self.session.consume(&queue, spec).await?)
+        })
     }
 
-    async fn unsubscribe(&mut self) -> Result {
-        if let Some(tag) = self.consumer.take() {
-            self.session.cancel(&tag);
-            self.session.cancelled(&tag);
-        }
-        Ok(())
+    fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
+            if let Some(tag) = self.consumer.take() {
+                self.session.cancel(&tag);
+                self.session.cancelled(&tag);
+            }
+            Ok(())
+        })
     }
 
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64) {
@@ -292,10 +297,12 @@ impl End for Local {
         self.receiver.pause_deliveries(paused);
     }
 
-    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result {
-        self.mandatory = matches!(sink, Sink::Queue | Sink::Put(_));
-        self.put_into = if let Sink::Put(queue) = sink { Some(queue.to_owned()) } else { None };
-        Ok(())
+    fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            self.mandatory = matches!(sink, Sink::Queue | Sink::Put(_));
+            self.put_into = if let Sink::Put(queue) = sink { Some(queue.to_owned()) } else { None };
+            Ok(())
+        })
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
@@ -325,29 +332,33 @@ impl End for Local {
         Ok(())
     }
 
-    async fn wait(&mut self, events: &mut Vec<Event>) -> Result {
-        // Some publishes are resolved without any queue's reply.
-        self.collect(events)?;
-        if !events.is_empty() {
-            return Ok(());
-        }
-        tokio::select! {
-            Some(event) = self.receiver.recv() => self.handle(event),
-            Ok(()) = self.alarms.changed() => {}
-            () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
-                self.next_tick = Instant::now() + TICK;
-                self.session.tick(&mut self.outputs);
+    fn wait<'a>(&'a mut self, events: &'a mut Vec<Event>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            // Some publishes are resolved without any queue's reply.
+            self.collect(events)?;
+            if !events.is_empty() {
+                return Ok(());
             }
-        }
-        for _ in 1..BATCH {
-            let Some(event) = self.receiver.try_recv() else { break };
-            self.handle(event);
-        }
-        self.session.flush();
-        self.collect(events)
+            tokio::select! {
+                Some(event) = self.receiver.recv() => self.handle(event),
+                Ok(()) = self.alarms.changed() => {}
+                () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
+                    self.next_tick = Instant::now() + TICK;
+                    self.session.tick(&mut self.outputs);
+                }
+            }
+            for _ in 1..BATCH {
+                let Some(event) = self.receiver.try_recv() else { break };
+                self.handle(event);
+            }
+            self.session.flush();
+            self.collect(events)
+        })
     }
 
-    async fn close(mut self: Box<Self>) {
-        let _ = self.close_session().await;
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _ = self.close_session().await;
+        })
     }
 }

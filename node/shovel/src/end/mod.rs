@@ -7,7 +7,7 @@ pub mod topology;
 
 use std::ops::RangeInclusive;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
 use warren_proto::message::Message;
@@ -76,18 +76,20 @@ pub enum Sink<'a> {
 }
 
 /// An end either consumes or publishes. Methods that are not `async` take effect at the next [`flush`](End::flush).
-#[async_trait]
+///
+/// Its futures are boxed by hand. `async_trait` gives each method bounds of its own, under which the compiler proves anew that
+/// the whole broker is `Send`.
 pub trait End: Send {
     fn server_properties(&self) -> FieldTable;
 
     /// Declares, binds and deletes, in order. Returns the reply to the last `queue.declare`. An end that does not
     /// consume or publish yet stays usable after a refusal.
-    async fn apply(&mut self, methods: Vec<Method>) -> Result<QueueDeclareOk>;
+    fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>>;
 
-    async fn subscribe(&mut self, subscription: &Subscription<'_>) -> Result;
+    fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result>;
 
     /// Stops further deliveries. Earlier ones can still be acknowledged.
-    async fn unsubscribe(&mut self) -> Result;
+    fn unsubscribe(&mut self) -> BoxFuture<'_, Result>;
 
     /// Acknowledges ascending `tags`. No other delivery before `oldest_kept` is unacknowledged.
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64);
@@ -95,7 +97,7 @@ pub trait End: Send {
     /// Stops or resumes taking deliveries into memory.
     fn pause(&mut self, paused: bool);
 
-    async fn start_publishing(&mut self, sink: Sink<'_>) -> Result;
+    fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result>;
 
     /// Publishes a message and returns its sequence number, or `None` if there is no room for it now.
     fn publish(&mut self, message: &Message) -> Result<Option<u64>>;
@@ -106,10 +108,10 @@ pub trait End: Send {
     fn flush(&mut self) -> Result;
 
     /// Waits until something may have changed, and appends the events. Cancel safe.
-    async fn wait(&mut self, events: &mut Vec<Event>) -> Result;
+    fn wait<'a>(&'a mut self, events: &'a mut Vec<Event>) -> BoxFuture<'a, Result>;
 
     /// Requeues what is unacknowledged, and disconnects.
-    async fn close(self: Box<Self>);
+    fn close(self: Box<Self>) -> BoxFuture<'static, ()>;
 }
 
 /// Connects to the first of `uris` that works, in random order.
