@@ -1,7 +1,7 @@
 //! Why a worker's connections ended. The texts appear in status and logs, and hold no credentials.
 
 use warren_broker::BrokerError;
-use warren_client::amqp091;
+use warren_client::{Uri, amqp091};
 
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -44,6 +44,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// A failure to connect, without a cause that might quote a part of the password.
+    pub fn connect(uri: &Uri, cause: Error) -> Self {
+        let cause = if uri.ambiguous { Error::AmbiguousUri } else { cause };
+        Error::Connect { uri: uri.to_string(), cause: Box::new(cause) }
+    }
+
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::Broker(BrokerError::NotFound(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(404, _)))
     }

@@ -124,10 +124,7 @@ pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Resul
         match open(worker, protocol, &uri).await {
             // The login has shown that the URI was read as it was meant.
             Ok(end) => return Ok((end, Uri { ambiguous: false, ..uri })),
-            Err(cause) => {
-                let cause = if uri.ambiguous { Error::AmbiguousUri } else { cause };
-                error = Error::Connect { uri: uri.to_string(), cause: Box::new(cause) };
-            }
+            Err(cause) => error = Error::connect(&uri, cause),
         }
     }
     Err(error)

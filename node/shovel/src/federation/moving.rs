@@ -47,9 +47,8 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let mut uri = worker.settings.amqp091_tls.apply(uri);
     uri.heartbeat.get_or_insert(HEARTBEAT);
     let (tag, pool) = (upstream.tag(&key.upstream), pool_of(&uri));
-    let connection = connect(&pool, &uri, &tag)
-        .await
-        .map_err(|cause| Error::Connect { uri: uri.to_string(), cause: Box::new(cause) })?;
+    let connection = connect(&pool, &uri, &tag).await.map_err(|cause| Error::connect(&uri, cause))?;
+    uri.ambiguous = false;
     worker.started([("uri".into(), uri.to_string()), ("consumer_tag".into(), tag.clone())]);
 
     let source = await_demand(worker, &queue, &connection).await?;
@@ -113,7 +112,9 @@ async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
 }
 
 fn pool_of(uri: &Uri) -> Arc<Connections> {
-    let key = format!("{:?}", (uri.to_string(), &uri.vhost, &uri.user, &uri.password, &uri.tls_options));
+    // Not by the displayed form, which hides the address of an ambiguous URI.
+    let key =
+        format!("{:?}", (uri.secure, &uri.host, uri.port, &uri.vhost, &uri.user, &uri.password, &uri.tls_options));
     let mut pools = POOLS.lock();
     pools.retain(|(_, pool)| pool.strong_count() > 0);
     pools.iter().filter(|(other, _)| *other == key).find_map(|(_, pool)| pool.upgrade()).unwrap_or_else(|| {
@@ -135,4 +136,15 @@ async fn connect(pool: &Connections, uri: &Uri, name: &str) -> Result<Arc<Connec
     let open = Connection::open(uri, name).await?;
     connections.push(Arc::downgrade(&open));
     Ok(open)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upstreams_on_different_hosts_share_no_connection() {
+        let pool = |host: &str| pool_of(&Uri::parse_lazy(&format!("amqp://u:p@{host}/v@1")).unwrap());
+        assert!(Arc::ptr_eq(&pool("a"), &pool("a")) && !Arc::ptr_eq(&pool("a"), &pool("b")));
+    }
 }
