@@ -1,6 +1,23 @@
 """Queues, exchanges and bindings."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 from .case import Case, equal, has
+
+
+def test_a_put_succeeds_although_it_races_a_delete(case: Case) -> None:
+    def statuses(node: int, method: str, path: str) -> set[int]:
+        body = {"durable": True, "tags": ""} if method == "PUT" else None
+        return {case.on(node).send(method, path, body).status for _ in range(25)}
+
+    for path in ["queues/$/raced", "vhosts/$-raced", "users/$-raced"]:
+        with ThreadPoolExecutor(4) as pool:
+            puts, deletes = (
+                [pool.submit(statuses, node, method, path) for node in (0, 1)] for method in ["PUT", "DELETE"]
+            )
+        equal({status for put in puts for status in put.result()} - {201, 204}, set())
+        equal({status for delete in deletes for status in delete.result()} - {204, 404}, set())
+        case.send("DELETE", path)
 
 
 def test_queues(case: Case) -> None:

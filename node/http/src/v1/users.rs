@@ -13,6 +13,9 @@ use crate::body::{MAX_NAME, missing};
 use crate::reply::stored;
 use crate::{ApiError, Call, Json, Result, Route, no_content, ok};
 
+/// Bounds a `PUT` that keeps losing races with deletes of its user.
+const PUT_RETRIES: usize = 32;
+
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /users", Administrator, "List users", list).paged(),
@@ -63,7 +66,14 @@ async fn put(call: Call) -> Result {
     if tags.iter().any(|tag| tag.len() > MAX_NAME) {
         return Err(ApiError::bad_request(format!("tags have at most {MAX_NAME} bytes each")));
     }
-    stored(call.broker.put_user(&call.actor(), call.param("user"), password(&body)?, &tags).await?)
+    let mut retries = 0..PUT_RETRIES;
+    loop {
+        match call.broker.put_user(&call.actor(), call.param("user"), password(&body)?, &tags).await {
+            // A delete came between the look-up and the update, so the next attempt creates the user.
+            Err(AdminError::NoSuchUser(_)) if retries.next().is_some() => {}
+            existed => return stored(existed?),
+        }
+    }
 }
 
 /// A body without one ends logins by password, as in RabbitMQ.
