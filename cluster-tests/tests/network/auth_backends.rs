@@ -69,6 +69,27 @@ fn one_backend_authenticates_and_another_authorises() {
 }
 
 #[test]
+fn operators_clear_the_cache_and_add_signing_keys() {
+    let (pki, claim) = (Pki::new(), Claim::new());
+    let server = format!("https://127.0.0.1:{}", claim.amqp(0));
+    let paths = ["user", "vhost", "resource"].map(|path| format!("auth_http.{path}_path = {server}/{path}\n"));
+    let cluster = Setup::new()
+        .line("auth_backends.1 = oauth2\nauth_backends.2 = cache\nauth_failure_delay = 10")
+        .line("auth_oauth2.resource_server_id = mq")
+        .line(&format!("auth_oauth2.signing_keys.configured = {}", pki.path("ca.pem")))
+        .line("auth_cache.cached_backend = http\nauth_cache.cache_ttl = 600000")
+        .line(&paths.concat())
+        .line(&pki.options("auth_http.ssl_options", "client"))
+        .start(1);
+    Program::python("auth_commands.py")
+        .arg("--ports", cluster.ports())
+        .arg("--pki", pki.path(""))
+        .arg("--listen", claim.amqp(0))
+        .arg("--ctl", &crate::amqp10::describe(&cluster[0])["ctl"])
+        .pass();
+}
+
+#[test]
 fn a_chain_that_cannot_work_stops_the_start() {
     for (lines, expected) in [
         ("ldap", "one of internal, oauth2, http, cache"),

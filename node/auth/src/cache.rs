@@ -42,6 +42,10 @@ impl Cache {
         }
     }
 
+    pub fn clear(&mut self) {
+        *self = Cache::new(self.ttl, self.max_bytes);
+    }
+
     fn evict(&mut self, now: Instant) {
         while let Some(&(at, key)) = self.inserted.front()
             && (self.bytes > self.max_bytes || now.duration_since(at) >= self.ttl)

@@ -93,6 +93,31 @@ impl Chain {
         }
         Err(reasons)
     }
+
+    /// Forgets the answers that the `cache` backend holds. Open connections keep their own.
+    pub fn clear_cache(&self) {
+        for backend in self.backends() {
+            if let Backend::Http(backend) = backend {
+                backend.clear_cache();
+            }
+        }
+    }
+
+    /// Has the root provider of the `oauth2` backend trust a key, in PEM format or a JWK, until the node stops. It
+    /// replaces a key with that id. Returns whether the chain uses that provider.
+    pub fn add_signing_key(&self, id: &str, key: &[u8]) -> Result<bool, crate::SettingError> {
+        let mut added = false;
+        for backend in self.backends() {
+            if let Backend::OAuth2(backend) = backend {
+                added |= backend.add_signing_key(id, key)?;
+            }
+        }
+        Ok(added)
+    }
+
+    fn backends(&self) -> impl Iterator<Item = &Backend> {
+        self.0.iter().flat_map(|entry| std::iter::once(&entry.authn).chain(&entry.authz))
+    }
 }
 
 impl Backend {

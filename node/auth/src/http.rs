@@ -123,6 +123,13 @@ impl HttpBackend {
         Ok(answer.split_whitespace().skip(1).map(str::to_lowercase).collect())
     }
 
+    /// Forgets the answers that connections share.
+    pub fn clear_cache(&self) {
+        if let Some((_, cache)) = &self.cache {
+            cache.lock().clear();
+        }
+    }
+
     fn cached(&self, path: &str, form: &str) -> Option<String> {
         self.cache.as_ref()?.1.lock().get(&cache::key(path, form), Instant::now())
     }

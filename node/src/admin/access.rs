@@ -1,5 +1,6 @@
 //! Arguments of the commands for users, permissions and virtual hosts.
 
+use warren_auth::Chain;
 use warren_broker::Broker;
 use warren_broker::access::Client;
 use warren_broker::operations::admin::{Password, VhostChange};
@@ -10,7 +11,7 @@ use warren_management::{Code, Error, Result};
 use warren_metastore::records::{Permission, TopicPermission};
 
 use super::response::{Outcome, done, reply, text};
-use super::{OPERATOR, item_timeout};
+use super::{OPERATOR, invalid, item_timeout, unavailable};
 
 pub fn password(request: &Request) -> Result<Password<'_>> {
     let password = request.text("password")?;
@@ -57,6 +58,28 @@ pub async fn authenticate(broker: &Broker, request: &Request) -> Outcome {
     let name = request.text("user")?;
     let refused = |error| Error::new(Code::AccessRefused, format!("failed to authenticate user \"{name}\"\n{error}"));
     broker.authenticate(name, request.text("password")?.as_bytes(), Client::local()).await.map_err(refused)?;
+    done()
+}
+
+fn chains(broker: &Broker) -> impl Iterator<Item = &Chain> {
+    std::iter::once(&broker.config().auth_backends).chain(&broker.config().http_auth_backends)
+}
+
+pub fn clear_auth_cache(broker: &Broker) -> Outcome {
+    chains(broker).for_each(Chain::clear_cache);
+    tracing::info!("authentication cache cleared");
+    done()
+}
+
+pub fn add_signing_key(broker: &Broker, request: &Request) -> Outcome {
+    let (id, key, mut added) = (request.text("name")?, request.text("key")?, false);
+    for chain in chains(broker) {
+        added |= chain.add_signing_key(id, key.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+    }
+    if !added {
+        return Err(unavailable("the node has no oauth2 backend that uses the provider at the root of auth_oauth2"));
+    }
+    tracing::info!(kid = id, "signing key added");
     done()
 }
 

@@ -127,6 +127,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "clear_password" => reply(broker.set_password(OPERATOR, arg("user")?, Password::None).await),
         "delete_user" => reply(management::access::delete_user(broker, OPERATOR, arg("user")?).await),
         "authenticate_user" => access::authenticate(broker, request).await,
+        "clear_auth_backend_cache" => access::clear_auth_cache(broker),
+        "add_signing_key" => access::add_signing_key(broker, request),
         "set_user_tags" => reply(broker.set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
         "set_permissions" => reply(broker.set_permissions(OPERATOR, access::permission(request)?).await),
         "set_permissions_globally" => {

@@ -136,6 +136,9 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("object-type", None, true),
     ("stream", None, true),
     ("reference", None, true),
+    ("json", None, true),
+    ("pem", None, true),
+    ("pem-file", None, true),
 ];
 
 /// Whether a value follows a command's option.

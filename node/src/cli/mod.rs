@@ -151,6 +151,10 @@ impl Call {
         }
         let rest = bind(command, &words, &mut args)?;
         alarms::limit(command.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
+        if command.name == "add_signing_key" {
+            let key = signing_key(&mut args).map_err(Refused::Data)?;
+            args.insert("key".to_owned(), key);
+        }
         let columns = match command.kind {
             Kind::Listing { columns, default } => {
                 let all = default.is_empty() || args.get("by-source") == Some(&Value::Bool(true));
@@ -526,6 +530,17 @@ impl Call {
             self.args.insert(name.to_owned(), Value::from(password));
         }
         Ok(())
+    }
+}
+
+/// Takes the key of `add_signing_key` from the option that has it. A file is read on this machine.
+fn signing_key(args: &mut Map<String, Value>) -> Result<Value, String> {
+    match ["json", "pem", "pem-file"].map(|name| args.remove(name)) {
+        [Some(key), None, None] | [None, Some(key), None] => Ok(key),
+        [None, None, Some(Value::String(file))] => {
+            std::fs::read_to_string(&file).map(Value::from).map_err(|error| format!("cannot read `{file}`: {error}"))
+        }
+        _ => Err("give the key with one of --json, --pem and --pem-file".to_owned()),
     }
 }
 

@@ -77,6 +77,11 @@ impl OAuth2 {
         })
     }
 
+    /// Returns whether a resource server uses the root provider, which alone takes keys.
+    pub fn add_signing_key(&self, id: &str, key: &[u8]) -> Result<bool, crate::SettingError> {
+        self.servers.iter().try_fold(false, |added, server| Ok(server.provider.add_key(id, key)? || added))
+    }
+
     /// The audience selects the keys, so it is read before the signature is verified.
     fn server_for(&self, token: &[u8]) -> Result<&ResourceServer, AuthError> {
         let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(|_| MALFORMED)?;

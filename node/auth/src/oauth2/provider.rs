@@ -90,11 +90,11 @@ impl ProviderSettings {
             (None, None) if self.keys.is_empty() => {
                 return Err(SettingError::Missing(format!("{prefix}.issuer, jwks_uri or signing_keys")));
             }
-            (None, None) => return Ok(Provider { settings: self.clone(), published: None }),
+            (None, None) => return Ok(Provider::new(self, prefix, None)),
         };
         let (Location::Jwks(url) | Location::Discovery(url)) = &location;
         let fetcher = Fetcher::new((url.scheme() == "https").then_some(&self.tls), TIMEOUT, TIMEOUT)?;
-        Ok(Provider { settings: self.clone(), published: Some(KeySet::new(location, fetcher)) })
+        Ok(Provider::new(self, prefix, Some(KeySet::new(location, fetcher))))
     }
 
     fn discovery_url(&self, issuer: &str) -> Result<url::Url, SettingError> {
@@ -107,7 +107,14 @@ impl ProviderSettings {
     }
 }
 
+/// The prefix of the root provider's keys.
+const ROOT: &str = "auth_oauth2";
+/// Keys that operators may add to a running node.
+const MAX_ADDED_KEYS: usize = 256;
+
 pub struct Provider {
+    /// Keys that an operator has added. As in RabbitMQ, only the root provider takes any.
+    added: Option<parking_lot::RwLock<BTreeMap<String, Arc<SigningKey>>>>,
     settings: ProviderSettings,
     published: Option<KeySet>,
 }
@@ -148,7 +155,26 @@ impl Provider {
         Ok(claims)
     }
 
+    fn new(settings: &ProviderSettings, prefix: &str, published: Option<KeySet>) -> Self {
+        Provider { added: (prefix == ROOT).then(Default::default), settings: settings.clone(), published }
+    }
+
+    /// Returns whether this provider takes keys.
+    pub fn add_key(&self, id: &str, content: &[u8]) -> Result<bool, SettingError> {
+        let Some(added) = &self.added else { return Ok(false) };
+        let key = SigningKey::from_file(content).ok_or(SettingError::Expected("a PEM public key or a JWK"))?;
+        let mut added = added.write();
+        if added.len() >= MAX_ADDED_KEYS && !added.contains_key(id) {
+            return Err(SettingError::Unsupported("adding more than 256 keys"));
+        }
+        added.insert(id.to_owned(), Arc::new(key));
+        Ok(true)
+    }
+
     fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
+        if let Some(key) = self.added.as_ref().and_then(|added| added.read().get(id.unwrap_or("default")).cloned()) {
+            return Ok(key);
+        }
         match self.settings.keys.get(id.unwrap_or("default")) {
             Some(key) => Ok(Arc::clone(key)),
             None => self.published.as_ref().ok_or(UNKNOWN_KEY)?.key(id),

@@ -24,6 +24,11 @@ pub const COMMANDS: &[Command] = &[
     .about("Deletes a user and closes its connections"),
     command("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
     .about("Checks a user's password"),
+    command("clear_auth_backend_cache", &[], "Clearing the authentication cache of node {node} ...", Kind::Done(""))
+    .about("Makes the node forget the answers that the `cache` backend holds"),
+    command("add_signing_key", &["name"], "Adding OAuth signing key \"{name}\" ...", Kind::Done(""))
+    .options(&["json", "pem", "pem-file"])
+    .about("Makes the node trust a key for OAuth 2.0 tokens until it restarts"),
     command("set_user_tags", &["user", "tags*"], "Setting tags for user \"{user}\" to {tags} ...", Kind::Done(""))
     .about("Replaces a user's tags"),
     command(
