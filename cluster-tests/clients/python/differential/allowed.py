@@ -59,8 +59,8 @@ def mentions(steps: list[Step], *patterns: str) -> bool:
     return all(any(re.search(pattern, str(step)) for step in steps) for pattern in patterns)
 
 
-def differs_only_in(difference: Difference, member: str) -> bool:
-    return all(where.endswith(member) for where, _, _ in unequal_parts("", difference.rabbitmq, difference.warren))
+def differs_only_in(difference: Difference, *members: str) -> bool:
+    return all(where.endswith(members) for where, _, _ in unequal_parts("", difference.rabbitmq, difference.warren))
 
 
 def about_messages(difference: Difference) -> bool:
@@ -80,6 +80,12 @@ def acquired_count(headers: dict[str, Any]) -> dict[str, Any]:
 def delivery_limit(difference: Difference) -> bool:
     returned = "basic.nack|basic.recover|ack_requeue_true"
     return about_messages(difference) and mentions(difference.steps, "quorum", "delivery-limit", returned)
+
+
+@rule("Delivery counts")
+def count_of_a_dead_letter(difference: Difference) -> bool:
+    only_counts = differs_only_in(difference, "redelivered", "x-delivery-count")
+    return only_counts and "x-death" in str(difference.rabbitmq) and mentions(difference.steps, "quorum")
 
 
 @rule("Priorities in quorum queues")
@@ -110,6 +116,12 @@ def binding_id(binding: dict[str, Any]) -> dict[str, Any]:
 @mask("Fields in JSON")
 def void(members: dict[str, Any]) -> dict[str, Any]:
     return {name: None if value == "undefined" else value for name, value in members.items()}
+
+
+@mask("Fields in JSON")
+def decimal(members: dict[str, Any]) -> dict[str, Any]:
+    """RabbitMQ writes the generator's decimal, 15 with a scale of 1, as 1.15."""
+    return {name: 1.5 if value == 1.15 else value for name, value in members.items()}
 
 
 @rule("Arguments without effect")
@@ -186,7 +198,7 @@ def direct_reply_to(difference: Difference) -> bool:
 
 @rule("Message count with a fetched message")
 def expired_successor(difference: Difference) -> bool:
-    counted = differs_only_in(difference, "messages") or differs_only_in(difference, "message_count")
+    counted = differs_only_in(difference, "messages", "message_count")
     return counted and about_messages(difference) and mentions(difference.steps, r"'expiration': '0'|message-ttl': (\('.', )?0")
 
 
@@ -214,3 +226,48 @@ def old_locator(difference: Difference) -> bool:
 @rule("Imported bindings without a queue")
 def orphan_binding(difference: Difference) -> bool:
     return difference.steps[-1].method == "reimport" and answered(difference, "400 .*resources_missing", "204")
+
+
+@rule("Line break in a queue's path")
+def line_break(difference: Difference) -> bool:
+    return answered(difference, "20", "400 .*has a line break")
+
+
+@rule("Unknown default queue type")
+def default_queue_type(difference: Difference) -> bool:
+    return answered(difference, "20", "400 .*(unsupported default queue type|default_queue_type must be)")
+
+
+@rule("Unset default queue type")
+def unset_queue_type(difference: Difference) -> bool:
+    return differs_only_in(difference, "default_queue_type") and difference.warren.value["default_queue_type"] is None
+
+
+@rule("Lenient HTTP bodies")
+def null_parameter(difference: Difference) -> bool:
+    return answered(difference, "20", "400 .*key_missing,value") and difference.steps[-1].values["body"] == {"value": None}
+
+
+@rule("Dead letters")
+def overtaken_copy(difference: Difference) -> bool:
+    """A message dies on arrival in one queue, and races its own copy to another."""
+    parts = [where for where, _, _ in unequal_parts("", difference.rabbitmq, difference.warren)]
+    swapped = any(where.endswith((".x-death", ".headers")) for where in parts) and "x-death" in str(difference)
+    dies_at_once = r"'expiration': '0'|(message-ttl|max-length)': (\('.', )?0"
+    return swapped and mentions(difference.steps, dies_at_once, "CC'|queue.bind")
+
+
+@rule("Global prefetch")
+def global_prefetch(difference: Difference) -> bool:
+    return about_messages(difference) and mentions(difference.steps, "'global': True", "basic.consume")
+
+
+@rule("Offset beyond the end of a stream")
+def future_offset(difference: Difference) -> bool:
+    starts_earlier = difference.aspect == f"consumer {STREAM}" and len(difference.warren or []) > len(difference.rabbitmq or [])
+    return starts_earlier and mentions(difference.steps, r"'x-stream-offset': \('[bBsuIil]', [1-9]")
+
+
+@rule("Bytes that are not UTF-8")
+def replaced_bytes(difference: Difference) -> bool:
+    return "\\udc" in ascii(difference.rabbitmq) and "\\ufffd" in ascii(difference.warren)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -58,7 +59,7 @@ class Checker:
     def _variable(self, name: str) -> Refusal | None:
         """A variable is in the manual, or Warren names it as having no effect."""
         bare = name.removeprefix("RABBITMQ_")
-        if any(f"`{prefix}{bare}`" in MANUAL.read_text() for prefix in ("WARREN_", "RABBITMQ_")):
+        if re.search(f"`\\$?(WARREN_|RABBITMQ_)?{bare}`", MANUAL.read_text()):
             return None
         _, text = self._check("", {name: str(self.empty)})
         return None if bare in text else Refusal(name, str(self.empty), "it is ignored without a warning")

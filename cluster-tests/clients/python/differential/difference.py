@@ -19,7 +19,7 @@ class Difference:
     def __str__(self) -> str:
         lines = [str(step) for step in self.steps]
         for where, rabbitmq, warren in unequal_parts(self.aspect, self.rabbitmq, self.warren):
-            lines += [f"{where} differs", f"  RabbitMQ: {rabbitmq!a}", f"  Warren:   {warren!a}"]
+            lines += [f"{where!a} differs", f"  RabbitMQ: {rabbitmq!a}", f"  Warren:   {warren!a}"]
         return "\n".join(lines)
 
 

@@ -257,7 +257,11 @@ class Generator:
         return {"exchange": exchange, "key": key, "properties": properties, "body": f"m{self.messages}"}
 
     def publish(self) -> Step:
-        return self.step("basic.publish", self.message() | self.flags(mandatory=0.3, immediate=self.oddness / 10))
+        message = self.message()
+        if self.odd():
+            message["key"] = self.pick([message["key"], "a.\udcff"])
+            message["properties"].setdefault("headers", {})["\udcfe"] = ("S", "\udcfd")
+        return self.step("basic.publish", message | self.flags(mandatory=0.3, immediate=self.oddness / 10))
 
     def get(self) -> Step:
         return self.step("basic.get", {"queue": self.queue()} | self.flags(no_ack=0.3))

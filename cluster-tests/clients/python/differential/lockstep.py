@@ -138,5 +138,6 @@ class Lockstep:
                 if made == path("vhosts", VHOST):
                     client.request("PUT", made, {"default_queue_type": "classic"})
                 else:
-                    client.request("DELETE", made)
+                    # A declare drops line breaks from the name.
+                    client.request("DELETE", made.replace("%0A", ""))
             client.events.clear()
