@@ -70,6 +70,8 @@ impl Connection {
         };
         if retain_only.is_some() {
             prepared.route.queues.clear();
+            // Or the commit would route it again if a binding changes meanwhile.
+            prepared.route.repeatable = false;
         }
         let token = self.acks.owe(publish, None);
         let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);
