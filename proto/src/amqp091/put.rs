@@ -21,7 +21,7 @@ pub struct Original<'a> {
     /// The exchange that it was published to. It need not exist.
     pub exchange: &'a str,
     /// Its routing key.
-    pub routing_key: &'a str,
+    pub routing_key: &'a [u8],
     /// Its property block.
     pub properties: &'a [u8],
 }
@@ -31,7 +31,7 @@ impl<'a> Original<'a> {
     pub fn write(&self, out: &mut BytesMut) {
         let headers = FieldTable::new()
             .with(EXCHANGE, self.exchange)
-            .with(ROUTING_KEY, self.routing_key)
+            .with(ROUTING_KEY, FieldValue::LongStr(Bytes::copy_from_slice(self.routing_key)))
             .with(PROPERTIES, FieldValue::LongStr(Bytes::copy_from_slice(self.properties)));
         Properties { headers: Some(headers), ..Properties::default() }.encode(out);
     }
@@ -40,11 +40,11 @@ impl<'a> Original<'a> {
     pub fn read(envelope: &PropertiesRef<'a>) -> Option<Self> {
         let headers = envelope.headers()?;
         let field = |name| headers.get(name)?.as_long_str();
-        let short = |name| std::str::from_utf8(field(name)?).ok().filter(|text| text.len() <= ShortStr::MAX);
+        let short = |name| field(name).filter(|bytes| bytes.len() <= ShortStr::MAX);
         let properties = field(PROPERTIES)?;
         PropertiesRef::parse(properties).ok()?;
         // Forwarded under its own exchange, such a message would be a put.
-        let exchange = short(EXCHANGE).filter(|name| *name != PUT_EXCHANGE)?;
+        let exchange = std::str::from_utf8(short(EXCHANGE)?).ok().filter(|name| *name != PUT_EXCHANGE)?;
         Some(Original { exchange, routing_key: short(ROUTING_KEY)?, properties })
     }
 }
@@ -62,10 +62,10 @@ mod tests {
     #[test]
     fn an_envelope_holds_only_what_a_publish_can_have() {
         let properties = Properties::persistent().to_bytes();
-        let valid = Original { exchange: "orders", routing_key: "order.paid", properties: &properties };
+        let valid = Original { exchange: "orders", routing_key: b"order.\xff", properties: &properties };
         assert!(survives(valid));
         assert!(!survives(Original { exchange: PUT_EXCHANGE, ..valid }));
-        assert!(!survives(Original { routing_key: &"k".repeat(256), ..valid }));
+        assert!(!survives(Original { routing_key: &[b'k'; 256], ..valid }));
         assert!(!survives(Original { properties: &properties[..2], ..valid }));
         assert_eq!(Original::read(&PropertiesRef::EMPTY), None);
     }

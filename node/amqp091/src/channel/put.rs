@@ -23,8 +23,9 @@ impl Channel {
             let text = "a put needs valid headers 'exchange', 'routing-key' and 'properties'";
             ProtocolError::new(ReplyCode::PreconditionFailed, text)
         })?;
-        let (format, key) = (self.publisher.format(), routing_key.as_bytes());
-        let message = adopt_deaths(Message::published(format, arena, exchange, key, properties, false, body))?;
+        self.publisher.check_readable(routing_key, &PropertiesRef::locate(properties)?).map_err(from_broker)?;
+        let format = self.publisher.format();
+        let message = adopt_deaths(Message::published(format, arena, exchange, routing_key, properties, false, body))?;
         let traits = Traits { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
         let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits };
         let options = PublishOptions { token: self.session.next_token(), mandatory: false };

@@ -46,17 +46,16 @@ pub fn adopt_deaths(message: Message) -> Result<Message, MalformedArguments> {
     let is_record =
         |name: &str| name == DEATHS || name.starts_with("x-first-death-") || name.starts_with("x-last-death-");
     let headers = properties.headers.take().unwrap_or_default();
-    let (mut records, kept) = (FieldTable::new(), properties.headers.insert(Default::default()));
-    for (name, value) in headers.iter() {
-        if is_record(name) { records.push(name, value.clone()) } else { kept.push(name, value.clone()) }
-    }
+    let (records, kept): (Vec<_>, Vec<_>) = headers.into_iter().partition(|(name, _)| is_record(name.as_str()));
+    let mut records = FieldTable::from_iter(records);
+    properties.headers = Some(FieldTable::from_iter(kept));
     // A header has only the second of the first death, which stands for the last one too.
     let time_ms = |death: &FieldValue| match death.as_table().and_then(|death| death.get("time")) {
         Some(FieldValue::Timestamp(seconds)) => i64::try_from(seconds.saturating_mul(1000)).unwrap_or(i64::MAX),
         _ => 0,
     };
-    let deaths = headers.get(DEATHS).and_then(FieldValue::as_array).unwrap_or_default();
-    let times = deaths.iter().flat_map(|death| [time_ms(death); 2]).map(FieldValue::I64);
-    records.push(annotations::DEATH_TIMES, FieldValue::Array(times.collect()));
+    let deaths = records.get(DEATHS).and_then(FieldValue::as_array).unwrap_or_default();
+    let times = deaths.iter().flat_map(|death| [time_ms(death); 2]).map(FieldValue::I64).collect();
+    records.push(annotations::DEATH_TIMES, FieldValue::Array(times));
     Ok(dead(&properties.to_bytes()).with_annotations(&records))
 }

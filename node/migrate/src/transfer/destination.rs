@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use warren_client::amqp091::{Error, Event};
 use warren_proto::amqp091::{
-    ConfirmSelect, ExchangeDeclare, ExchangeDelete, FRAME_OVERHEAD, Original, PUT_EXCHANGE, PropertiesRef, PublishRef,
-    QueueBind, ShortStr, verbatim,
+    ConfirmSelect, ExchangeDeclare, ExchangeDelete, FRAME_OVERHEAD, Original, PUT_EXCHANGE, PropertiesRef, Property,
+    QueueBind, RawPublish, ShortStr, verbatim,
 };
 
 use super::snapshot::Queue;
@@ -26,7 +26,7 @@ const HEADER_BYTES: usize = 12;
 /// A message as it is published.
 pub struct Outgoing {
     exchange: String,
-    routing_key: String,
+    routing_key: Vec<u8>,
     properties: Bytes,
     body: Bytes,
     user_id: Option<String>,
@@ -127,16 +127,17 @@ impl Destination {
             true => Ok(()),
             false => Err(format!("{what}; --allow-changed-messages moves it anyway")),
         };
-        let (key, mut properties) = (&*delivery.method.routing_key, delivery.properties.clone());
-        let is_direct = delivery.method.exchange.is_empty() && key == route.queue && !has_header("CC");
+        let (key, mut properties) = (delivery.method.routing_key.as_bytes(), delivery.properties.clone());
+        let is_direct = delivery.method.exchange.is_empty() && key == route.queue.as_bytes() && !has_header("CC");
         let through = route.exchange.as_ref().filter(|_| !is_direct);
         if has_header("x-death") && route.source.dead_letters {
             change("the target would count its deaths from zero")?;
         }
-        if through.is_none() && ((key != route.queue && route.source.needs_keys) || has_header("CC")) {
+        if through.is_none() && ((key != route.queue.as_bytes() && route.source.needs_keys) || has_header("CC")) {
             change("it would lose its routing keys, since the target's user may not declare and bind an exchange")?;
         }
-        let refused_user = located.user_id().filter(|user| self.users.get(*user) == Some(&false));
+        let user_id = located.lossy(Property::UserId);
+        let refused_user = user_id.as_deref().filter(|user| self.users.get(*user) == Some(&false));
         if let Some(user) = refused_user {
             change(&format!("its user_id is {user:?}, and the target's user lacks the tag impersonator"))?;
         }
@@ -153,10 +154,10 @@ impl Destination {
         }
         Ok(Outgoing {
             exchange: through.cloned().unwrap_or_default(),
-            routing_key: if through.is_some() { key } else { route.queue }.to_owned(),
+            routing_key: if through.is_some() { key } else { route.queue.as_bytes() }.to_vec(),
             properties,
             body: delivery.body.clone(),
-            user_id: located.user_id().filter(|_| refused_user.is_none()).map(str::to_owned),
+            user_id: user_id.as_deref().filter(|_| refused_user.is_none()).map(str::to_owned),
         })
     }
 
@@ -178,7 +179,7 @@ impl Destination {
         let first = self.published + 1;
         for message in messages {
             let Outgoing { exchange, routing_key, properties, body, .. } = message;
-            let publish = PublishRef { exchange, routing_key, mandatory: true, immediate: false };
+            let publish = RawPublish { exchange, routing_key, mandatory: true, immediate: false };
             self.channel.client.publish(publish, verbatim(properties), body);
             self.published += 1;
         }
@@ -222,11 +223,15 @@ impl Destination {
 
 fn as_put(delivery: &Delivery, route: &Route<'_>) -> Outgoing {
     let (method, mut envelope) = (&delivery.method, BytesMut::new());
-    Original { exchange: &method.exchange, routing_key: &method.routing_key, properties: &delivery.properties }
-        .write(&mut envelope);
+    Original {
+        exchange: &method.exchange,
+        routing_key: method.routing_key.as_bytes(),
+        properties: &delivery.properties,
+    }
+    .write(&mut envelope);
     Outgoing {
         exchange: PUT_EXCHANGE.to_owned(),
-        routing_key: route.queue.to_owned(),
+        routing_key: route.queue.as_bytes().to_vec(),
         properties: envelope.freeze(),
         body: delivery.body.clone(),
         user_id: None,
