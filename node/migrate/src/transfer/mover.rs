@@ -91,9 +91,10 @@ impl Mover {
         Mover { source, target, allow_changes, sessions: BTreeMap::new(), destination: None }
     }
 
-    /// The ready messages of a source queue. Unlike the statistics, they do not lag.
+    /// The messages of a source queue that are ready, or held by this command. Unlike the statistics, they do not lag.
     pub fn ready(&mut self, name: &Name) -> Option<u64> {
-        self.source.depth(name).ok()?
+        let held = self.sessions.get(&name.0).and_then(|session| session.held.get(&name.1)).map_or(0, Held::len);
+        Some(self.source.depth(name).ok()?? + held as u64)
     }
 
     /// Closes the connections that hold nothing.
