@@ -95,6 +95,59 @@ def test_a_message_that_is_too_large_holds_up_no_other(home: Site, peer: Site) -
     assert home.depth("q") == 0
 
 
+def test_bytes_that_are_no_text_move_unchanged(home: Site, peer: Site) -> None:
+    """By a put, back without puts, and over a link."""
+    raw = bytes(range(240, 256))
+    headers = {raw: 1, "x-death": [{"queue": "work", "reason": "rejected", "count": 1}]}
+    login(peer, "carrier").connection.close()
+    back = command(peer, home, "--all-queues", target=peer.address.replace("guest:guest", "carrier:carrier"))
+    peer.queue("q")
+    peer.channel.queue_bind("q", "amq.fanout")
+
+    def send() -> None:
+        peer.channel.basic_publish("amq.fanout", raw, b"", pika.BasicProperties(message_id=raw, headers=headers))
+
+    def check(site: Site) -> None:
+        [(method, properties, _)] = site.take("q")
+        assert (method.routing_key, properties.message_id, properties.headers.get(raw)) == (raw, raw, 1), properties
+
+    send()
+    peer.await_depth("q", 1)
+    transfer(home, peer)
+    home.warren(*back)
+    check(peer)
+    home.upstream(peer.uri, move=True)
+    home.policy("^q$")
+    send()
+    check(home)
+
+
+def test_a_link_keeps_an_expiring_queue_in_use(home: Site, peer: Site) -> None:
+    """Its consumer is busy, so an ordinary link would leave the backlog to expire with the source's queue."""
+    peer.fill("q", 200, x_expires=600_000)
+    home.queue("q", x_expires=600_000)
+    home.channel.basic_qos(prefetch_count=1)
+    home.channel.basic_consume("q", lambda *_: None)
+    home.upstream(peer.uri, move=True, prefetch_count=5)
+    home.policy("^q$")
+    home.await_depth("q", 199)
+    assert peer.channel.queue_declare("q", passive=True).method.consumer_count == 1
+
+
+@alone
+def test_a_stream_is_copied_again_after_the_drain(home: Site, peer: Site) -> None:
+    peer.queue("log", x_queue_type="stream")
+    peer.channel.connection.close()
+    with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "drain")
+        peer.use(peer.node)
+        peer.channel.confirm_delivery()
+        peer.publish("log")
+        peer.channel.connection.close()
+        assert "copied 1 messages" in home.warren(*cutover)
+    assert read_log(home, 1)[0]["body"] == b"0"
+
+
 def test_an_auto_delete_queue_outlasts_a_full_target(home: Site, peer: Site) -> None:
     home.policy("^spool$", max_length=4, overflow="reject-publish")
     peer.channel.queue_declare("spool", durable=True, auto_delete=True)

@@ -252,7 +252,11 @@ impl Cutover<'_, '_> {
             Step::Consumers | Step::Publishers => {}
             // Again, for what a late client has published.
             Step::Verify if !self.check(Step::Drain)?.is_empty() => return self.drain(),
-            Step::Verify => {}
+            Step::Verify => {
+                let mut problems = self.copy_streams()?;
+                problems.retain(|line| !self.state.accepted.values().flatten().any(|accepted| accepted == line));
+                return Ok(problems);
+            }
             Step::Drain => return self.drain(),
             Step::Cleanup => {
                 self.unfederate()?;

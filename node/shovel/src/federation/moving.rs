@@ -3,7 +3,7 @@
 //!
 //! - A message keeps its exchange, routing key, `user_id` and deaths, and gets no header.
 //! - The links of a node share one connection to the upstream, and a link declares nothing there.
-//! - It never stops consuming from an auto-delete queue, which would be deleted with its messages.
+//! - It never stops consuming from an auto-delete or expiring queue, which would be deleted with its messages.
 //! - Its own queue does not expire while it waits for its consumers.
 
 use std::sync::{Arc, Weak};
@@ -61,8 +61,9 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
         Subscription { queue: &key.source, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };
     let (mut subscribed, mut poll, mut renewed) = (false, MIN_POLL, Instant::now());
     loop {
-        // The backlog of an auto-delete queue comes here at once: upstream, it would not survive a lost connection.
-        let demand = queue.record().auto_delete || has_demand(&worker.broker.queue_stats(&queue, STATS_TIMEOUT).await?);
+        // The backlog of such a queue comes here at once: upstream, it would not survive without a consumer.
+        let needs_consumer = queue.record().auto_delete || expires(worker, &queue);
+        let demand = needs_consumer || has_demand(&worker.broker.queue_stats(&queue, STATS_TIMEOUT).await?);
         match (subscribed, demand) {
             (false, true) => pump.source.subscribe(&subscription).await?,
             (true, false) => pump.source.unsubscribe().await?,
@@ -96,8 +97,8 @@ async fn await_demand(worker: &Worker, queue: &Arc<QueueTarget>, connection: &Ar
     }
 }
 
-/// Restarts the queue's expiry, if it has one.
-async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
+/// Whether the queue is deleted when it is unused for a while.
+fn expires(worker: &Worker, queue: &QueueTarget) -> bool {
     let by_policy = worker.broker.metadata().projections().peek().vhost(&worker.key.vhost).is_some_and(|vhost| {
         let applied = vhost.policies().of_queue(&queue.name, queue.kind);
         [applied.policy, applied.operator_policy]
@@ -105,7 +106,12 @@ async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
             .flatten()
             .any(|policy| policy.definition.contains_key("expires"))
     });
-    if by_policy || TableRef::new(&queue.record().arguments).get("x-expires").is_some() {
+    by_policy || TableRef::new(&queue.record().arguments).get("x-expires").is_some()
+}
+
+/// Restarts the queue's expiry, if it has one.
+async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
+    if expires(worker, queue) {
         worker.broker.router().renew(queue, STATS_TIMEOUT).await?;
     }
     Ok(())
