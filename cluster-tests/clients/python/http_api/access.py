@@ -13,6 +13,7 @@ TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
 # The first match gives the tag that a route must require. Stated here, so that the server's table is not its own judge.
 RULES = [
     (r"GET /(auth|openapi.json)$|\w+ /login$|GET /health/checks/(is-in-|below-|ready-|reached-)", "anyone"),
+    (r"GET /health/checks/metadata-store/leader$", "anyone"),
     (r"GET /(nodes|cluster$|cluster/|raft|auth/attempts|shovels|federation-links)", "monitoring"),
     (r"GET /(policies|operator-policies|users/.*/queues)", "management"),
     (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),
