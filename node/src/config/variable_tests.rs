@@ -39,6 +39,7 @@ fn what_protects_or_places_data_stops_only_a_first_boot() {
         ("NODE_IP_ADDRESS", "127.0.0.1", "WARREN_NODE_IP_ADDRESS"),
         ("ERL_FLAGS", "-proto_dist inet_tls", "peer.tls"),
         (arguments, "-setcookie hunter2", "WARREN_ERLANG_COOKIE"),
+        (arguments, "\"-rabbit default_pass hunter2\"", "remove the quotes"),
         (arguments, "-config /more", "WARREN_ADVANCED_CONFIG_FILE"),
         (arguments, "-ra data_dir \"/volume\"", "raft.data_dir"),
         ("RABBITMQ_SERVER_START_ARGS", "-mnesia dir \"/volume\"", "WARREN_DATA_DIR"),

@@ -255,6 +255,7 @@ impl Arguments {
                     "-proto_dist" if value.ends_with("_tls") && !requires_peer_tls => {
                         "set peer.tls.* and peer.tls.required = true"
                     }
+                    arguments::QUOTED => "remove the quotes around the value",
                     "-config" | "-configfd" => "name the file in WARREN_ADVANCED_CONFIG_FILE instead",
                     "-args_file" | "-eval" | "-run" | "-s" => "write what it sets as `key = value` instead",
                     _ => {

@@ -3,6 +3,9 @@
 use super::term::{self, Term, Value};
 use super::{Origin, Problem, Setting, twins};
 
+/// The name of a [`Flag`] that stands for words in quotes before the first flag. They may hold secrets.
+pub const QUOTED: &str = "text in quotes";
+
 /// A flag of the runtime itself, such as `+S 4` or `-setcookie secret`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Flag {
@@ -23,7 +26,7 @@ pub fn parse(text: &str, origin: &Origin) -> Result<(Vec<Setting>, Vec<Flag>), P
             Some(flag) => flag.values.push(word.to_owned()),
             // As when quotes around the whole value were passed on, which would hide every setting in it.
             None if word.contains(char::is_whitespace) => {
-                return Err(wrong("expected a flag such as `-rabbit`: remove the quotes around the value".to_owned()));
+                all.push(Flag { name: QUOTED.to_owned(), values: Vec::new() });
             }
             None => all.push(Flag { name: word.to_owned(), values: Vec::new() }),
         }
