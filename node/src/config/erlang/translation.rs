@@ -227,7 +227,16 @@ impl Translation<'_> {
                 _ => self.scalar(&place.join(bare), term),
             },
             (Shape::Optional, _, _, Some("undefined" | "none")) | (Shape::Passphrase, _, _, Some("undefined")) => {}
-            (Shape::Undefined(value), _, _, Some("undefined")) => self.set(place, term, value),
+            (Shape::Off(atoms, value), _, _, Some(atom)) if atoms.contains(&atom) => self.set(place, term, value),
+            (Shape::FeatureFlags, _, _, Some("undefined")) => {}
+            (Shape::FeatureFlags, _, Some([tag, enabled, disabled]), _) if tag.atom() == Some("rel") => {
+                let changes = signed(enabled, '+').zip(signed(disabled, '-')).map(|(on, off)| [on, off].concat());
+                // An empty value would mean no flags, rather than no changes.
+                if changes.as_ref().is_none_or(|changes| !changes.is_empty()) {
+                    self.expect(place, term, changes.map(|changes| changes.join(",")), "two lists of names");
+                }
+            }
+            (Shape::FeatureFlags, ..) => self.expect(place, term, joined(term, ","), "a list of names"),
             (Shape::First, _, Some([first, ..]), _) => self.plain(place, first),
             (Shape::Formatter, ..) => match term.pair() {
                 Some(("rabbit_logger_json_fmt", _)) => self.set(place, term, "json"),
@@ -268,6 +277,10 @@ impl Translation<'_> {
 
 fn joined(term: &Term, separator: &str) -> Option<String> {
     Some(term.list()?.iter().map(Term::name).collect::<Option<Vec<_>>>()?.join(separator))
+}
+
+fn signed(names: &Term, sign: char) -> Option<Vec<String>> {
+    names.list()?.iter().map(|name| Some(format!("{sign}{}", name.name()?))).collect()
 }
 
 /// `Port`, `{Address, Port}` or `{Address, Port, Family}`.

@@ -169,8 +169,10 @@ pub enum Shape {
     Threshold(&'static str),
     /// `undefined` and `none` set nothing.
     Optional,
-    /// `undefined` is this value.
-    Undefined(&'static str),
+    /// These atoms turn something off, which the twin says with this value.
+    Off(&'static [&'static str], &'static str),
+    /// A list of names, `{rel, Enabled, Disabled}` or `undefined`.
+    FeatureFlags,
     /// A tuple stands for its first element.
     First,
     /// `{Module, Options}` of a log's formatter.
@@ -186,7 +188,7 @@ pub enum Shape {
 }
 
 const SHAPES: &[(&str, Shape)] = &[
-    ("anonymous_login_user", Shape::Undefined("none")),
+    ("anonymous_login_user", Shape::Off(&["undefined"], "none")),
     ("auth_backends.*", Shape::Backend),
     ("auth_cache.cached_backend", Shape::Backend),
     ("auth_oauth2.additional_scopes_key", Shape::Joined(" ")),
@@ -198,12 +200,12 @@ const SHAPES: &[(&str, Shape)] = &[
     ("cluster_formation.classic_config.nodes", Shape::First),
     ("cluster_partition_handling", Shape::First),
     ("config_entry_decoder.passphrase", Shape::Passphrase),
-    ("consumer_timeout", Shape::Undefined("infinity")),
+    ("consumer_timeout", Shape::Off(&["undefined", "false"], "infinity")),
     ("default_permissions", Shape::Fields(&["configure", "write", "read"])),
     ("default_user_tags", Shape::Set(&["administrator"], "false")),
     ("default_users.*.tags", Shape::Joined(",")),
     ("disk_free_limit", Shape::Threshold("absolute")),
-    ("feature_flags.forced_on_init", Shape::Joined(",")),
+    ("feature_flags.forced_on_init", Shape::FeatureFlags),
     ("http_dispatch.auth_backends.*", Shape::Backend),
     ("listeners.tcp|ssl", Shape::Listeners),
     ("load_definitions|total_memory_available_override_value", Shape::Optional),
