@@ -274,7 +274,8 @@ class Shop:
 
     def log(self, count: int) -> None:
         for _ in range(count):
-            self.channel.basic_publish("", "log", str(self.logged), pika.BasicProperties(headers={"n": self.logged}))
+            properties = pika.BasicProperties(delivery_mode=2, headers={"n": self.logged})
+            self.channel.basic_publish("", "log", str(self.logged), properties)
             self.logged += 1
 
     def publish(self, site: Site, stop: threading.Event) -> None:
@@ -379,7 +380,9 @@ def test_every_field_survives_a_cutover_that_is_killed(home: Site, peer: Site) -
         deaths = {death["queue"]: death["count"] for death in message["headers"]["x-death"]}
         assert deaths == {"work": 2, "delay": 1} and message["headers"]["x-first-death-queue"] == "work", message
 
-    assert read_log(home, 30) == dict(enumerate(log.values())) and stored_offset(home) == 24
+    for (offset, copy), original in zip(read_log(home, 30).items(), log.values(), strict=True):
+        assert copy == original and int(copy["body"]) == offset, (offset, copy, original)
+    assert (offset := stored_offset(home)) == 24, offset
     until(lambda: home.api("GET", f"queues/{home.v}/log").get("messages") == 30)
     with mqtt(home, "display") as client:
         client.subscribe("plant/#", 1)
@@ -388,6 +391,23 @@ def test_every_field_survives_a_cutover_that_is_killed(home: Site, peer: Site) -
     with mqtt(home, "valve", clean=False) as client:
         waiting = [client.inbox.get(timeout=TIMEOUT)[:2] for _ in range(2)]
         assert waiting == [("plant/7/command", b"close"), ("plant/mode", b"night")], waiting
+
+
+@alone
+def test_what_a_link_cannot_move_is_named(home: Site, peer: Site) -> None:
+    peer.queue("q", x_queue_type="quorum")
+    peer.channel.basic_publish("", "q", bytes(home.node["max_message_size"] + 1))
+    peer.publish("q", range(5))
+    peer.await_depth("q", 6)
+    with planned(home, peer) as cutover:
+        assert "larger ones stay in the source" in home.warren(*cutover, "--until", "federation")
+        home.expect("q", range(5))
+        peer.channel.connection.close()
+        assert 'queue "q"' in home.warren(*cutover, "--attempts", "1", status=75)
+        said = home.warren(*cutover, "--attempts", "1", "--accept", "drain", "--accept", "verify")
+    assert "has 1 messages in the source" in said.partition("Remaining in the source:")[2], said
+    peer.use(peer.node)
+    peer.await_depth("q", 1)
 
 
 @alone

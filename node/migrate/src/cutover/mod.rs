@@ -369,7 +369,7 @@ impl Cutover<'_, '_> {
             self.state.counts = Some(self.count()?);
             self.save()?;
         }
-        let options = transfer::Options { ignore_streams: true, ..self.transfer(self.state.vhosts.clone()) };
+        let options = transfer::Options { is_cutover: true, ..self.transfer(self.state.vhosts.clone()) };
         let from = Some(self.source.amqp.clone());
         let drained =
             Transfer::new(&self.source.api, &options, self.stop, self.console).run(from, &mut self.target.amqp);

@@ -24,6 +24,8 @@ pub struct Trend {
     empty_since: Option<Instant>,
     failing_rounds: u32,
     stalled_rounds: u32,
+    /// When a turn last moved a message, or the first turn was taken.
+    moved_at: Option<Instant>,
 }
 
 impl Trend {
@@ -33,6 +35,11 @@ impl Trend {
 
     pub fn is_stalled(&self) -> bool {
         self.stalled_rounds > GRACE_ROUNDS
+    }
+
+    /// Whether it has been stalled for longer than statistics that lag by `settle` can explain.
+    pub fn is_blocked(&self, settle: Duration) -> bool {
+        self.is_stalled() && self.moved_at.is_some_and(|at| at.elapsed() > settle.saturating_mul(2))
     }
 }
 
@@ -84,8 +91,9 @@ impl History {
         trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
         if outcome.moved > 0 {
-            trend.failing_rounds = 0;
+            (trend.failing_rounds, trend.stalled_rounds, trend.moved_at) = (0, 0, None);
         }
+        trend.moved_at.get_or_insert_with(Instant::now);
     }
 
     /// Whether the queue is gone, or was empty in rounds that span `settle`.

@@ -25,7 +25,7 @@ use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use destination::has_puts;
-use history::History;
+use history::{History, Trend};
 use mover::Mover;
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
@@ -149,7 +149,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
     /// Whether the queues that are left are all failing.
     fn is_stuck(&self, snapshot: &Snapshot) -> bool {
-        let failing = |name: &Name| self.history.queues.get(name).is_some_and(|trend| trend.failure().is_some());
+        let is_blocked = |trend: &Trend| self.options.is_cutover && trend.is_blocked(self.options.pace.settle);
+        let failing = |name: &Name| {
+            self.history.queues.get(name).is_some_and(|trend| trend.failure().is_some() || is_blocked(trend))
+        };
         snapshot.queues.keys().any(failing) && snapshot.orphaned().all(|(name, _)| failing(name))
     }
 

@@ -105,9 +105,10 @@ pub struct Options {
     pub once: bool,
     #[command(flatten)]
     pub pace: Pace,
-    /// Streams are somebody else's business, and are not reported as skipped.
+    /// It is the drain of a cutover, which copies streams itself. The source has no clients then, so a queue that does
+    /// not shrink is failing: a link holds what the target cannot take.
     #[arg(skip)]
-    pub ignore_streams: bool,
+    pub is_cutover: bool,
     /// The certificates for a source whose AMQP address is not given.
     #[arg(skip)]
     pub source_ca_file: Option<String>,

@@ -153,7 +153,7 @@ fn in_scope(queue: &Value, options: &Options) -> bool {
     };
     options.covers(text(queue, "vhost"))
         && (options.all_queues || may_be_federated)
-        && !(options.ignore_streams && Skip::of(queue) == Some(Skip::Stream))
+        && !(options.is_cutover && Skip::of(queue) == Some(Skip::Stream))
         && queue["arguments"].get("x-internal-purpose").is_none()
         && options.queue_pattern.as_ref().is_none_or(|pattern| pattern.is_match(text(queue, "name")).unwrap_or(false))
 }
