@@ -104,6 +104,12 @@ fn a_move_changes_no_message_and_harms_no_source() {
 }
 
 #[test]
+fn every_field_survives_a_cutover_that_is_killed() {
+    let (_peer, nodes, _ports) = start_with_all_protocols("peer", 1_000_000);
+    move_from(nodes, "shop");
+}
+
+#[test]
 fn a_static_shovel_verifies_its_tls_peer() {
     let (pki, ports) = (Pki::new(), Claim::new());
     let (port, ca) = (ports.amqp(0), pki.path("other-ca.pem"));
@@ -280,11 +286,11 @@ fn rabbitmq_4_2_is_the_other_side() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_3_13_is_moved_field_by_field() {
-    move_from(RabbitMq::start("3.13.7", "rabbit1").describe(), "moves");
+    move_from(RabbitMq::start("3.13.7", "rabbit1").describe(), "shop,moves");
 }
 
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_moved_field_by_field() {
-    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "moves");
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves");
 }
