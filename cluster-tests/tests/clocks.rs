@@ -222,3 +222,22 @@ fn nodes_that_boot_with_a_fast_clock_expire_nothing_early_when_they_lead() {
     expect_all(&cluster[1], 2);
     Device::expect_session_and_retained(mqtt.amqp(1));
 }
+
+#[test]
+fn a_node_with_a_slow_clock_and_no_saved_time_takes_no_cluster_into_the_past() {
+    let saved_ms = |node: &Node| {
+        let reading: Value = serde_json::from_slice(&fs::read(node.database("clock.json")).unwrap()).unwrap();
+        reading["cluster_ms"].as_i64().unwrap()
+    };
+    let (mut cluster, _mqtt) = lay_out(2);
+    cluster.start_all();
+    cluster.iter_mut().for_each(power_off);
+    let stopped_ms = saved_ms(&cluster[1]);
+    fs::remove_file(cluster[0].database("clock.json")).unwrap();
+    set_clock(&cluster[0], -2);
+    cluster.start_all();
+    cluster.iter_mut().for_each(power_off);
+    for node in cluster.iter() {
+        assert!(saved_ms(node) > stopped_ms - HOUR_MS, "{}", node.name());
+    }
+}

@@ -14,6 +14,14 @@ const FILE_BYTES: usize = 256;
 /// The uptime is coarse, so the wall clock is preferred while the two agree within this.
 const UPTIME_TOLERANCE_MS: u64 = 1_000;
 
+/// Deletes the stored reading, whose time means nothing in another cluster.
+pub(crate) fn forget(data: &Path) -> io::Result<()> {
+    match fs::remove_file(data.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
+    }
+}
+
 /// The clocks at one moment, in ms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Reading {

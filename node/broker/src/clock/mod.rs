@@ -10,6 +10,7 @@ mod sync;
 
 use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, wall_offset_ms};
 
+pub(crate) use file::forget;
 pub(crate) use file_ages::restart_ages_after_steps;
 pub(crate) use sync::ClusterClock;
 

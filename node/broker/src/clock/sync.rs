@@ -1,8 +1,9 @@
 //! Keeps cluster time the same on all nodes, and on disk.
 //!
 //! A node that starts cannot know whether its wall clock is right, so its time is *provisional*. It takes the time of any node that
-//! is in service. While all are starting, they take the earliest of their times, by which nothing expires early. Nodes in service
-//! follow the median, which takes care of drift and of a virtual machine that was paused.
+//! is in service. While all are starting, they take the earliest of their times, by which nothing expires early, but none before
+//! the latest that one of them has saved. Nodes in service follow the median, which takes care of drift and of a virtual machine
+//! that was paused.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,6 +42,8 @@ struct Time {
     cluster: u64,
     ms: u64,
     provisional: bool,
+    /// The time that has certainly passed, if the sender is starting; otherwise 0.
+    floor_ms: u64,
 }
 
 impl Time {
@@ -63,8 +66,8 @@ pub(crate) struct ClusterClock {
     data: PathBuf,
     transport: Transport,
     cluster: AtomicU64,
-    /// The last saved time: that much has certainly passed.
-    floor_ms: u64,
+    /// The latest time that this node or another starting one had saved: that much has certainly passed.
+    floor_ms: AtomicU64,
     /// Locked while the time is set.
     provisional: Mutex<bool>,
     /// The skew at the last save, and when that was. `None` until the node is in service.
@@ -87,7 +90,7 @@ impl ClusterClock {
             data,
             transport,
             cluster: cluster.unwrap_or(0).into(),
-            floor_ms: saved.map_or(0, |saved| saved.cluster_ms),
+            floor_ms: saved.map_or(0, |saved| saved.cluster_ms).into(),
             provisional: Mutex::new(true),
             saved: Mutex::new(None),
         });
@@ -107,23 +110,28 @@ impl ClusterClock {
 
     fn time(&self) -> Time {
         let provisional = self.provisional.lock();
-        Time { cluster: self.cluster.load(Ordering::Relaxed), ms: now_ms(), provisional: *provisional }
+        let floor_ms = if *provisional { self.floor_ms.load(Ordering::Relaxed) } else { 0 };
+        Time { cluster: self.cluster.load(Ordering::Relaxed), ms: now_ms(), provisional: *provisional, floor_ms }
     }
 
     /// The caller is starting, and may complete a majority before this node asks again. So its time counts at once.
     fn answer(&self, theirs: Time) -> Time {
         let own = self.time();
-        if theirs.cluster == own.cluster && theirs.ms.saturating_add(COARSE_TOLERANCE_MS) < own.ms {
-            self.go_back_if_provisional(theirs.ms as i64 - local_ms() as i64);
+        if theirs.cluster == own.cluster {
+            let is_earlier = theirs.ms.saturating_add(COARSE_TOLERANCE_MS) < own.ms;
+            let offset_ms = if is_earlier { theirs.ms as i64 - local_ms() as i64 } else { i64::MAX };
+            self.bound_if_provisional(theirs.floor_ms, offset_ms);
         }
         self.time()
     }
 
-    fn go_back_if_provisional(&self, offset_ms: i64) {
+    /// Goes back to a peer's offset, but not below any floor. A node that missed a long time and has a slow clock would
+    /// otherwise settle in the past, and either take the others there or jump forward later.
+    fn bound_if_provisional(&self, floor_ms: u64, offset_ms: i64) {
         let provisional = self.provisional.lock();
-        let offset_ms = offset_ms.max(self.floor_ms as i64 - local_ms() as i64);
-        if *provisional && offset_ms < cluster_offset_ms() {
-            adjust(offset_ms);
+        if *provisional {
+            let floor_ms = self.floor_ms.fetch_max(floor_ms, Ordering::Relaxed).max(floor_ms);
+            adjust(offset_ms.min(cluster_offset_ms()).max(floor_ms as i64 - local_ms() as i64));
         }
     }
 
@@ -135,7 +143,7 @@ impl ClusterClock {
             // A node of an older version refuses the call.
             answered |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
             match reply {
-                Ok(Some((time, offset_ms))) if time.provisional => self.go_back_if_provisional(offset_ms),
+                Ok(Some((time, offset_ms))) if time.provisional => self.bound_if_provisional(time.floor_ms, offset_ms),
                 Ok(Some((_, offset_ms))) => {
                     let mut provisional = self.provisional.lock();
                     if std::mem::take(&mut *provisional) {
@@ -236,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_reply_moves_the_clock_only_by_what_its_delay_cannot_explain() {
-        let offset_ms = |ms| Time { cluster: 1, ms, provisional: false }.offset_ms(0, 10_000, 12_000);
+        let offset_ms = |ms| Time { cluster: 1, ms, provisional: false, floor_ms: 0 }.offset_ms(0, 10_000, 12_000);
         assert_eq!([10_000, 11_000, 12_000].map(offset_ms), [0, 0, 0]);
         assert_eq!([9_000, 15_000].map(offset_ms), [-1_000, 3_000]);
     }

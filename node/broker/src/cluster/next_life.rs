@@ -82,6 +82,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
         path: data.display().to_string(),
         error: io::Error::other(error.to_string()),
     })?;
+    crate::clock::forget(data).map_err(|error| failed(data, error))?;
     store_contacts(data, &next.contacts)?;
     identity.store(data)?;
     fs::remove_file(&path).and_then(|()| File::open(data)?.sync_all()).map_err(|error| failed(&path, error))?;
