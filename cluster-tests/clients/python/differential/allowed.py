@@ -271,3 +271,11 @@ def future_offset(difference: Difference) -> bool:
 @rule("Bytes that are not UTF-8")
 def replaced_bytes(difference: Difference) -> bool:
     return "\\udc" in ascii(difference.rabbitmq) and "\\ufffd" in ascii(difference.warren)
+
+
+@rule("Updating a virtual host")
+def default_type_is_kept(difference: Difference) -> bool:
+    updates = [step for step in difference.steps if step.method == "PUT" and step.values["path"].startswith("vhosts/")]
+    types = [step.values["body"].get("default_queue_type") or None for step in updates]
+    is_kept = "quorum" in types and types[-1] is None
+    return is_kept and "quorum" in str(difference.warren)
