@@ -1,6 +1,7 @@
 """A move changes no message and harms no source. The peer, which may be a RabbitMQ, is the source."""
 
 import json
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -136,8 +137,8 @@ def test_an_auto_delete_queue_outlasts_a_full_target(home: Site, peer: Site) -> 
     peer.await_depth("spool", 6)
     home.api("DELETE", f"policies/{home.v}/p")
     transfer(home, peer)
-    home.expect("spool", range(10))
     assert home.api("GET", f"queues/{home.v}/spool")["auto_delete"] and peer.depth("spool") == 0
+    home.expect("spool", range(10))
 
 
 def test_a_queue_that_disappears_was_not_drained(home: Site, peer: Site) -> None:
@@ -149,6 +150,27 @@ def test_a_queue_that_disappears_was_not_drained(home: Site, peer: Site) -> None
         peer.channel.queue_delete("q")
         said = run.communicate()[1]
     assert run.returncode == 69 and "disappeared with 6 messages" in said, said
+
+
+def test_a_queue_that_is_declared_again_was_not_drained(home: Site, peer: Site) -> None:
+    home.policy("^q$", max_length=4, overflow="reject-publish")
+    peer.fill("q", 10)
+    until(lambda: peer.api("GET", f"queues/{peer.v}/q").get("message_stats", {}).get("publish") == 10)
+    words = home.node["warren"] + command(home, peer, "--all-queues", "--progress", "json", "--attempts", "200")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
+        # What the command has taken outlives the queue, so the queue gets more.
+        run.stdout.readline()
+        peer.publish("q", range(10, 30))
+        until(lambda: json.loads(run.stdout.readline())["remaining"] == 26)
+        run.send_signal(signal.SIGSTOP)
+        try:
+            peer.channel.queue_delete("q")
+            peer.queue("q")
+        finally:
+            run.send_signal(signal.SIGCONT)
+        home.api("DELETE", f"policies/{home.v}/p")
+        said = run.communicate()[1]
+    assert run.returncode == 69 and "disappeared with" in said, said
 
 
 def test_a_target_without_puts_gets_all_that_it_can_keep(home: Site, peer: Site) -> None:
@@ -163,9 +185,9 @@ def test_a_target_without_puts_gets_all_that_it_can_keep(home: Site, peer: Site)
     back = command(peer, home, "--all-queues", "--attempts", "1", target=target)
     assert "impersonator" in home.warren(*back, status=69)
     kept = [(moved["message_id"], moved["key"], moved["headers"].get("CC")) for moved in take_all(peer, "q")]
-    assert kept == [("0", "job.a", None), ("1", "job.a", ["elsewhere"]), ("3", "job.a", None)], kept
+    assert kept == [("0", "job.a", None), ("1", "job.a", ["elsewhere"])], kept
     home.warren(*back, "--allow-changed-messages")
-    assert [(moved["message_id"], moved["user_id"]) for moved in take_all(peer, "q")] == [("2", None)]
+    assert [(moved["message_id"], moved["user_id"]) for moved in take_all(peer, "q")] == [("2", None), ("3", None)]
     assert not [item for item in peer.api("GET", f"exchanges/{peer.v}") if item["name"].startswith("warren")]
 
 
@@ -221,3 +243,72 @@ def test_links_spare_the_source(home: Site, peer: Site) -> None:
         until(lambda: home.request("GET", f"queues/{home.v}/clock")[0] == 404)
         assert home.depth("cart") == 0
         home.api("DELETE", "parameters/federation-upstream/%2F/warren-cutover")
+
+
+@alone
+def test_a_backlog_that_goes_before_the_drain_is_named(home: Site, peer: Site) -> None:
+    for name in ["spool", "idle"]:
+        peer.channel.queue_declare(name, durable=True, auto_delete=True)
+    peer.fill("linked", 3)
+    peer.publish("spool", range(10))
+    peer.await_depth("spool", 10)
+    with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "federation")
+        home.expect("linked", range(3))
+        until(lambda: sum(link["forwarded"] for link in home.links(3)) == 3)
+        # A client's messages make up for none.
+        home.publish("spool", range(20))
+        for name in ["spool", "idle", "linked"]:
+            peer.channel.queue_delete(name)
+        peer.channel.connection.close()
+        for options in [["--until", "federation"], []]:
+            said = home.warren(*cutover, *options, status=75)
+            assert said.count("has disappeared") == 1 and '"spool"' in said and "it had 10 messages" in said, said
+        said = home.warren(*cutover, "--accept", "consumers")
+    assert "it had 10 messages" in said.partition("Remaining in the source:")[2], said
+
+
+@alone
+def test_a_purge_during_the_drain_is_no_expiry(home: Site, peer: Site) -> None:
+    peer.fill("q", 10, x_dead_letter_exchange="amq.direct")
+    peer.channel.connection.close()
+    limit = {"pattern": "^q$", "definition": {"max-length": 4, "overflow": "reject-publish"}}
+    home.api("PUT", f"operator-policies/{home.v}/full", limit)
+    with planned(home, peer) as cutover:
+        home.warren(*cutover, "--attempts", "1", status=75)
+        peer.api("DELETE", f"queues/{peer.v}/q/contents")
+        cutover[cutover.index("--wait") + 1] = "0.1"
+        assert "the source had 10, the target received" in home.warren(*cutover, status=75)
+        home.warren(*cutover, "--accept", "verify")
+
+
+@alone
+def test_an_undo_that_leaves_messages_fails(home: Site, peer: Site) -> None:
+    peer.fill("log", 2, x_queue_type="stream")
+    with planned(home, peer) as cutover:
+        undo = [*cutover, "--undo", "federation"]
+        home.warren(*cutover, "--until", "federation")
+        private = home.channel.queue_declare("", exclusive=True).method.queue
+        said = home.warren(*undo, status=69)
+        assert private in said and '"log"' not in said and "undone" not in said, said
+        home.channel.queue_delete(private)
+        home.channel.confirm_delivery()
+        home.publish("log")
+        assert "has 1 messages that only the target has" in home.warren(*undo, status=69)
+        assert "federation: undone" in home.warren(*undo, "--accept", "federation")
+
+
+@alone
+def test_a_stream_that_is_declared_again_is_copied_from_its_start(home: Site, peer: Site) -> None:
+    peer.channel.confirm_delivery()
+    with planned(home, peer) as cutover:
+        # The second is shorter than the first, and the third longer than the second.
+        for count in [4, 2, 3]:
+            peer.queue("log", x_queue_type="stream")
+            peer.publish("log", range(count))
+            said = home.warren(*cutover, "--until", "federation")
+            assert f"copied {count} messages" in said and ("declared again" in said) == (count != 4), said
+            peer.channel.queue_delete("log")
+        peer.channel.connection.close()
+        assert "/log has disappeared" in home.warren(*cutover, status=75)
+        home.warren(*cutover, "--accept", "drain")

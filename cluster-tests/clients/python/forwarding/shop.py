@@ -83,8 +83,9 @@ class Shop:
         site.queue("elsewhere")
 
     def declare(self, name: str, arguments: dict | None = None, exchange: str = "orders", **flags: bool) -> None:
-        for declared in [name, f"{name} twin"]:
-            self.channel.queue_declare(declared, durable=True, arguments=arguments, **flags)
+        # An auto-delete twin would go when it is read, and the cutover could not tell what became of its backlog.
+        for declared, its_flags in [(name, flags), (f"{name} twin", {})]:
+            self.channel.queue_declare(declared, durable=True, arguments=arguments, **its_flags)
             self.channel.queue_bind(declared, exchange, f"{name}.#")
 
     def fill(self) -> None:

@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::sync;
 use crate::transfer::{Skip, depth, setting, show};
 
-fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
+pub fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
     let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
     Ok(queues.map(|queue| (name_of(&queue), queue)).collect())
 }
@@ -69,6 +69,7 @@ impl Cutover<'_, '_> {
         lines.extend(self.missing_definitions()?.iter().map(|line| format!("the target lacks the{}", &line[1..])));
         let accepted = self.state.accepted.values().flatten().filter(|line| !lines.contains(line));
         lines.extend(accepted.cloned().collect::<Vec<_>>());
+        lines.extend(self.state.losses.iter().map(|loss| loss.line.clone()));
         lines.extend(self.unlisted_retained()?);
         Ok(lines)
     }
@@ -99,22 +100,9 @@ impl Cutover<'_, '_> {
     }
 
     /// The depth of a source queue's counterpart, and how many messages were published to it.
-    fn at_target(&self, queues: &BTreeMap<Name, Value>, name: &Name) -> (u64, u64) {
+    pub(super) fn at_target(&self, queues: &BTreeMap<Name, Value>, name: &Name) -> (u64, u64) {
         let queue = queues.get(&self.counterpart(name)).unwrap_or(&Value::Null);
         (depth(queue).unwrap_or(0), queue["message_stats"]["publish"].as_u64().unwrap_or(0))
-    }
-
-    /// The target is read first, so whatever is then ready in the source arrives afterwards.
-    pub(super) fn count(&mut self) -> Result<Vec<Count>> {
-        let (targets, mut counts) = (by_name(&self.target.api)?, Vec::new());
-        for queue in by_name(&self.source.api)?.into_keys() {
-            if let Some(ready @ 1..) = self.source.amqp.depth(&queue)? {
-                let (target_depth, target_published) = self.at_target(&targets, &queue);
-                counts.push(Count { queue, ready, target_depth, target_published });
-            }
-        }
-        self.source.amqp.disconnect();
-        Ok(counts)
     }
 
     /// For each drained queue, whether at least its messages arrived, and a line with the counts.
@@ -127,12 +115,15 @@ impl Cutover<'_, '_> {
                 depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published));
             let line =
                 format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready);
-            // Only if the queue is still there: one that has disappeared took its messages with it.
-            let expires =
-                |queue| ["message-ttl", "dead-letter-exchange"].iter().any(|key| setting(queue, key).is_some());
             match sources.get(&count.queue) {
                 _ if arrived >= count.ready => (true, line),
-                Some(queue) if expires(queue) => (true, format!("{line}; the others expired in the source")),
+                Some(queue) if setting(queue, "message-ttl").is_some() => {
+                    (true, format!("{line}; the others are taken to have expired under its message-ttl"))
+                }
+                // No broker's API tells a purge from the expiry of single messages.
+                Some(queue) if setting(queue, "dead-letter-exchange").is_some() => {
+                    (false, format!("{line}; the others were removed, or dead-lettered in the source"))
+                }
                 Some(_) => (false, line),
                 None => (false, format!("{line}; the source's queue has disappeared")),
             }

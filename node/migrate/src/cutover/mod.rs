@@ -2,6 +2,7 @@
 
 mod checks;
 mod federation;
+mod losses;
 mod plan;
 mod preflight;
 mod retained;
@@ -22,7 +23,7 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Pace, Transfer, pause};
+use crate::transfer::{self, Pace, Transfer, pause, show};
 use crate::{Target, file, http};
 use plan::{Cluster, Plan, State};
 
@@ -61,7 +62,7 @@ pub struct CutoverOptions {
     #[arg(long, value_name = "STEP", conflicts_with_all = ["undo", "status"])]
     until: Option<Step>,
     /// Goes on although the check of this step fails; repeatable
-    #[arg(long, value_name = "STEP", conflicts_with_all = ["undo", "status"])]
+    #[arg(long, value_name = "STEP", conflicts_with = "status")]
     accept: Vec<Step>,
     /// Undoes the steps from the latest back to and including this one
     #[arg(long, value_name = "STEP", conflicts_with = "status")]
@@ -104,7 +105,7 @@ impl CutoverOptions {
         let mut cutover =
             Cutover { options: self, source, target, retained_topics, export, node, state, stop, console };
         match self.undo {
-            Some(step) => cutover.back_to(step).map(|()| Status::Ok),
+            Some(step) => cutover.back_to(step),
             None if self.status => cutover.status().map(|()| Status::Ok),
             None => cutover.forward(),
         }
@@ -151,9 +152,13 @@ impl Cutover<'_, '_> {
 
     fn forward(&mut self) -> Result<Status> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
+        self.watch()?;
         // Until the drain, which does it anyway, each run brings the streams up to date.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
             self.refresh_streams()?;
+        }
+        if self.state.done > last as usize && self.has_losses(last)? {
+            return Ok(Status::Unfinished);
         }
         for &step in Step::value_variants().iter().skip(self.state.done).filter(|step| **step <= last) {
             self.console.print(&format!("{} ...", step.name()));
@@ -165,8 +170,13 @@ impl Cutover<'_, '_> {
                 problems.extend(self.check(step)?);
             }
             problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
+            self.watch()?;
+            let has_losses = self.has_losses(step)?;
             if !problems.is_empty() && !self.options.accept.contains(&step) {
                 self.console.note(&format!("{}, then repeat the command.", step.advice()));
+                return Ok(Status::Unfinished);
+            }
+            if has_losses {
                 return Ok(Status::Unfinished);
             }
             if step == Step::Verify {
@@ -227,6 +237,8 @@ impl Cutover<'_, '_> {
             ));
             if step as usize == self.state.done {
                 self.check(step)?.iter().for_each(|line| self.console.print(&format!("  {line}")));
+                self.watch()?;
+                self.print_losses();
             }
         }
         Ok(())
@@ -244,6 +256,8 @@ impl Cutover<'_, '_> {
             Step::Federation => {
                 let problems = self.preflight()?;
                 if problems.is_empty() || self.options.accept.contains(&step) {
+                    self.watch()?;
+                    self.save()?;
                     self.federate()?;
                     self.refresh_streams()?;
                 }
@@ -266,18 +280,22 @@ impl Cutover<'_, '_> {
         Ok(Vec::new())
     }
 
-    fn back_to(&mut self, first: Step) -> Result<()> {
+    fn back_to(&mut self, first: Step) -> Result<Status> {
+        self.watch()?;
         let begun = Step::value_variants().iter().take(self.state.done + usize::from(self.state.begun));
         for &step in begun.rev().filter(|step| **step >= first) {
             self.reach(step as usize, true)?;
-            self.undo(step)?;
+            if !self.undo(step)? {
+                return Ok(Status::Failed);
+            }
             self.reach(step as usize, false)?;
             self.console.print(&format!("{}: undone", step.name()));
         }
-        Ok(())
+        Ok(Status::Ok)
     }
 
-    fn undo(&mut self, step: Step) -> Result<()> {
+    /// Returns whether the step is undone.
+    fn undo(&mut self, step: Step) -> Result<bool> {
         match step {
             Step::Cleanup => {
                 self.state.held_back.keys().try_for_each(|path| self.target.api.delete(path))?;
@@ -294,16 +312,39 @@ impl Cutover<'_, '_> {
                 self.console.note(&format!("Move the {} back to the source.", step.name()))
             }
             // From this step on, the target's queues may hold messages.
-            Step::Federation => {
-                self.unfederate()?;
-                let back =
-                    self.transfer(self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect());
-                let from = Some(self.target.amqp.clone());
-                Transfer::new(&self.target.api, &back, self.stop, self.console).run(from, &mut self.source.amqp)?;
-            }
+            Step::Federation => return self.move_back(),
             Step::Definitions => self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?,
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Returns whether every message is accounted for, or the rest is accepted.
+    fn move_back(&mut self) -> Result<bool> {
+        self.unfederate()?;
+        self.state.backlogs.clear();
+        let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
+        let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
+        let mut transfer = Transfer::new(&self.target.api, &options, self.stop, self.console);
+        let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
+        // A repeated transfer would not know of them.
+        for (name, count) in transfer.into_vanished() {
+            self.lose(format!("queue {} has disappeared from the target with {count} messages", show(&name)));
+        }
+        let has_losses = self.has_losses(Step::Federation)?;
+        let is_moved = match moved {
+            Err(error @ Error::GaveUp(_)) => {
+                self.console.note(&format!("The transfer {error}"));
+                false
+            }
+            moved => moved? == Status::Ok,
+        };
+        let streams = self.streams_ahead()?;
+        streams.iter().for_each(|line| self.console.print(&format!("  {line}")));
+        let is_complete = (is_moved && streams.is_empty()) || self.options.accept.contains(&Step::Federation);
+        if !is_complete {
+            self.console.note("Not everything is back in the source. Resolve this, or add --accept federation.");
+        }
+        Ok(is_complete && !has_losses)
     }
 
     /// The definitions to import. Notes the virtual hosts, and the parameters that are held back.
@@ -366,13 +407,20 @@ impl Cutover<'_, '_> {
     fn drain(&mut self) -> Result<Vec<String>> {
         self.restore_topology()?;
         if self.state.counts.is_none() {
-            self.state.counts = Some(self.count()?);
+            self.look(true)?;
+            self.state.counts = Some(std::mem::take(&mut self.state.backlogs));
             self.save()?;
         }
         let options = transfer::Options { is_cutover: true, ..self.transfer(self.state.vhosts.clone()) };
         let from = Some(self.source.amqp.clone());
-        let drained =
-            Transfer::new(&self.source.api, &options, self.stop, self.console).run(from, &mut self.target.amqp);
+        let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
+        let drained = transfer.run(from, &mut self.target.amqp);
+        // The target counts them as published, though they did not arrive.
+        let rejected = transfer.into_rejected();
+        for count in self.state.counts.iter_mut().flatten() {
+            count.target_published += rejected.get(&count.queue).unwrap_or(&0);
+        }
+        self.save()?;
         self.target.amqp.disconnect();
         let problem = match drained {
             Ok(Status::Ok) => None,

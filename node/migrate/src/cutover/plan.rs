@@ -90,7 +90,13 @@ pub struct State {
     pub vhosts: BTreeMap<String, String>,
     /// The source's shovels and upstreams, by API path. They must not run in both clusters at once.
     pub held_back: BTreeMap<String, Value>,
+    /// The source's queues that had ready messages when last seen, until the drain begins.
+    #[serde(default)]
+    pub backlogs: Vec<Count>,
+    /// Those that had any when it began.
     pub counts: Option<Vec<Count>>,
+    #[serde(default)]
+    pub losses: Vec<Loss>,
     /// By `VHOST/NAME`, as in an API path.
     #[serde(default)]
     pub streams: BTreeMap<String, Progress>,
@@ -99,13 +105,23 @@ pub struct State {
     pub accepted: BTreeMap<String, Vec<String>>,
 }
 
-/// A source queue and its counterpart when the drain began.
+/// A queue that disappeared with messages.
+#[derive(Serialize, Deserialize)]
+pub struct Loss {
+    pub line: String,
+    pub accepted: bool,
+}
+
+/// A source queue and its counterpart at one time.
 #[derive(Serialize, Deserialize)]
 pub struct Count {
     pub queue: Name,
     pub ready: u64,
     pub target_depth: u64,
     pub target_published: u64,
+    /// What the counterpart's link had brought.
+    #[serde(default)]
+    pub forwarded: u64,
 }
 
 /// The parser's message is left out: it quotes the input, which has passwords.

@@ -4,7 +4,7 @@
 //! gives them the same ids, so the target drops them. Offsets differ where the source has trimmed its beginning or spent
 //! offsets on tracking, so a stored one is translated by counting messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,11 @@ use super::Cutover;
 use crate::amqp::{CONNECTION_NAME, REPLY_TIMEOUT};
 use crate::api::{Api, Name, name_of, path};
 use crate::error::Result;
-use crate::transfer::{Skip, pause, show};
+use crate::transfer::{Skip, depth, pause, show};
 
 /// The name under which the target remembers the publishing ids.
 const PUBLISHER: &str = "warren-cutover";
+const UNCOPIED: &str = "with whatever it had gained since it was last copied";
 const FROM_OFFSET: u16 = 4;
 const CREDIT: u16 = 4;
 /// Bytes of entries after which a frame is sent; half of the usual limit on frames.
@@ -44,11 +45,33 @@ pub struct Progress {
     unmixed: u64,
     /// The source's retention has removed messages between two passes.
     overtaken: bool,
+    /// The first offset and the time of the last chunk that was read, by which the stream is recognised.
+    #[serde(default)]
+    last_chunk: Option<(u64, u64)>,
+    /// The source's stream was deleted and declared again between two passes.
+    #[serde(default)]
+    replaced: bool,
+}
+
+impl Progress {
+    /// Whether a stream with chunks from the offset `first` to the offset `last` is another than the one read so far.
+    async fn is_of_another(&self, uri: &Uri, name: &Name, first: u64, last: u64) -> io::Result<bool> {
+        let Some((offset, time)) = self.last_chunk.filter(|_| first < self.next) else { return Ok(false) };
+        let mut source = End::open(uri, name).await?;
+        source.subscribe(offset.min(last).max(first)).await?;
+        let chunk = source.next_chunk().await?;
+        // A replica that lags is shorter too, but has nothing newer.
+        if last < offset && chunk.time <= time {
+            return Err(io::Error::other("the source has fewer messages than were copied"));
+        }
+        Ok((chunk.first_offset, chunk.time) != (offset, time))
+    }
 }
 
 /// A delivered chunk.
 struct Chunk {
     first_offset: u64,
+    time: u64,
     records: u64,
     /// Empty unless it has messages.
     entries: Bytes,
@@ -58,12 +81,17 @@ impl Chunk {
     fn parse(mut frame: Bytes) -> io::Result<Self> {
         let (_subscription, _magic, kind) = (frame.try_get_u8()?, frame.try_get_u8()?, frame.try_get_u8()?);
         let (_entries, records) = (frame.try_get_u16()?, frame.try_get_u32()?);
-        let (_time, _epoch, first_offset) = (frame.try_get_u64()?, frame.try_get_u64()?, frame.try_get_u64()?);
+        let (time, _epoch, first_offset) = (frame.try_get_u64()?, frame.try_get_u64()?, frame.try_get_u64()?);
         let (_checksum, size, _rest) = (frame.try_get_u32()?, frame.try_get_u32()? as usize, frame.try_get_u64()?);
         if frame.len() < size {
             return Err(io::Error::other("the source sent a truncated chunk"));
         }
-        Ok(Chunk { first_offset, records: records.into(), entries: frame.split_to(if kind == 0 { size } else { 0 }) })
+        Ok(Chunk {
+            first_offset,
+            time,
+            records: records.into(),
+            entries: frame.split_to(if kind == 0 { size } else { 0 }),
+        })
     }
 
     fn next_offset(&self) -> u64 {
@@ -99,6 +127,11 @@ impl End {
             stats.extend(u64::try_from(reply.try_get_i64()?).ok().map(|value| (name, value)));
         }
         Ok(stats)
+    }
+
+    /// How many messages a stream of Warren has ever had.
+    async fn length(&mut self) -> io::Result<u64> {
+        Ok(self.stats().await?.get(&b"committed_offset"[..]).map_or(0, |last| last + 1))
     }
 
     /// A publisher's sequence or a stored offset; 0 if there is none.
@@ -204,7 +237,9 @@ impl Cutover<'_, '_> {
         let queues = self.source.api.queues()?;
         let streams: Vec<_> =
             queues.iter().filter(|queue| Skip::of(queue) == Some(Skip::Stream)).map(name_of).collect();
-        let mut problems = Vec::new();
+        let listed: BTreeSet<_> = streams.iter().map(|name| path(&[&name.0, &name.1])).collect();
+        let gone = self.state.streams.keys().filter(|id| !listed.contains(*id));
+        let mut problems: Vec<_> = gone.map(|id| format!("stream {id} has disappeared, {UNCOPIED}")).collect();
         if streams.is_empty() {
             return Ok(problems);
         }
@@ -239,6 +274,13 @@ impl Cutover<'_, '_> {
                 // The target's stream was declared anew.
                 progress = Progress::default();
             }
+            if let (Some(&first), Some(&last)) = (first, last)
+                && progress.is_of_another(source_uri, name, first, last).await?
+            {
+                progress = Progress { next: 0, copied: sequence, last_chunk: None, replaced: true, ..progress };
+            }
+            // An empty one is not copied from its start yet: it may only be waiting for its replicas.
+            let is_emptied = last.is_none() && progress.last_chunk.is_some();
             if let Some(&first) = first.filter(|first| **first > progress.next) {
                 progress = Progress { next: first, copied: sequence, overtaken: progress.copied > 0, ..progress };
             }
@@ -256,13 +298,13 @@ impl Cutover<'_, '_> {
                     while progress.next <= last && bytes < FRAME_BYTES {
                         let chunk = source.next_chunk().await?;
                         (progress.next, bytes) = (chunk.next_offset(), bytes + chunk.entries.len());
+                        progress.last_chunk = Some((chunk.first_offset, chunk.time));
                         chunks.push(chunk);
                     }
                     progress.copied = target.append(&chunks, progress.copied).await?;
                 }
             }
-            let length = target.stats().await?.get(&b"committed_offset"[..]).map_or(0, |last| last + 1);
-            if length <= progress.copied {
+            if target.length().await? <= progress.copied {
                 progress.unmixed = progress.copied;
             }
             self.checkpoint(&id, progress)?;
@@ -270,7 +312,11 @@ impl Cutover<'_, '_> {
                 self.console.print(&format!("  copied {} messages of stream {}", progress.copied - before, show(name)));
             }
             let mut problems = Vec::from_iter(progress.overtaken.then(|| "retention overtook the copy".to_owned()));
+            problems.extend(
+                (progress.replaced || is_emptied).then(|| format!("it was deleted and declared again, {UNCOPIED}")),
+            );
             match offsets {
+                Some(_) if is_emptied => {}
                 Some(offsets) => {
                     let positions = translate(End::open(source_uri, name).await?, &offsets, progress).await?;
                     problems.extend(self.store_offsets(&mut target, &counterpart, positions, progress).await?);
@@ -279,6 +325,29 @@ impl Cutover<'_, '_> {
             }
             Ok(problems)
         })
+    }
+
+    /// A line for each stream of the target with messages that are no copies. Nothing takes those to the source.
+    pub(super) fn streams_ahead(&self) -> Result<Vec<String>> {
+        let mut streams = self.target.api.queues()?;
+        streams.retain(|queue| {
+            Skip::of(queue) == Some(Skip::Stream) && self.state.vhosts.values().any(|new| queue["vhost"] == *new)
+        });
+        let uri = if streams.is_empty() { None } else { self.endpoints("stream")?.1 };
+        let own_messages = |queue: &Value| -> io::Result<u64> {
+            let Some(uri) = &uri else { return depth(queue).ok_or_else(|| io::Error::other("it is unavailable")) };
+            self.target.amqp.block_on(async {
+                let mut target = End::open(uri, &name_of(queue)).await?;
+                let copied = target.query(key::QUERY_PUBLISHER_SEQUENCE, PUBLISHER).await?;
+                Ok(target.length().await?.saturating_sub(copied))
+            })
+        };
+        let line = |queue: &Value| match (show(&name_of(queue)), own_messages(queue)) {
+            (_, Ok(0)) => None,
+            (name, Ok(count)) => Some(format!("stream {name} has {count} messages that only the target has")),
+            (name, Err(error)) => Some(format!("stream {name} of the target cannot be counted: {error}")),
+        };
+        Ok(streams.iter().filter_map(line).collect())
     }
 
     fn checkpoint(&mut self, id: &str, progress: Progress) -> io::Result<()> {
@@ -340,7 +409,7 @@ mod tests {
 
     #[test]
     fn only_messages_count_after_an_offset() {
-        let chunk = Chunk { first_offset: 10, records: 3, entries: Bytes::from_static(b"x") };
+        let chunk = Chunk { first_offset: 10, time: 0, records: 3, entries: Bytes::from_static(b"x") };
         assert_eq!([0, 9, 10, 11, 12, u64::MAX].map(|offset| chunk.messages_after(offset)), [3, 3, 2, 1, 0, 0]);
         assert_eq!(Chunk { entries: Bytes::new(), ..chunk }.messages_after(0), 0);
     }

@@ -32,6 +32,14 @@ pub struct Outgoing {
     user_id: Option<String>,
 }
 
+/// Why a message is not published.
+pub enum Obstacle {
+    /// The target can never take it.
+    Unmovable(String),
+    /// It would lose something that decides its fate, which the operator can prevent or allow.
+    Change(String),
+}
+
 /// Where one source queue's messages go.
 pub struct Route<'a> {
     queue: &'a str,
@@ -112,20 +120,21 @@ impl Destination {
     }
 
     /// The form in which a message is published, or why it cannot be.
-    pub fn prepare(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, String> {
+    pub fn prepare(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, Obstacle> {
         let outgoing = if self.has_puts { as_put(delivery, route) } else { self.as_publish(delivery, route)? };
         if outgoing.properties.len() + HEADER_BYTES + FRAME_OVERHEAD > self.channel.client.frame_max() as usize {
-            return Err("its headers do not fit into a frame of the target".into());
+            return Err(Obstacle::Unmovable("its headers do not fit into a frame of the target".into()));
         }
         Ok(outgoing)
     }
 
-    fn as_publish(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, String> {
-        let located = PropertiesRef::parse(&delivery.properties).map_err(|error| error.to_string())?;
+    fn as_publish(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, Obstacle> {
+        let located =
+            PropertiesRef::parse(&delivery.properties).map_err(|error| Obstacle::Unmovable(error.to_string()))?;
         let has_header = |name| located.headers().is_some_and(|headers| headers.get(name).is_some());
         let change = |what: &str| match self.allow_changes {
             true => Ok(()),
-            false => Err(format!("{what}; --allow-changed-messages moves it anyway")),
+            false => Err(Obstacle::Change(format!("{what}; --allow-changed-messages moves it anyway"))),
         };
         let (key, mut properties) = (delivery.method.routing_key.as_bytes(), delivery.properties.clone());
         let is_direct = delivery.method.exchange.is_empty() && key == route.queue.as_bytes() && !has_header("CC");
@@ -142,7 +151,7 @@ impl Destination {
             change(&format!("its user_id is {user:?}, and the target's user lacks the tag impersonator"))?;
         }
         if refused_user.is_some() || (through.is_none() && has_header("CC")) {
-            let mut changed = located.to_properties().map_err(|error| error.to_string())?;
+            let mut changed = located.to_properties().map_err(|error| Obstacle::Unmovable(error.to_string()))?;
             changed.user_id.take_if(|_| refused_user.is_some());
             // The default exchange would take its keys for the names of further queues.
             if let Some(headers) = changed.headers.as_mut().filter(|_| through.is_none())

@@ -21,6 +21,9 @@ pub struct Trend {
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
     messages: Option<u64>,
+    counters: [u64; 2],
+    /// Messages that its last turn neither moved nor found.
+    missed: u64,
     empty_since: Option<Instant>,
     failing_rounds: u32,
     stalled_rounds: u32,
@@ -49,8 +52,10 @@ pub struct History {
     pub queues: BTreeMap<Name, Trend>,
     /// Messages that the target has confirmed.
     pub forwarded: u64,
-    /// The queues that disappeared, and the messages that they had when last seen.
+    /// The queues that disappeared, if only for a while, and the messages that went with them.
     pub vanished: BTreeMap<Name, u64>,
+    /// By source queue, the publishes that its counterpart rejected.
+    pub rejected: BTreeMap<Name, u64>,
     read_at: Option<Instant>,
 }
 
@@ -60,9 +65,21 @@ impl History {
         let seconds = self.read_at.replace(now).map_or(1.0, |before| (now - before).as_secs_f64());
         self.rounds += 1;
         let gone = self.queues.extract_if(.., |name, _| !snapshot.queues.contains_key(name));
-        self.vanished.extend(gone.map(|(name, trend)| (name, trend.left)).filter(|(_, left)| *left > 0));
+        for (name, trend) in gone.filter(|(_, trend)| trend.left > 0) {
+            *self.vanished.entry(name).or_default() += trend.left;
+        }
         for (name, queue) in &snapshot.queues {
             let trend = self.queues.entry(name.clone()).or_default();
+            // No API tells when a queue was declared, but its counters start again. They also do with its node, after
+            // which the messages are still there.
+            if let Some(messages) = queue.messages {
+                let before = std::mem::replace(&mut trend.counters, queue.counters);
+                let missing = std::mem::take(&mut trend.missed) + trend.left.saturating_sub(messages);
+                if missing > 0 && queue.counters.iter().zip(before).any(|(now, before)| *now < before) {
+                    *self.vanished.entry(name.clone()).or_default() += missing;
+                    trend.left = trend.left.min(messages);
+                }
+            }
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
             // The statistics lag, so they overrule the count of a turn only after they have shown the queue empty.
@@ -87,8 +104,11 @@ impl History {
 
     pub fn record_turn(&mut self, name: &Name, outcome: Outcome) {
         self.forwarded += outcome.moved;
+        *self.rejected.entry(name.clone()).or_default() += outcome.rejected;
         let trend = self.queues.entry(name.clone()).or_default();
-        trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
+        let expected = trend.left.saturating_sub(outcome.moved);
+        trend.left = outcome.left.unwrap_or(expected);
+        trend.missed = expected.saturating_sub(trend.left);
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
         if outcome.moved > 0 {
             (trend.failing_rounds, trend.stalled_rounds, trend.moved_at) = (0, 0, None);

@@ -78,11 +78,25 @@ impl<'a, 'c> Transfer<'a, 'c> {
             return Err(Error::usage("--vhost", format!("the source has no virtual host {missing:?}")));
         }
         let outcome = self.rounds(source, target);
+        // The next run will not know of them.
+        if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
+            self.list_vanished();
+        }
         if self.under_way && !self.options.dry_run {
             self.console
                 .note("Federation stays disabled. Repeat the command to go on, or run `warren transfer restore`.");
         }
         outcome
+    }
+
+    /// The queues that disappeared during the run, and the messages that went with them.
+    pub fn into_vanished(self) -> BTreeMap<Name, u64> {
+        self.history.vanished
+    }
+
+    /// By source queue, the publishes that its counterpart rejected.
+    pub fn into_rejected(self) -> BTreeMap<Name, u64> {
+        self.history.rejected
     }
 
     fn rounds(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
@@ -316,14 +330,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
         ));
     }
 
+    fn list_vanished(&mut self) {
+        for (name, count) in &self.history.vanished {
+            self.console.note(&format!("Queue {} disappeared with {count} messages that were not moved", show(name)));
+        }
+    }
+
     /// Lists what was not moved, and returns the exit status.
     fn unaccounted(&mut self, snapshot: &Snapshot) -> Status {
         for (name, skip) in &snapshot.skipped {
             self.console.note(&format!("Skipped queue {}: {}", show(name), skip.reason()));
         }
-        for (name, count) in &self.history.vanished {
-            self.console.note(&format!("Queue {} disappeared with {count} messages that were not moved", show(name)));
-        }
+        self.list_vanished();
         for (name, trend) in &self.history.queues {
             if let Some(problem) = &trend.problem {
                 self.console.note(&format!("Queue {} keeps {} messages: {problem}", show(name), trend.left));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use warren_client::amqp091::Error::{self, ChannelClosed};
 
-use super::destination::{Destination, Outgoing, Route};
+use super::destination::{Destination, Obstacle, Outgoing, Route};
 use super::snapshot::Queue;
 use super::source::{Delivery, Source};
 use crate::amqp::Amqp;
@@ -26,6 +26,8 @@ const MAX_UNMOVABLE: usize = 10_000;
 #[derive(Default)]
 pub struct Outcome {
     pub moved: u64,
+    /// Publishes that the target queue rejected.
+    pub rejected: u64,
     /// The messages that are still ready or held by this command, if the queue could be asked.
     pub left: Option<u64>,
     pub problem: Option<String>,
@@ -75,6 +77,8 @@ enum Failure {
     Source(Error),
     Target(Error),
     Rejected,
+    /// The next message would change. Those behind it wait, so that all can still move in order.
+    Change(String),
 }
 
 pub struct Mover {
@@ -147,6 +151,7 @@ impl Mover {
             }
             Err(Failure::Target(error)) => Some(format!("the target failed: {error}")),
             Err(Failure::Rejected) => Some("the target queue rejects messages: it is full or unavailable".into()),
+            Err(Failure::Change(reason)) => Some(format!("they wait behind one that would change: {reason}")),
             Ok(()) => held
                 .reason
                 .as_ref()
@@ -231,7 +236,8 @@ impl Turn<'_> {
         while let Some(first) = self.held.waiting.front() {
             let mut run = match self.destination.prepare(first, self.route) {
                 Ok(outgoing) => vec![outgoing],
-                Err(reason) => {
+                Err(Obstacle::Change(reason)) => return Err(Failure::Change(reason)),
+                Err(Obstacle::Unmovable(reason)) => {
                     self.held.give_up_first(reason);
                     continue;
                 }
@@ -267,7 +273,10 @@ impl Turn<'_> {
                 Ok(())
             }
             (Err(error), _) => Err(Failure::Target(error)),
-            (Ok(()), _) if confirmed.contains(&false) => Err(Failure::Rejected),
+            (Ok(()), _) if confirmed.contains(&false) => {
+                self.outcome.rejected += confirmed.iter().filter(|confirmed| !**confirmed).count() as u64;
+                Err(Failure::Rejected)
+            }
             (Ok(()), _) => Ok(()),
         }
     }

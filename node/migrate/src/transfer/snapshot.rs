@@ -26,6 +26,8 @@ pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
     pub messages: Option<u64>,
     pub unacknowledged: u64,
+    /// How many messages were published to it and delivered from it. They start again with the queue or its node.
+    pub counters: [u64; 2],
     pub arguments: Value,
     pub durable: bool,
     pub auto_delete: bool,
@@ -45,6 +47,7 @@ impl Queue {
         Queue {
             messages: depth(queue),
             unacknowledged: queue["messages_unacknowledged"].as_u64().unwrap_or(0),
+            counters: ["publish", "deliver_get"].map(|name| queue["message_stats"][name].as_u64().unwrap_or(0)),
             arguments: arguments.into(),
             durable: queue["durable"] != false,
             auto_delete: queue["auto_delete"] == true,

@@ -1,0 +1,101 @@
+//! Notices source queues that disappear with a backlog while the cutover waits for its clients.
+//!
+//! From the drain on, its counts show that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::checks::by_name;
+use super::plan::{Count, Loss};
+use super::{Cutover, Step};
+use crate::api::{Name, text};
+use crate::error::Result;
+use crate::transfer::show;
+
+impl Cutover<'_, '_> {
+    /// Looks at the source if its queues may have links, and the drain has not counted them.
+    pub(super) fn watch(&mut self) -> Result<()> {
+        let is_watched = (Step::Federation as usize..=Step::Drain as usize).contains(&self.state.done);
+        if is_watched && self.state.counts.is_none() { self.look(false) } else { Ok(()) }
+    }
+
+    /// Notes each source queue's backlog, and a loss for one that is gone before its last backlog has arrived. Unless
+    /// it must be `exact`, the statistics will do for a source that refuses to be asked.
+    ///
+    /// The target is read first, so whatever is then ready in the source arrives afterwards.
+    pub(super) fn look(&mut self, exact: bool) -> Result<()> {
+        let links = self.forwarded()?;
+        let (targets, sources) = (by_name(&self.target.api)?, by_name(&self.source.api)?);
+        let (mut backlogs, mut unanswered, mut is_refused) = (Vec::new(), BTreeSet::new(), false);
+        for (name, queue) in &sources {
+            let ready = match (!is_refused).then(|| self.source.amqp.depth(name)) {
+                Some(Ok(ready)) => ready,
+                Some(Err(error)) if exact => return Err(error),
+                Some(Err(_)) | None => {
+                    is_refused = true;
+                    queue["messages_ready"].as_u64()
+                }
+            };
+            match ready {
+                Some(0) => {}
+                Some(ready) => {
+                    let (target_depth, target_published) = self.at_target(&targets, name);
+                    let forwarded = links.get(&self.counterpart(name)).copied().unwrap_or(0);
+                    backlogs.push(Count { queue: name.clone(), ready, target_depth, target_published, forwarded });
+                }
+                None => {
+                    unanswered.insert(name);
+                }
+            }
+        }
+        self.source.amqp.disconnect();
+        for before in std::mem::replace(&mut self.state.backlogs, backlogs) {
+            // Not by the target's queue, to which clients publish too. A link counts from zero after its node's restart.
+            let forwarded = links.get(&self.counterpart(&before.queue)).copied().unwrap_or(0);
+            let arrived = forwarded.checked_sub(before.forwarded).unwrap_or(forwarded);
+            if unanswered.contains(&before.queue) {
+                self.state.backlogs.push(before);
+            } else if !sources.contains_key(&before.queue) && arrived < before.ready {
+                self.lose(format!(
+                    "queue {} has disappeared from the source: it had {} messages when last seen, and the target \
+                     received {arrived}",
+                    show(&before.queue),
+                    before.ready
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// How many messages each link has brought, by the target's queue.
+    fn forwarded(&self) -> Result<BTreeMap<Name, u64>> {
+        let mut forwarded = BTreeMap::new();
+        for link in self.links()? {
+            let queue = (text(&link, "vhost").to_owned(), text(&link, "queue").to_owned());
+            forwarded.insert(queue, link["forwarded"].as_u64().unwrap_or(0));
+        }
+        Ok(forwarded)
+    }
+
+    pub(super) fn lose(&mut self, line: String) {
+        self.state.losses.push(Loss { line, accepted: false });
+    }
+
+    /// Prints the losses that are not accepted yet, and returns whether there are any.
+    pub(super) fn print_losses(&mut self) -> bool {
+        let mut open = self.state.losses.iter().filter(|loss| !loss.accepted).peekable();
+        let any = open.peek().is_some();
+        open.for_each(|loss| self.console.print(&format!("  {}", loss.line)));
+        any
+    }
+
+    /// Whether losses hold up this step. Those that it accepts hold up no later one.
+    pub(super) fn has_losses(&mut self, step: Step) -> Result<bool> {
+        let is_held = self.print_losses() && !self.options.accept.contains(&step);
+        if is_held {
+            self.console.note(&format!("These messages may be lost. Go on with --accept {}.", step.name()));
+        } else {
+            self.state.losses.iter_mut().for_each(|loss| loss.accepted = true);
+        }
+        self.save().map(|()| is_held)
+    }
+}
