@@ -202,3 +202,52 @@ fn an_accepted_certificate_never_counts_as_absent() {
     let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
     Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
+
+#[test]
+fn certificates_that_openssl_accepts_are_accepted_and_others_get_a_cure() {
+    let pki = Pki::new();
+    let issue = |name: &str, subject: &str, curve: &str, options: &str| {
+        let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -keyout {name}.key");
+        pki.openssl(&format!("req {key} -out request -subj /CN={subject}"));
+        pki.openssl(&format!("x509 -req -in request -CAcreateserial -days 9 -out {name}.pem {options}"));
+    };
+    // Without extensions: version 1 before OpenSSL 3.2.
+    issue("server", "localhost", "P-521", "-CA ca.pem -CAkey ca.key");
+    issue("plain", "app", "P-256", "-CA ca.pem -CAkey ca.key");
+    issue("sha512", "app", "P-521", "-CA ca.pem -CAkey ca.key -sha512");
+    issue("sha1", "app", "P-256", "-CA ca.pem -CAkey ca.key -sha1");
+    issue("by-plain", "app", "P-256", "-CA plain.pem -CAkey plain.key");
+    pki.issue("sub", "ca", 9, "basicConstraints=CA:TRUE\ncertificatePolicies=critical,1.2.3.4");
+    pki.issue("policy", "sub", 9, "certificatePolicies=critical,1.2.3.4");
+    pki.issue("critical", "ca", 9, "1.2.3.4=critical,ASN1:NULL");
+    pki.openssl("req -x509 -key other-ca.key -subj /CN=ca -out false-ca.pem");
+    issue("forged", "app", "P-256", "-CA false-ca.pem -CAkey other-ca.key");
+
+    let cluster = start(&pki, MUTUAL);
+    let (node, port) = (&cluster[0], cluster[0].amqp_port());
+    let connect = |name, options| pki.s_client(port, &format!("-cert {name}.pem -key {name}.key {options}"));
+    for (name, options) in [("plain", "-tls1_2"), ("plain", ""), ("sha512", ""), ("policy", "-cert_chain sub.pem")] {
+        assert_exit(&connect(name, options), 0, "AMQP");
+    }
+    for (name, options, logged) in [
+        ("forged", "", "not signed by the authority of that name"),
+        ("by-plain", "-cert_chain plain.pem", "one of its issuers is not an authority"),
+        ("sha1", "-auth_level 0 -tls1_2", "issue it again with `-sha256`"),
+        ("critical", "", "has a critical extension that is not supported"),
+        ("sub", "", "it is the certificate of an authority"),
+    ] {
+        // Refusals are logged at a limited rate.
+        wait_for(logged, TIMEOUT, || {
+            assert_exit(&connect(name, options), 1, "alert");
+            node.log().contains(logged).then_some(())
+        });
+    }
+
+    let query = pki.files("plain").map(|(key, path)| format!("{key}={path}")).join("&");
+    let perf = |more: &str| {
+        let uri = format!("amqps://localhost:{port}?{query}{more}");
+        node.command().args(["perf", "amqp091", "--json", "--duration", "1", "--warmup", "0", "--uri", &uri]).output()
+    };
+    assert_exit(&perf("").unwrap(), 0, "consumed_per_second");
+    assert!(printed(&perf("&server_name_indication=other").unwrap()).contains("not valid"));
+}

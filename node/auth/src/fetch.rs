@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{Connector, TcpConnector};
 use url::{Position, Url};
 use warren_net::{TlsConnector, TlsOptions};
 
-use crate::tls::{BUFFER, Https};
 use crate::{AuthError, SettingError};
 
 /// Half of the default handshake timeout, so that the next backend in the chain still has time.
@@ -27,12 +24,9 @@ impl Fetcher {
             .max_redirects(0)
             .proxy(None)
             .user_agent("warren")
-            .input_buffer_size(BUFFER)
-            .output_buffer_size(BUFFER)
             .max_idle_connections(IDLE_CONNECTIONS)
             .max_idle_connections_per_host(IDLE_CONNECTIONS);
-        let connector = ().chain(TcpConnector::default()).chain(Https(tls.map(TlsConnector::new).transpose()?));
-        Ok(Fetcher(ureq::Agent::with_parts(config.build(), connector, DefaultResolver::default())))
+        Ok(Fetcher(warren_net::http_agent(config, tls.map(TlsConnector::new).transpose()?)))
     }
 
     /// POSTs the form if there is one, else GETs. Blocks the thread.

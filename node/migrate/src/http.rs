@@ -1,14 +1,13 @@
 //! A client of the management API, and RabbitMQ's as a source. Credentials are split from the URL first, so no message can have them.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::Value;
-use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
+use warren_net::{TlsConnector, TlsOptions};
 
 use crate::definitions::{Definitions, Key, Kind, document, normalize};
 use crate::error::{Error, Result};
@@ -71,20 +70,20 @@ impl Api {
         if !valid_port || address.contains(['?', '#']) {
             return Err(invalid());
         }
-        let mut config = ureq::Agent::config_builder()
+        let config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .http_status_as_error(false)
             // The credentials go to the named host only.
             .max_redirects(0)
             .proxy(None);
-        match (scheme, ca_file) {
-            ("https", ca_file) => config = config.tls_config(tls(flags, ca_file)?),
+        let tls = match (scheme, ca_file) {
+            ("https", ca_file) => Some(tls(flags, ca_file)?),
             (_, Some(_)) => return Err(Error::usage(flags.ca_file, "needs an https URL")),
-            (_, None) => {}
-        }
+            (_, None) => None,
+        };
         let authorization = authorization(flags, credentials, password_file)?;
-        Ok(Api { url, authorization, agent: config.build().into() })
+        Ok(Api { url, authorization, agent: warren_net::http_agent(config, tls) })
     }
 
     /// The host that it talks to, as in a URI.
@@ -163,24 +162,7 @@ fn authorization(flags: &Flags, credentials: &str, password_file: Option<&Path>)
     Ok(format!("Basic {}", STANDARD.encode(pair)))
 }
 
-fn tls(flags: &Flags, ca_file: Option<&Path>) -> Result<TlsConfig> {
-    let roots: Vec<Certificate<'static>> = match ca_file {
-        Some(path) => ureq::tls::parse_pem(&file::read(path, file::SMALL)?)
-            .map_while(Result::ok)
-            .filter_map(|item| if let PemItem::Certificate(certificate) = item { Some(certificate) } else { None })
-            .collect(),
-        None => {
-            let system = rustls_native_certs::load_native_certs().certs;
-            system.iter().map(|der| Certificate::from_der(der).to_owned()).collect()
-        }
-    };
-    if roots.is_empty() {
-        return Err(Error::usage(flags.ca_file, "found no trusted certificates; name a PEM file that has some"));
-    }
-    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds much faster than aws-lc")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    Ok(TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(provider)
-        .build())
+fn tls(flags: &Flags, ca_file: Option<&Path>) -> Result<TlsConnector> {
+    TlsConnector::new(&TlsOptions::trusting(ca_file.map(Path::to_owned)))
+        .map_err(|error| Error::usage(flags.ca_file, error.to_string()))
 }

@@ -21,5 +21,5 @@ pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
 pub use socket::{Socket, is_reset};
 pub use tls::{
     Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
-    TlsError, TlsInfo, TlsOptions,
+    TlsError, TlsInfo, TlsOptions, http_agent,
 };

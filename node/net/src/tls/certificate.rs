@@ -14,6 +14,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::name::Name;
 use x509_cert::serial_number::SerialNumber;
 
+use super::normalize::{Role, normalized};
+
 /// Which part of a client's certificate is its user name (`ssl_cert_login_from`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LoginFrom {
@@ -44,7 +46,7 @@ pub enum SanType {
 
 /// Takes serial numbers beyond the 20 bytes of RFC 5280, as rustls and RabbitMQ do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct AnySerialNumber;
+pub(super) struct AnySerialNumber;
 
 impl Profile for AnySerialNumber {
     fn check_serial_number(_: &SerialNumber<Self>) -> der::Result<()> {
@@ -118,11 +120,7 @@ impl Certificate {
     fn read_name(&self, from: LoginFrom) -> Option<String> {
         match from {
             LoginFrom::DistinguishedName => Some(self.subject()),
-            LoginFrom::CommonName => {
-                let attributes = self.fields.subject.0.iter().flat_map(|rdn| rdn.0.iter());
-                let names = attributes.filter(|attribute| label(attribute) == "CN").map(|name| text(&name.value));
-                Some(names.collect::<Option<Vec<_>>>()?.join(","))
-            }
+            LoginFrom::CommonName => Some(common_names(&self.fields.subject).collect::<Option<Vec<_>>>()?.join(",")),
             LoginFrom::SubjectAltName(kind, index) => {
                 let names = self.fields.get::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
                 match names.iter().filter_map(|name| alternative_name(name, kind)).nth(index) {
@@ -133,9 +131,10 @@ impl Certificate {
         }
     }
 
-    /// Whether a subject alternative name matches the host name or IP address.
+    /// Whether a subject alternative name matches the host name or IP address; without any, the common name.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        match (ParsedCertificate::try_from(&self.der), server_name(host)) {
+        let Ok(der) = normalized(&self.der, Role::Host) else { return false };
+        match (ParsedCertificate::try_from(&der), server_name(host)) {
             (Ok(parsed), Ok(name)) => rustls::client::verify_server_name(&parsed, &name).is_ok(),
             _ => false,
         }
@@ -149,6 +148,12 @@ impl Certificate {
     pub(super) fn has_public_key(&self, spki: &[u8]) -> bool {
         self.fields.subject_public_key_info.to_der().is_ok_and(|own| own == spki)
     }
+}
+
+/// `None` for one that is not text.
+pub(super) fn common_names(name: &Name) -> impl Iterator<Item = Option<String>> {
+    let attributes = name.0.iter().flat_map(|rdn| rdn.0.iter());
+    attributes.filter(|attribute| label(attribute) == "CN").map(|name| text(&name.value))
 }
 
 pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, rustls::Error> {

@@ -58,7 +58,7 @@ pub enum HandshakeError {
     #[error("the other end does not use TLS")]
     NotTls,
     /// One end rejected the other's certificate or parameters.
-    #[error(transparent)]
+    #[error("{}", without_prefix(.0))]
     Rejected(#[from] rustls::Error),
     /// The socket failed.
     #[error(transparent)]
@@ -69,4 +69,9 @@ impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         error.downcast::<rustls::Error>().map_or_else(HandshakeError::Io, HandshakeError::Rejected)
     }
+}
+
+/// rustls puts `other error: ` before a verifier's own sentence.
+fn without_prefix(error: &rustls::Error) -> &dyn std::fmt::Display {
+    if let rustls::Error::Other(sentence) = error { sentence } else { error }
 }

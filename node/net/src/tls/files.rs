@@ -103,7 +103,7 @@ fn identity(
     let path = options.keyfile.as_ref().unwrap_or(&own.path);
     let der = key::parse(&read(path)?, options.password.as_deref()).map_err(|error| TlsError::file(path, error))?;
     let key = provider.key_provider.load_private_key(der).map_err(|_| {
-        TlsError::file(path, "the key is not RSA of 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519")
+        TlsError::file(path, "the key is not RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519")
     })?;
     if !key.public_key().zip(own.certificates.first()).is_some_and(|(spki, leaf)| leaf.has_public_key(&spki)) {
         let reason = format!("the key does not match the first certificate in `{}`", own.path.display());

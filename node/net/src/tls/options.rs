@@ -5,10 +5,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ProtocolVersion, SupportedCipherSuite};
 
-use super::{TlsError, suites};
+use super::{TlsError, normalize, suites};
 
 /// What setting a key achieved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,6 +128,11 @@ impl TlsOptions {
         Ok(Applied::Yes)
     }
 
+    /// The options of a client that trusts the authorities in this file, or else the system's.
+    pub fn trusting(cacertfile: Option<PathBuf>) -> Self {
+        TlsOptions { cacertfile, ..TlsOptions::default() }
+    }
+
     /// Whether a listener with these options asks clients for certificates.
     pub fn verifies_clients(&self) -> bool {
         self.verify_peer == Some(true)
@@ -153,8 +158,11 @@ impl TlsOptions {
         if cipher_suites.is_empty() {
             return Err(TlsError::Conflict("versions and ciphers leave no supported cipher suite"));
         }
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange, but is far smaller to build than aws-lc")]
-        let ring = rustls::crypto::ring::default_provider();
-        Ok(Arc::new(CryptoProvider { cipher_suites, ..ring }))
+        let signature_verification_algorithms = normalize::algorithms();
+        Ok(Arc::new(CryptoProvider {
+            cipher_suites,
+            signature_verification_algorithms,
+            ..aws_lc_rs::default_provider()
+        }))
     }
 }

@@ -1,7 +1,7 @@
 //! The cipher suites and their names.
 
 use rustls::SupportedCipherSuite;
-use rustls::crypto::ring::cipher_suite as ring;
+use rustls::crypto::aws_lc_rs::cipher_suite as suite;
 
 pub(super) struct Suite {
     pub suite: SupportedCipherSuite,
@@ -14,15 +14,15 @@ pub(super) struct Suite {
 pub(super) fn all() -> impl Iterator<Item = Suite> {
     let (aes128, aes256, chacha) = ("aes_128_gcm", "aes_256_gcm", "chacha20_poly1305");
     [
-        (ring::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384", "any", aes256),
-        (ring::TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256", "any", aes128),
-        (ring::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256", "any", chacha),
-        (ring::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, "ECDHE-ECDSA-AES256-GCM-SHA384", "ecdhe_ecdsa", aes256),
-        (ring::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "ECDHE-ECDSA-AES128-GCM-SHA256", "ecdhe_ecdsa", aes128),
-        (ring::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-ECDSA-CHACHA20-POLY1305", "ecdhe_ecdsa", chacha),
-        (ring::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, "ECDHE-RSA-AES256-GCM-SHA384", "ecdhe_rsa", aes256),
-        (ring::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, "ECDHE-RSA-AES128-GCM-SHA256", "ecdhe_rsa", aes128),
-        (ring::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-RSA-CHACHA20-POLY1305", "ecdhe_rsa", chacha),
+        (suite::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384", "any", aes256),
+        (suite::TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256", "any", aes128),
+        (suite::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256", "any", chacha),
+        (suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, "ECDHE-ECDSA-AES256-GCM-SHA384", "ecdhe_ecdsa", aes256),
+        (suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "ECDHE-ECDSA-AES128-GCM-SHA256", "ecdhe_ecdsa", aes128),
+        (suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-ECDSA-CHACHA20-POLY1305", "ecdhe_ecdsa", chacha),
+        (suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, "ECDHE-RSA-AES256-GCM-SHA384", "ecdhe_rsa", aes256),
+        (suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, "ECDHE-RSA-AES128-GCM-SHA256", "ecdhe_rsa", aes128),
+        (suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-RSA-CHACHA20-POLY1305", "ecdhe_rsa", chacha),
     ]
     .into_iter()
     .map(|(suite, openssl_name, key_exchange, cipher)| Suite { suite, openssl_name, key_exchange, cipher })

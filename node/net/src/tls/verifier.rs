@@ -11,6 +11,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::anchors::Anchors;
 use super::files::Material;
+use super::normalize::{Role, normalized};
+use super::refusal::explained;
 use super::{Certificate, TlsError, TlsOptions};
 
 /// Verifies clients as `verify`, `fail_if_no_peer_cert`, `depth` and `crlfile` say.
@@ -56,11 +58,11 @@ struct Verifier<V: ?Sized> {
 }
 
 impl<V: ?Sized> Verifier<V> {
-    fn allowed<'a>(&self, intermediates: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
-        let Some(depth) = self.depth else { return intermediates.to_vec() };
+    fn allowed<'a>(&self, intermediates: &'a [CertificateDer<'_>]) -> Result<Vec<CertificateDer<'a>>, Error> {
         // Many peers send the root too, which does not count.
         let is_root = |der: &CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.is_issued_by(&ca));
-        intermediates.iter().filter(|der| !is_root(der)).take(depth.into()).cloned().collect()
+        let counted = intermediates.iter().filter(|der| self.depth.is_none() || !is_root(der));
+        counted.take(self.depth.map_or(usize::MAX, usize::from)).map(|der| normalized(der, Role::Other)).collect()
     }
 }
 
@@ -73,7 +75,8 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.anchors.all.verify_tls12_signature(message, certificate, signature)
+            let certificate = normalized(certificate, Role::Other)?;
+            self.anchors.all.verify_tls12_signature(message, &certificate, signature).map_err(explained)
         }
 
         fn verify_tls13_signature(
@@ -82,7 +85,8 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.anchors.all.verify_tls13_signature(message, certificate, signature)
+            let certificate = normalized(certificate, Role::Other)?;
+            self.anchors.all.verify_tls13_signature(message, &certificate, signature).map_err(explained)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -100,8 +104,10 @@ impl ServerCertVerifier for Verifier<WebPkiServerVerifier> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let intermediates = self.allowed(intermediates);
-        self.anchors.verify(now, |verifier| verifier.verify_server_cert(leaf, &intermediates, name, ocsp_response, now))
+        let (leaf, intermediates) = (normalized(leaf, Role::Host)?, self.allowed(intermediates)?);
+        self.anchors
+            .verify(now, |verifier| verifier.verify_server_cert(&leaf, &intermediates, name, ocsp_response, now))
+            .map_err(explained)
     }
 
     delegate_signatures!();
@@ -114,8 +120,11 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let intermediates = self.allowed(intermediates);
-        let verified = self.anchors.verify(now, |verifier| verifier.verify_client_cert(leaf, &intermediates, now))?;
+        let (own, intermediates) = (normalized(leaf, Role::Other)?, self.allowed(intermediates)?);
+        let verified = self
+            .anchors
+            .verify(now, |verifier| verifier.verify_client_cert(&own, &intermediates, now))
+            .map_err(explained)?;
         // Logins and client identifiers come from the parsed certificate. One without it would count as absent, and
         // escape the rules that bind a client to its certificate.
         Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;

@@ -1,0 +1,161 @@
+//! Lets rustls verify certificates that OpenSSL and Erlang accept, and that its parser does not.
+//!
+//! | certificate | verified as |
+//! |---|---|
+//! | X.509 version 1, as `openssl x509 -req` makes it | version 3 without extensions, so never as an authority |
+//! | a critical `certificatePolicies` | not critical: any policy is acceptable (RFC 5280, 6.1.1), and `policyConstraints` stays refused |
+//! | a server's without `subjectAltName` | with its common name as the alternative name (RFC 6125, 6.4.4), so name constraints apply to it |
+//!
+//! Such a certificate is rewritten, and carries its original fields in one more extension. Its signature is checked against
+//! those, and only if rewriting them gives exactly this certificate. All other checks remain those of rustls.
+
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, DnsName, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use rustls::{CertificateError, Error};
+use x509_cert::Version;
+use x509_cert::certificate::{CertificateInner, TbsCertificateInner};
+use x509_cert::der::asn1::{AnyRef, Ia5String, OctetString};
+use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
+use x509_cert::der::{Decode, Encode, Reader, SliceReader};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{CertificatePolicies, SubjectAltName};
+
+use super::certificate::{AnySerialNumber, common_names};
+
+type Fields = TbsCertificateInner<AnySerialNumber>;
+
+/// The extension with the original fields. It is from the experimental arc, and never leaves this process.
+const ORIGINAL: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.3.5672.1");
+
+/// Whether a certificate is checked against a host name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Host,
+    Other,
+}
+
+/// The certificate that rustls is to verify for one that the other end sent.
+pub(super) fn normalized<'a>(der: &'a CertificateDer<'_>, role: Role) -> Result<CertificateDer<'a>, Error> {
+    let unchanged = CertificateDer::from(der.as_ref());
+    let Ok(mut certificate) = CertificateInner::<AnySerialNumber>::from_der(der) else { return Ok(unchanged) };
+    // A client that rewrote its own certificate would get an alternative name to log in with.
+    if extension(&certificate.tbs_certificate, ORIGINAL).is_some() {
+        return Err(CertificateError::BadEncoding.into());
+    }
+    let Some(fields) = signed_part(der).and_then(|signed| rewrite(signed, role)) else { return Ok(unchanged) };
+    certificate.tbs_certificate = fields;
+    Ok(certificate.to_der().map_or(unchanged, CertificateDer::from))
+}
+
+fn signed_part(certificate: &[u8]) -> Option<&[u8]> {
+    SliceReader::new(AnyRef::from_der(certificate).ok()?.value()).ok()?.tlv_bytes().ok()
+}
+
+fn extension(fields: &Fields, id: ObjectIdentifier) -> Option<&Extension> {
+    fields.extensions.iter().flatten().find(|extension| extension.extn_id == id)
+}
+
+/// `None` if nothing needs to change.
+fn rewrite(original: &[u8], role: Role) -> Option<Fields> {
+    let mut fields = Fields::from_der(original).ok()?;
+    let mut changed = fields.version != Version::V3;
+    // Only version 3 has extensions. Those of an older one must not come into force.
+    if changed && fields.extensions.is_some() {
+        return None;
+    }
+    let name =
+        (role == Role::Host && extension(&fields, SubjectAltName::OID).is_none()).then(|| host_name(&fields)).flatten();
+    let extensions = fields.extensions.get_or_insert_default();
+    for policies in extensions.iter_mut().filter(|extension| extension.extn_id == CertificatePolicies::OID) {
+        changed |= std::mem::take(&mut policies.critical);
+    }
+    let mut add = |extn_id, value: Vec<u8>| {
+        extensions.push(Extension { extn_id, critical: false, extn_value: OctetString::new(value).ok()? });
+        Some(())
+    };
+    if let Some(name) = name {
+        add(SubjectAltName::OID, SubjectAltName(vec![name]).to_der().ok()?)?;
+        changed = true;
+    }
+    add(ORIGINAL, original.to_vec())?;
+    fields.version = Version::V3;
+    changed.then_some(fields)
+}
+
+/// The most specific common name, if it can name a host.
+fn host_name(fields: &Fields) -> Option<GeneralName> {
+    let name = common_names(&fields.subject).last()??;
+    match name.parse::<IpAddr>() {
+        Ok(IpAddr::V4(ip)) => OctetString::new(ip.octets()).ok().map(GeneralName::IpAddress),
+        Ok(IpAddr::V6(ip)) => OctetString::new(ip.octets()).ok().map(GeneralName::IpAddress),
+        Err(_) => {
+            DnsName::try_from(name.strip_prefix("*.").unwrap_or(&name)).ok()?;
+            Ia5String::new(&name).ok().map(GeneralName::DnsName)
+        }
+    }
+}
+
+/// What the issuer signed, if `fields` are the result of [`rewrite`].
+fn original_of(fields: &[u8]) -> Option<Vec<u8>> {
+    let original = extension(&Fields::from_der(fields).ok()?, ORIGINAL)?.extn_value.as_bytes().to_vec();
+    let gives_these =
+        |role| rewrite(&original, role).and_then(|again| again.to_der().ok()).is_some_and(|again| again == fields);
+    [Role::Host, Role::Other].into_iter().any(gives_these).then_some(original)
+}
+
+/// Checks the signature of a rewritten certificate against its original fields, and any other as it is.
+#[derive(Debug)]
+struct OverOriginal(&'static dyn SignatureVerificationAlgorithm);
+
+impl SignatureVerificationAlgorithm for OverOriginal {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        self.0.verify_signature(public_key, original_of(message).as_deref().unwrap_or(message), signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.0.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.0.signature_alg_id()
+    }
+}
+
+/// The provider's algorithms, for chains of [`normalized`] certificates. Those of the handshake are unchanged.
+pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
+    static PLAIN: LazyLock<WebPkiSupportedAlgorithms> =
+        LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
+    static WRAPPED: LazyLock<Vec<OverOriginal>> =
+        LazyLock::new(|| PLAIN.all.iter().copied().map(OverOriginal).collect());
+    static ALL: LazyLock<Vec<&dyn SignatureVerificationAlgorithm>> =
+        LazyLock::new(|| WRAPPED.iter().map(|algorithm| algorithm as _).collect());
+    WebPkiSupportedAlgorithms { all: &ALL, mapping: PLAIN.mapping }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_the_exact_rewrite_borrows_a_signature_and_nobody_may_send_one() {
+        let request = "req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=host -outform DER";
+        let sent = CertificateDer::from(Command::new("openssl").args(request.split(' ')).output().unwrap().stdout);
+        assert_eq!(normalized(&sent, Role::Other).unwrap(), sent);
+        let rewritten = normalized(&sent, Role::Host).unwrap();
+        let signed = signed_part(&rewritten).unwrap();
+        assert_eq!(original_of(signed).as_deref(), signed_part(&sent));
+
+        let mut changed = Fields::from_der(signed).unwrap();
+        changed.subject = "CN=other".parse().unwrap();
+        assert_eq!(original_of(&changed.to_der().unwrap()), None);
+        assert!(normalized(&rewritten, Role::Other).is_err());
+    }
+}

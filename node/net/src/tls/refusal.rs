@@ -1,0 +1,63 @@
+//! Says why a certificate is refused, and what to do about it, where rustls has only the name of a variant.
+
+use std::sync::Arc;
+
+use rustls::{CertificateError, Error, OtherError};
+
+#[derive(Debug, thiserror::Error)]
+#[error("invalid peer certificate: {0}")]
+struct Refusal(String);
+
+/// The same error, with a sentence if it has none.
+pub(super) fn explained(error: Error) -> Error {
+    let Error::InvalidCertificate(reason) = &error else { return error };
+    let sentence = match reason {
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
+            "it or one of its issuers is signed with SHA-1, MD5 or another algorithm that is not supported; issue it again \
+             with `-sha256`"
+                .to_owned()
+        }
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "its chain has a type of key that is not supported; use RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or \
+             P-521, or Ed25519"
+                .to_owned()
+        }
+        CertificateError::BadSignature => {
+            "BadSignature: it was not signed by the authority of that name in cacertfile, or an RSA key in its chain has \
+             fewer than 2048 bits"
+                .to_owned()
+        }
+        CertificateError::Other(OtherError(other)) => match other.downcast_ref() {
+            Some(reason) => sentence(reason),
+            None => return error,
+        },
+        _ => return error,
+    };
+    Error::Other(OtherError(Arc::new(Refusal(sentence))))
+}
+
+fn sentence(reason: &webpki::Error) -> String {
+    let sentence = match reason {
+        webpki::Error::CaUsedAsEndEntity => {
+            "it is the certificate of an authority; issue one with `basicConstraints=CA:FALSE` from it"
+        }
+        webpki::Error::EndEntityUsedAsCa => {
+            "one of its issuers is not an authority; issue that one again with `basicConstraints=critical,CA:TRUE`"
+        }
+        webpki::Error::UnsupportedCriticalExtension => {
+            "its chain has a critical extension that is not supported; find it with `openssl x509 -text`, and issue that \
+             certificate without `critical`"
+        }
+        webpki::Error::NameConstraintViolation => {
+            "one of its issuers may not issue certificates for its names; use a name that the issuer's `nameConstraints` permit"
+        }
+        webpki::Error::PathLenConstraintViolated => {
+            "its chain is longer than the `pathlen` of one of its issuers permits; issue it closer to the root"
+        }
+        webpki::Error::MaximumPathDepthExceeded => {
+            "its chain has more than six intermediates; issue it closer to the root"
+        }
+        other => return format!("it breaks a rule of RFC 5280 ({other}); check it with `openssl verify -x509_strict`"),
+    };
+    sentence.to_owned()
+}
