@@ -11,7 +11,7 @@ pub mod stream;
 mod uri;
 mod wire;
 
-pub use redact::{redact, redact_uri};
+pub use redact::{redact, redact_unchecked, redact_uri};
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri};
 
 /// The lower of two limits, where 0 is no limit.

@@ -471,7 +471,12 @@ impl Call {
         if !hidden && self.command.name == "import_definitions" && matches!(self.text("file"), "" | "-") {
             say!("Importing definitions in JSON from standard input ...");
         } else if !hidden && !self.command.banner.is_empty() {
-            say!("{}", warren_client::redact(&self.fill(self.command.banner, &Value::Null)));
+            let redact = if self.command.name == "set_parameter" {
+                warren_client::redact_unchecked
+            } else {
+                warren_client::redact
+            };
+            say!("{}", redact(&self.fill(self.command.banner, &Value::Null)));
         }
     }
 
