@@ -80,8 +80,11 @@ fn queue_arguments(fields: &mut Fields) -> FieldTable {
 
 /// A definition with the overrides of a set's element.
 fn overridden(definition: &Value, element: &Value) -> Value {
-    let fields = [definition, element].into_iter().filter_map(Value::as_object).flatten();
-    fields.filter(|(key, _)| *key != "upstream").map(|(key, value)| (key.clone(), value.clone())).collect()
+    // Only an administrator sets `move`. Whoever may write a set must not point such a link at a broker of their own.
+    let overrides = element.as_object().into_iter().flatten().filter(|(key, _)| *key != "upstream");
+    let changed = overrides.clone().next().is_some();
+    let inherited = definition.as_object().into_iter().flatten().filter(|(key, _)| !(changed && *key == MOVE));
+    inherited.chain(overrides).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Whether an upstream, or an element of a set, asks for the links of a cutover.
@@ -140,5 +143,20 @@ impl<'a> Upstreams<'a> {
             }
             (None, None, None) => Vec::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_that_changes_an_upstream_does_not_inherit_its_right_to_move() {
+        let definition = json!({"uri": "amqp://old", "move": true});
+        assert_eq!(overridden(&definition, &json!({"upstream": "u"})), definition);
+        assert_eq!(
+            overridden(&definition, &json!({"upstream": "u", "uri": "amqp://own"})),
+            json!({"uri": "amqp://own"})
+        );
     }
 }
