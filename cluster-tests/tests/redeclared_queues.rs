@@ -93,8 +93,46 @@ fn a_publish_for_a_deleted_queue_is_routed_again() {
         assert_eq!(amqp::ready(&admin, "stream").await.unwrap(), 2);
         assert_eq!(amqp::drain(&admin, "transaction").await.unwrap(), [b"t"]);
 
+        a_successor_of_another_name_gets_messages_in_order(current, lagging).await;
         a_resumed_node_confirms_nothing_into_its_deleted_queue(current, lagging).await;
     });
+}
+
+async fn a_successor_of_another_name_gets_messages_in_order(current: &Node, lagging: &Node) {
+    let (_admin, admin) = amqp::confirm_channel(current).await.unwrap();
+    let (_publisher, publisher) = amqp::confirm_channel(lagging).await.unwrap();
+    let bind = async |channel: &Channel, queue: &str| {
+        let binding =
+            channel.queue_bind(queue.into(), "amq.fanout".into(), "".into(), Default::default(), Default::default());
+        binding.await.unwrap();
+    };
+    declare(&admin, "blue", "classic").await;
+    bind(&publisher, "blue").await;
+
+    before_writing(lagging, "pause").await;
+    delete(&admin, "blue").await;
+    declare(&admin, "green", "classic").await;
+    bind(&admin, "green").await;
+    let mut confirms = Vec::new();
+    let mut publish = async |number: u8| {
+        let body = [number];
+        let sent =
+            publisher.basic_publish("amq.fanout".into(), "".into(), Default::default(), &body, Default::default());
+        confirms.push(sent.await.unwrap());
+        publisher.basic_qos(1, Default::default()).await.unwrap();
+    };
+    publish(0).await;
+    tokio::join!(before_writing(lagging, ""), async {
+        for number in 1..=u8::MAX {
+            publish(number).await;
+        }
+    });
+    for confirm in confirms {
+        assert!(outcome(confirm).await.is_ack());
+    }
+    // Some may have had no route, between the delete and the bind.
+    let numbers: Vec<u8> = amqp::drain(&admin, "green").await.unwrap().iter().map(|body| body[0]).collect();
+    assert!(numbers.first() == Some(&0) && numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
 }
 
 async fn a_resumed_node_confirms_nothing_into_its_deleted_queue(other: &Node, home: &Node) {

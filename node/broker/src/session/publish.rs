@@ -87,7 +87,7 @@ impl Session {
             // This message may be for the successor of a queue that earlier ones wait for, and must not overtake them.
             self.routed_at = route.generation;
             self.strand_deleted();
-            self.reroute_to_successors();
+            self.reroute_to_successors(&route.queues);
         }
         let sole = route.queues.len() == 1 && route.replies.is_empty() && !route.narrowed;
         let addressing = Addressing::Routed { sole, mandatory: options.mandatory && route.replies.is_empty() };

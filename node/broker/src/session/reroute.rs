@@ -91,10 +91,10 @@ impl StrandedPublish {
         queues
     }
 
-    /// Whether its queue was declared again, and its route leads there.
-    fn has_successor(&self, router: &QueueRouter) -> bool {
-        let successor = router.metadata().queue_target(&self.target.vhost, &self.target.name);
-        successor.is_some_and(|successor| self.new_route(router).iter().any(|queue| queue.group == successor.group))
+    /// Whether its route leads to its queue, declared again, or to one of the queues that the `next` message takes.
+    fn has_successor(&self, router: &QueueRouter, next: &[Arc<QueueTarget>]) -> bool {
+        let route = self.new_route(router);
+        route.iter().any(|queue| queue.name == self.target.name || next.iter().any(|other| other.group == queue.group))
     }
 }
 
@@ -131,10 +131,11 @@ impl Session {
         }
     }
 
-    /// Moves publishes to queues that were declared again, without waiting for the fence.
-    pub(super) fn reroute_to_successors(&mut self) {
+    /// Moves publishes to the queues that took their queue's place, without waiting for the fence. `next`: the targets of
+    /// the message that follows them.
+    pub(super) fn reroute_to_successors(&mut self, next: &[Arc<QueueTarget>]) {
         let Some(all) = &mut self.stranded else { return };
-        for stranded in all.take_if(|stranded| stranded.has_successor(&self.broker)) {
+        for stranded in all.take_if(|stranded| stranded.has_successor(&self.broker, next)) {
             self.route_again(stranded);
         }
     }
