@@ -215,7 +215,9 @@ async fn serve(
     let mut idle_since = Instant::now();
     let mut unused = Vec::new();
     let mut open = true;
-    while open || (task.unconfirmed.1 > 0 && idle_since.elapsed() < LINGER) {
+    // A queue that holds its dead letters posts each only once, so this task stays for them as long as that queue does.
+    let is_held = |task: &Task<'_>| task.holder.as_ref().is_some_and(|holder| holder.strong_count() > 0);
+    while open || (task.unconfirmed.1 > 0 && (idle_since.elapsed() < LINGER || is_held(&task))) {
         tokio::select! {
             post = posts.recv(), if open && !task.session.is_blocked() => {
                 match post {
