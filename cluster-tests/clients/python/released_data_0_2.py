@@ -20,7 +20,7 @@ def check_queue(s: Scenario, name: str, key: str, order: list[int]) -> list:
         s.equal("headers", (properties.headers["n"], properties.headers["t"]), (i, {"ü": [1, "x"]}))
         s.equal("priority", properties.priority == 9, i % 10 == 0)
         if (key, i) == ("job", 151):
-            s.check("the large body", len(body) > 3_000_000 and body == b"151," * (len(body) // 4))
+            s.check("the large body", body == b"".join(b"%07d," % n for n in range(1000)) * 400)
         else:
             s.check(f"body {i} of {name}", body == f"{i},".encode() * (20_000 if i % 100 == 0 else 1))
     return [method.redelivered for method, _, _ in got]
@@ -77,7 +77,10 @@ def receive(client_id: str, count: int, topic: str | None = None) -> list[tuple[
 
 
 def check_mqtt(s: Scenario) -> None:
-    s.equal("the session", receive("sensor", 20), [(f"home/{i}/temperature", body_of(i), 1 + i % 2) for i in range(20)])
+    # paho hands a QoS 2 message over only at its PUBREL, so the order holds within each QoS.
+    session = sorted(receive("sensor", 20), key=lambda message: message[2])
+    numbers = [*range(0, 20, 2), *range(1, 20, 2)]
+    s.equal("the session", session, [(f"home/{i}/temperature", body_of(i), 1 + i % 2) for i in numbers])
     s.equal("the shared subscription", [m[:2] for m in receive("worker", 10)], [(f"tasks/{i}", body_of(i)) for i in range(10)])
     retained = {topic: body for topic, body, _ in receive("reader", 3, "state/#")}
     s.equal("retained messages", retained, {"state/kept": body_of(100), "state/changed": b"new", "state/ü/late": b"late"})
