@@ -232,7 +232,7 @@ fn certificates_that_openssl_accepts_are_accepted_and_others_get_a_cure() {
     for (name, options, logged) in [
         ("forged", "", "not signed by the authority of that name"),
         ("by-plain", "-cert_chain plain.pem", "one of its issuers is not an authority"),
-        ("sha1", "-auth_level 0 -tls1_2", "issue it again with `-sha256`"),
+        ("sha1", "-cipher DEFAULT:@SECLEVEL=0 -tls1_2", "issue it again with `-sha256`"),
         ("critical", "", "has a critical extension that is not supported"),
         ("sub", "", "it is the certificate of an authority"),
     ] {
