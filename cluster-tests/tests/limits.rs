@@ -144,7 +144,7 @@ fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
     assert_eq!(parameters[0]["component"], "vhost-limits");
     node.ctl_ok(&["-p", "v", "clear_vhost_limits"]);
     assert_eq!(node.ctl_ok(&["-q", "-p", "v", "list_vhost_limits"]), "\n");
-    for wrong in [r#"{"max-queues": "7"}"#, r#"{"max-channels": 7}"#, "[]", "7", "{"] {
+    for wrong in [r#"{"max-queues": "7"}"#, r#"{"max-channels": 7}"#, "[1]", "7", "{"] {
         fails(node, &["-p", "v", "set_vhost_limits", wrong], 69);
     }
     fails(node, &["-p", "nowhere", "set_vhost_limits", "{}"], 65);
