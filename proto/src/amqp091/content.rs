@@ -288,7 +288,8 @@ mod tests {
         assert_eq!(code(header(60, 0, MAX_BODY_SIZE + 1, &[0, 0])), ReplyCode::FrameError);
         assert_eq!(code(header(60, 0, 0, &[0])), ReplyCode::FrameError);
         assert_eq!(code(header(60, 0, 0, &[0, 2])), ReplyCode::FrameError);
-        assert_eq!(code(header(60, 0, 0, &[0x80, 0, 1, 0xff])), ReplyCode::FrameError);
+        assert_eq!(code(header(60, 0, 0, &[0x80, 0, 2, 0xff])), ReplyCode::FrameError);
+        assert!(ContentHeader::decode(&header(60, 0, 0, &[0x80, 0, 1, 0xff])).is_ok(), "a property may be any bytes");
         assert_eq!(code(header(60, 0, 0, &[0x20, 0, 0, 0, 0, 3, 1, b'a', b'?'])), ReplyCode::SyntaxError);
         assert_eq!(code(Bytes::from_static(&[0, 60])), ReplyCode::FrameError);
     }
