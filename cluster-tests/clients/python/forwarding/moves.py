@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pika
+from freezing import freeze
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 
@@ -162,7 +163,7 @@ def test_a_queue_that_is_declared_again_was_not_drained(home: Site, peer: Site) 
         run.stdout.readline()
         peer.publish("q", range(10, 30))
         until(lambda: json.loads(run.stdout.readline())["remaining"] == 26)
-        run.send_signal(signal.SIGSTOP)
+        freeze(run.pid)
         try:
             peer.channel.queue_delete("q")
             peer.queue("q")

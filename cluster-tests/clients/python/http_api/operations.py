@@ -3,6 +3,8 @@
 import os
 import signal
 
+from freezing import freeze
+
 from .case import Case, becomes, equal, has
 
 
@@ -57,7 +59,7 @@ def test_lost_nodes(case: Case) -> None:
     case.publish("q")
     becomes(lambda: [node["safe_to_stop"] for node in case.get("cluster")["nodes"]], [True] * 3)
     # A frozen node closes no socket, so the first request finds it by its timeout.
-    os.kill(third["pid"], signal.SIGSTOP)
+    freeze(third["pid"])
     for path in ["queues", "nodes", "connections", "overview"]:
         reply = case.send("GET", path)
         equal(reply.status, 200)

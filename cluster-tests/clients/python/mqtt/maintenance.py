@@ -3,6 +3,8 @@
 import os
 import signal
 
+from freezing import freeze
+
 from mqtt.case import Case, becomes, equal
 
 
@@ -31,7 +33,7 @@ def test_after_the_stop_it_is_not_repeated(case: Case) -> None:
 
 def test_after_the_stop_a_frozen_node_learns_of_a_takeover(case: Case) -> None:
     old, pid = case.raw("c", node=2), case.nodes[2]["pid"]
-    os.kill(pid, signal.SIGSTOP)
+    freeze(pid)
     try:
         # This waits until the node counts as down, so that the next claim is not sent to it.
         case.raw(node=0)

@@ -7,6 +7,8 @@ import socket
 import time
 from collections.abc import Iterator
 
+from freezing import freeze
+
 from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBACK, PUBREC, TIMEOUT
 
@@ -14,7 +16,7 @@ from mqtt.raw import PUBACK, PUBREC, TIMEOUT
 @contextlib.contextmanager
 def frozen(case: Case, *nodes: int) -> Iterator[None]:
     for node in nodes:
-        os.kill(case.nodes[node]["pid"], signal.SIGSTOP)
+        freeze(case.nodes[node]["pid"])
     try:
         yield
     finally:
