@@ -36,13 +36,18 @@ const WILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn run(mqtt: Weak<Mqtt>) {
     let mut down: HashMap<NodeId, u32> = HashMap::new();
+    // Whether the interval was spent on watching an outage, which must go on without a gap.
+    let mut watched = false;
     for round in 0_u64.. {
-        tokio::time::sleep(INTERVAL).await;
+        if !std::mem::take(&mut watched) {
+            tokio::time::sleep(INTERVAL).await;
+        }
         let Some(mqtt) = mqtt.upgrade() else { return };
         let (broker, nodes) = (&mqtt.broker, mqtt.broker.metadata().nodes());
         let absent = nodes.iter().filter(|node| !broker.links().is_up(node.id));
         down = absent.map(|node| (node.id, down.get(&node.id).map_or(0, |sweeps| sweeps + 1))).collect();
         if mqtt.outage().is_some() {
+            watched = tokio::time::timeout(INTERVAL, mqtt.majority_returns()).await.is_err();
             continue;
         }
         let leads = nodes.iter().map(|node| node.id).find(|node| !down.contains_key(node)) == Some(broker.me());
