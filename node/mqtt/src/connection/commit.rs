@@ -80,7 +80,13 @@ impl Connection {
                 return Err(fault);
             }
         }
-        if let Err(error) = self.retain(staged.retained).await {
+        let retains = !staged.retained.is_empty();
+        let retained = self.retain(staged.retained).await;
+        // Whatever became of the write, a successor may have published newer values while it was awaited.
+        if retains && self.is_replaced() {
+            return Err(Fault::new(Reason::SESSION_TAKEN_OVER, "the client has connected to another node"));
+        }
+        if let Err(error) = retained {
             if is_fenced(&error) {
                 return Err(error.into());
             }
