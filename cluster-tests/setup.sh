@@ -135,7 +135,7 @@ clients() {
 linters() {
   python_env "$here/lint" "$tools/python"
   node_env "$here/lint" "$tools/node"
-  node_env "$here/../node/http/ui" "$tools/ui"
+  node_env "$here/../node/frontends/http/ui" "$tools/ui"
 }
 
 lint() {

@@ -13,7 +13,7 @@ fi
 # seed TARGET SEEDS_FILE
 seed() {
   local corpus=$build/fuzz/$1/corpus line number=0
-  local mnesia=(tar -xf node/migrate/fixtures/3.13-killed.tar.gz -C "$corpus" --transform 's,.*/,,' --wildcards)
+  local mnesia=(tar -xf node/tools/migrate/fixtures/3.13-killed.tar.gz -C "$corpus" --transform 's,.*/,,' --wildcards)
   mkdir -p "$corpus"
   case $1 in
     node-definitions) cp cluster-tests/data/definitions-*.json "$corpus" ;;
@@ -44,7 +44,7 @@ fuzz() {
 export -f fuzz
 
 targets=()
-for source in */fuzz/fuzz_targets/*.rs node/*/fuzz/fuzz_targets/*.rs; do
+for source in */fuzz/fuzz_targets/*.rs node/{*,*/*}/fuzz/fuzz_targets/*.rs; do
   target=$(basename "${source%/fuzz/*}")-$(basename "$source" .rs)
   [[ $target =~ $regex ]] || continue
   targets+=("$target")

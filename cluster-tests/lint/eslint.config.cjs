@@ -5,5 +5,5 @@ module.exports = [
   js.configs.recommended,
   { languageOptions: { globals: globals.node } },
   { files: ["**/*.js"], languageOptions: { sourceType: "commonjs" } },
-  { files: ["node/http/ui/**/*.js"], languageOptions: { sourceType: "module", globals: globals.browser } },
+  { files: ["node/frontends/http/ui/**/*.js"], languageOptions: { sourceType: "module", globals: globals.browser } },
 ];

@@ -8,7 +8,7 @@ tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
 # files REGEX: the source files whose paths match, also in a tree without .git
 files() {
   find . \( -name .git -o -name node_modules -o -name target -o -path ./store -o -path ./run \
-    -o -path ./node/http/ui/public/vendor \) -prune -o -type f -printf '%P\n' |
+    -o -path ./node/frontends/http/ui/public/vendor \) -prune -o -type f -printf '%P\n' |
     grep -E "$1" | grep -vxFf "$here/exempt.txt" || true
 }
 
@@ -17,5 +17,5 @@ files '\.py$' | xargs -r -d '\n' "$tools/python/bin/ruff" check --quiet --no-cac
 files '\.(ba)?sh$|^\.ci/run$' | xargs -r -d '\n' shellcheck || status=1
 files '\.[cm]?js$' | NODE_PATH=$tools/node/node_modules \
   xargs -r -d '\n' "$tools/node/node_modules/.bin/eslint" --config "$here/eslint.config.cjs" || status=1
-node/http/ui/check.sh || status=1
+node/frontends/http/ui/check.sh || status=1
 exit "$status"

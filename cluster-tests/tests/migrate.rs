@@ -1,4 +1,4 @@
-//! `warren migrate` into real nodes. The readers and the rules of `--follow` are tested in `node/migrate`.
+//! `warren migrate` into real nodes. The readers and the rules of `--follow` are tested in `node/tools/migrate`.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Unpacks a fixture and returns its directory.
 fn fixture(cluster: &Cluster, name: &str) -> String {
-    let archive = format!("{}/../node/migrate/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{}/../node/tools/migrate/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let directory = cluster.folder().join(name);
     fs::create_dir(&directory).unwrap();
     assert!(Command::new("tar").args(["xzmf", &archive]).current_dir(&directory).status().unwrap().success());

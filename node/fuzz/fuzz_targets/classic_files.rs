@@ -4,34 +4,34 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../classic-store/src/cache.rs"]
+#[path = "../../storage/classic/src/cache.rs"]
 mod cache;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/checkpoint.rs"]
+#[path = "../../storage/classic/src/checkpoint.rs"]
 mod checkpoint;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/directory.rs"]
+#[path = "../../storage/classic/src/directory.rs"]
 mod directory;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/error.rs"]
+#[path = "../../storage/classic/src/error.rs"]
 mod error;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/index.rs"]
+#[path = "../../storage/classic/src/index.rs"]
 mod index;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/record.rs"]
+#[path = "../../storage/classic/src/record.rs"]
 mod record;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/recovery.rs"]
+#[path = "../../storage/classic/src/recovery.rs"]
 mod recovery;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/removals.rs"]
+#[path = "../../storage/classic/src/removals.rs"]
 mod removals;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/segment.rs"]
+#[path = "../../storage/classic/src/segment.rs"]
 mod segment;
 #[allow(dead_code)]
-#[path = "../../classic-store/src/traffic.rs"]
+#[path = "../../storage/classic/src/traffic.rs"]
 mod traffic;
 
 use std::fs::{self, File};

@@ -3,7 +3,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../classic-store/src/record.rs"]
+#[path = "../../storage/classic/src/record.rs"]
 mod record;
 
 use record::OpenBlock;

@@ -3,7 +3,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../mqtt/src/flows.rs"]
+#[path = "../../frontends/mqtt/src/flows.rs"]
 mod flows;
 
 use flows::Flows;

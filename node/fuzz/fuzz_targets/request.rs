@@ -6,12 +6,12 @@
 extern crate self as warren_broker;
 
 #[allow(dead_code)]
-#[path = "../../http/src/body.rs"]
+#[path = "../../frontends/http/src/body.rs"]
 mod body;
 #[allow(dead_code)]
 #[path = "../../broker/src/field_json.rs"]
 mod field_json;
-#[path = "../../topology-api/src/target.rs"]
+#[path = "../../services/topology-api/src/target.rs"]
 mod target;
 
 /// Replaces the error of both APIs.

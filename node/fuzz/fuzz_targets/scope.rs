@@ -3,10 +3,10 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../auth/src/question.rs"]
+#[path = "../../services/auth/src/question.rs"]
 mod question;
 #[allow(dead_code)]
-#[path = "../../auth/src/oauth2/scope.rs"]
+#[path = "../../services/auth/src/oauth2/scope.rs"]
 mod scope;
 
 use question::{Question, permission_name};

@@ -3,10 +3,10 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../mqtt/src/transport/deflate.rs"]
+#[path = "../../frontends/mqtt/src/transport/deflate.rs"]
 mod deflate;
 #[allow(dead_code)]
-#[path = "../../mqtt/src/transport/websocket.rs"]
+#[path = "../../frontends/mqtt/src/transport/websocket.rs"]
 mod websocket;
 
 use bytes::BytesMut;
