@@ -5,7 +5,9 @@
 )]
 
 use std::os::fd::RawFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use warren_env::time::Instant;
 
 /// Exit status after a failed write or sync of a log.
 pub const EXIT_LOG_WRITE_FAILED: i32 = 74;
@@ -25,7 +27,7 @@ pub fn abandon(status: i32, last_words: impl FnOnce() + Send + 'static) -> ! {
     if let Ok(saying) = std::thread::Builder::new().name("last-words".into()).spawn(last_words) {
         let deadline = Instant::now() + LAST_WORDS;
         while !saying.is_finished() && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(2));
+            warren_env::blocking::sleep(Duration::from_millis(2));
         }
     }
     close_connections();

@@ -35,7 +35,7 @@ impl ReplyAddress {
     /// A new, unguessable address of `session`, which is in `vhost`. Fails if the system has no random numbers.
     pub fn generate(session: SessionRef, vhost: &str) -> Result<Self, BrokerError> {
         let mut nonce = [0; NONCE];
-        getrandom::fill(&mut nonce).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
+        warren_env::random::fill(&mut nonce).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
         Ok(ReplyAddress { session, secret: Bytes::copy_from_slice(&secret(&nonce, vhost)) })
     }
 

@@ -41,7 +41,6 @@ pub mod publisher;
 pub mod queue;
 pub mod queue_rpc;
 mod queue_supervisor;
-mod random;
 mod route;
 mod sampler;
 pub mod session;

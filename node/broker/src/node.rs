@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::User;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
@@ -181,7 +182,7 @@ impl Broker {
     /// What the databases of the metadata and of the queues take.
     pub async fn store_figures(&self) -> [StoreFigures; 2] {
         let stores = self.stores.clone();
-        let asked = tokio::task::spawn_blocking(move || stores.map(|store| store.figures()));
+        let asked = warren_env::blocking::spawn(move || stores.map(|store| store.figures()));
         asked.await.unwrap_or_default()
     }
 

@@ -39,7 +39,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
         let Some(broker) = broker.upgrade().filter(|broker| broker.stats().is_enabled()) else { return };
         let queues = broker.local_queue_stats(None).await;
-        let _ = tokio::task::spawn_blocking(move || sample(&broker, &queues, next_s)).await;
+        let _ = warren_env::blocking::spawn(move || sample(&broker, &queues, next_s)).await;
     }
 }
 

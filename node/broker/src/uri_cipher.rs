@@ -65,7 +65,7 @@ impl UriCipher {
         for uri in uris(&mut value) {
             let Some(plain) = self.outdated(uri) else { continue };
             let mut nonce = [0; NONCE_BYTES];
-            getrandom::fill(&mut nonce).map_err(|_| EncryptError)?;
+            warren_env::random::fill(&mut nonce).map_err(|_| EncryptError)?;
             let sealed = self.current.encrypt(&nonce.into(), plain.to_string().as_bytes()).map_err(|_| EncryptError)?;
             *uri = format!("{PREFIX}{}", BASE64_STANDARD.encode([&nonce[..], &sealed].concat())).into();
         }

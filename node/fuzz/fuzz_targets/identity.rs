@@ -9,8 +9,6 @@ use libfuzzer_sys::fuzz_target;
 #[allow(dead_code)]
 #[path = "../../broker/src/cluster/identity_file.rs"]
 mod identity_file;
-#[path = "../../broker/src/random.rs"]
-mod random;
 
 use identity_file::{Cluster, Founder, NodeIdentity};
 

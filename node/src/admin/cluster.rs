@@ -99,7 +99,7 @@ pub async fn import_definitions(state: &NodeState, request: &Request, progress: 
     let text = request.text("document")?.to_owned();
     let skip = request.flag("skip-if-unchanged");
     let algorithm = state.configuration.settings.definitions.hash;
-    let parsed = tokio::task::spawn_blocking(move || {
+    let parsed = warren_env::blocking::spawn(move || {
         let hash = skip.then(|| hash(text.as_bytes(), algorithm));
         (hash, Document::parse(text.as_bytes()))
     });

@@ -46,7 +46,7 @@ pub fn reopen(state: &NodeState) -> Outcome {
 /// `log_tail`: the last lines.
 pub async fn tail(state: &NodeState, request: &Request) -> Outcome {
     let (path, count) = (file(state)?.path().to_owned(), request.number("number")?.unwrap_or(0));
-    let read = tokio::task::spawn_blocking(move || last_lines(&path, count));
+    let read = warren_env::blocking::spawn(move || last_lines(&path, count));
     let lines = read.await.map_err(Error::internal)?.map_err(failed)?;
     Ok(Response::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
 }
@@ -88,7 +88,7 @@ pub async fn follow(state: &NodeState, request: &Request) -> Outcome {
     let deadline = Instant::now() + Duration::from_millis(wait.min(request.timeout_ms / 2));
     loop {
         let path = path.clone();
-        let read = tokio::task::spawn_blocking(move || news(&path, from));
+        let read = warren_env::blocking::spawn(move || news(&path, from));
         let (text, place) = read.await.map_err(Error::internal)?.map_err(failed)?;
         if from.is_none() || !text.is_empty() || Instant::now() >= deadline {
             return Ok(Response::Value(json!({"text": text, "from": place})));

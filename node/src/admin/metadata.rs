@@ -29,7 +29,7 @@ pub async fn show(broker: &Broker, request: &Request) -> Outcome {
     let tree = broker.metadata().tree();
     let revision = broker.metadata().projections().peek().applied();
     // A big tree takes a while; the handle does not change meanwhile.
-    let work = tokio::task::spawn_blocking(move || match action.as_str() {
+    let work = warren_env::blocking::spawn(move || match action.as_str() {
         "get" => get(&tree, &text),
         "list" => list(&tree, &text),
         "tree" => outline(&tree, &text),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -11,6 +11,7 @@ use warren_broker::Broker;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_env::time::Instant;
 use warren_management::{App, Code, Error, Listening, Process, ProcessFuture, ProcessInfo, Transition};
 use warren_raft::transport::Transport;
 

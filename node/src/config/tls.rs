@@ -2,7 +2,7 @@
 //!
 //! Certificates are loaded with the configuration, so that one that cannot be used stops the boot.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use warren_net::{Applied, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsError, TlsOptions};
 
@@ -114,7 +114,7 @@ impl TlsDraft {
         if settings.uses_ssl_options() {
             match TlsAcceptor::new(&self.clients.unwrap_or_default()) {
                 Ok(acceptor) => {
-                    if !acceptor.is_valid_at(SystemTime::now()) {
+                    if !acceptor.is_valid_at(warren_env::time::wall()) {
                         warnings.push(about("ssl_options.certfile", "the certificate has expired or is not valid yet"));
                     }
                     settings.tls.clients = Some(acceptor);

@@ -10,7 +10,6 @@ pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, User};
 
-use crate::cluster::identity_file::random_u64;
 use crate::error::BrokerError;
 use crate::node::Broker;
 pub use principal::Principal;
@@ -90,10 +89,10 @@ fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {
 
 /// A user that nobody is, so that checking a password takes as long for unknown names.
 pub(crate) fn stranger() -> User {
-    User::with_password("", &random_u64().to_le_bytes(), salt(), Vec::new())
+    User::with_password("", &warren_env::random::id().to_le_bytes(), salt(), Vec::new())
 }
 
 /// A random salt for a stored password.
 pub fn salt() -> [u8; 4] {
-    (random_u64() as u32).to_be_bytes()
+    (warren_env::random::id() as u32).to_be_bytes()
 }

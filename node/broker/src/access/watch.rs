@@ -1,9 +1,9 @@
 //! Tells an open connection when its rights have changed or ended.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use warren_auth::Authority;
+use warren_env::time::Instant;
 use warren_metastore::projections::PermissionView;
 
 use super::Principal;

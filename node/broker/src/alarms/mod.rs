@@ -147,7 +147,7 @@ impl Alarms {
     async fn look_at_disk(&self) {
         let folders = self.folders.clone();
         // A disk that does not answer holds a thread that may wait.
-        let looked = tokio::task::spawn_blocking(move || disk::free(&folders)).await;
+        let looked = warren_env::blocking::spawn(move || disk::free(&folders)).await;
         let free = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
         let available = memory::available(self.settings.total_memory);
         {

@@ -60,7 +60,7 @@ async fn trim_memory(alarms: Weak<Alarms>) {
         let target =
             memory::trim_target(alarms.figures().memory_limit, memory::available(alarms.settings.total_memory));
         drop(alarms);
-        let resident = tokio::task::spawn_blocking(move || trim(target)).await.ok().flatten().unwrap_or(0);
+        let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
         tokio::time::sleep(memory::pause(resident.min(target), target).min(interval)).await;
     }
 }

@@ -1,8 +1,9 @@
 //! Moves a backlog's items to the queues that they route to.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use warren_env::time::Instant;
 use warren_metastore::projections::{HeaderLookup, Routed};
 use warren_proto::message::Message;
 

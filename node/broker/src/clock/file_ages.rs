@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use warren_raft::runtime::clock::wall_offset_ms;
 
@@ -18,7 +18,7 @@ pub(crate) async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
         if offset_ms.abs_diff(known_ms) > LARGE_STEP_MS {
             known_ms = offset_ms;
             let directories = directories.clone();
-            let _ = tokio::task::spawn_blocking(move || directories.iter().for_each(|path| touch_all(path))).await;
+            let _ = warren_env::blocking::spawn(move || directories.iter().for_each(|path| touch_all(path))).await;
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
@@ -26,7 +26,7 @@ pub(crate) async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
 
 fn touch_all(directory: &Path) {
     for path in fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if let Err(error) = File::open(&path).and_then(|file| file.set_modified(SystemTime::now())) {
+        if let Err(error) = File::open(&path).and_then(|file| file.set_modified(warren_env::time::wall())) {
             tracing::warn!(path = %path.display(), %error, "failed to update the time of a quarantined file");
         }
     }

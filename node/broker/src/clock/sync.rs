@@ -8,12 +8,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use warren_env::time::Instant;
 use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, set_cluster_offset_ms};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
@@ -201,7 +202,7 @@ impl ClusterClock {
             tracing::warn!(ahead_ms = skew_ms, "the wall clock differs from cluster time; expiry is not affected");
         }
         let data = self.data.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || Reading::now().store(&data, stepped)).await {
+        if let Ok(Err(error)) = warren_env::blocking::spawn(move || Reading::now().store(&data, stepped)).await {
             tracing::warn!(%error, "failed to save clock.json");
         }
     }

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{Introduction, Transport};
 
 use super::LocalMember;
 use super::formation::{self, Peer};
-use super::identity_file::random_u64;
 use super::removal::{self, Question};
 
 /// The field of the introduction with the node's peer address.
@@ -65,7 +65,7 @@ impl Callers {
     async fn is_known_to(&self, caller: &Peer, transport: &Transport) -> bool {
         let Ok(hello) = formation::ask(caller, transport).await else { return false };
         let Some(cluster) = hello.cluster else { return false };
-        let question = Question { cluster: cluster.id, member: random_u64(), from: self.own.clone() };
+        let question = Question { cluster: cluster.id, member: warren_env::random::id(), from: self.own.clone() };
         let payload = Bytes::from(serde_json::to_vec(&question).unwrap_or_default());
         match removal::ask(caller, payload, transport).await {
             Ok(Some(standing)) => standing.nodes.iter().any(|node| node.name == self.own.name),

@@ -35,7 +35,7 @@ pub(crate) async fn keep(member: Arc<LocalMember>, data: PathBuf) {
 }
 
 fn save(data: PathBuf, nodes: Vec<Peer>) -> tokio::task::JoinHandle<()> {
-    tokio::task::spawn_blocking(move || {
+    warren_env::blocking::spawn(move || {
         if contacts(&data) != nodes
             && let Err(error) = store_contacts(&data, &nodes)
         {

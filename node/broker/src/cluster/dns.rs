@@ -16,7 +16,7 @@ pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>,
     }
     let (prefix, host) = own.split_once('@').unwrap_or((own, ""));
     let (prefix, long) = (prefix.to_owned(), host.contains('.'));
-    let named = tokio::task::spawn_blocking(move || {
+    let named = warren_env::blocking::spawn(move || {
         let mut peers: BTreeMap<String, SocketAddr> = BTreeMap::new();
         for address in addresses {
             match dns_lookup::lookup_addr(&address.ip()) {

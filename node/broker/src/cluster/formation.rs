@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::discovery::Candidates;
-use super::identity_file::{Cluster, Founder, NodeIdentity, not_zero, random_u64};
+use super::identity_file::{Cluster, Founder, NodeIdentity, not_zero};
 use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{FeatureFlags, FlagsError};
@@ -140,7 +140,7 @@ pub(crate) async fn find_cluster(
                 flags.adopt(&hello.enabled.clone().unwrap_or_default())?;
                 return Ok(Membership::Founder(Cluster { uid: founder.uid, ..cluster.clone() }));
             }
-            let uid = random_u64();
+            let uid = warren_env::random::id();
             let joined = match hold_turn(&hello.name, &others, transport, flags).await? {
                 Ok(()) => join(identity, me, uid, false, &others, transport).await,
                 Err(reason) => Err(reason),
@@ -290,7 +290,7 @@ pub(crate) async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoH
 }
 
 fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello]) -> Cluster {
-    let uid = random_u64();
+    let uid = warren_env::random::id();
     let mut founders =
         vec![Founder { name: me.name.clone(), incarnation: identity.incarnation, uid, address: me.address.clone() }];
     for peer in others {
@@ -298,12 +298,12 @@ fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello])
             founders.push(Founder {
                 name: peer.name.clone(),
                 incarnation: hello.incarnation,
-                uid: random_u64(),
+                uid: warren_env::random::id(),
                 address: peer.address.clone(),
             });
         }
     }
-    Cluster { id: random_u64(), founders, uid, formed_on_legacy_store: false }
+    Cluster { id: warren_env::random::id(), founders, uid, formed_on_legacy_store: false }
 }
 
 pub(super) async fn join(

@@ -10,7 +10,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use warren_proto::ids::Incarnation;
 
-pub use crate::random::random_u64;
+pub use warren_env::random;
 
 /// A member of the metadata group as the cluster was formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ impl NodeIdentity {
             Err(IdentityError::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
                 let identity = NodeIdentity {
                     name: name.to_owned(),
-                    incarnation: random_u64(),
+                    incarnation: random::id(),
                     cluster: None,
                     has_databases: false,
                 };
@@ -168,7 +168,7 @@ impl NodeIdentity {
     /// Gives the node another member of the metadata group, in which it has to join: its old one lost its data.
     pub fn renew_member(&mut self) {
         if let Some(cluster) = &mut self.cluster {
-            cluster.uid = random_u64();
+            cluster.uid = random::id();
         }
     }
 
@@ -186,7 +186,7 @@ impl NodeIdentity {
     }
 }
 
-/// Reads what [`random_u64`] drew.
+/// Reads what [`random::id`] drew.
 pub(super) fn not_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     NonZeroU64::deserialize(deserializer).map(NonZeroU64::get)
 }

@@ -11,7 +11,7 @@ use warren_metastore::machine::Machine;
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::formation::{self, Hello, NoHello, Peer};
-use super::identity_file::{Cluster, NodeIdentity, random_u64};
+use super::identity_file::{Cluster, NodeIdentity};
 use super::next_life::NextLife;
 use super::removal::{self, Question};
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
@@ -88,7 +88,7 @@ pub async fn join(
     let cluster = hello.cluster.clone().ok_or_else(|| JoinError::NoCluster(member.name.clone()))?;
     let no_majority = |reason: String| JoinError::NoMajority { name: member.name.clone(), reason };
     let known = identity.cluster.as_ref().filter(|own| own.id == cluster.id).map(|own| own.uid);
-    let uid = random_u64();
+    let uid = warren_env::random::id();
     let question = Question { cluster: cluster.id, member: known.unwrap_or(uid), from: me.clone() };
     let payload = serde_json::to_vec(&question).map_err(|error| no_majority(error.to_string()))?;
     // It answers once it has compared itself with its leader, so this tells whether there is a majority.
@@ -117,7 +117,7 @@ pub async fn join(
             return Err(no_majority(format!("feature flags are being changed there for longer than {timeout:?}")));
         }
     };
-    let incarnation = random_u64();
+    let incarnation = warren_env::random::id();
     let new = NodeIdentity { name: me.name.clone(), incarnation, cluster: None, has_databases: false };
     let mut why = format!("no reply within {timeout:?}");
     let taken = async {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::contacts::store_contacts;
 use super::formation::Peer;
-use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths, random_u64};
+use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths};
 use crate::feature_flags::file::FlagFile;
 use crate::legacy_store;
 
@@ -29,8 +29,12 @@ pub struct NextLife {
 impl NextLife {
     /// A node that belongs to no cluster.
     pub fn blank(name: &str) -> Self {
-        let identity =
-            NodeIdentity { name: name.to_owned(), incarnation: random_u64(), cluster: None, has_databases: false };
+        let identity = NodeIdentity {
+            name: name.to_owned(),
+            incarnation: warren_env::random::id(),
+            cluster: None,
+            has_databases: false,
+        };
         NextLife { identity, contacts: Vec::new() }
     }
 

@@ -1,9 +1,8 @@
 //! Rules for the passwords of internal users.
 
+use warren_env::random;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{HashingAlgorithm, User};
-
-use crate::random::random_u64;
 
 /// How new passwords are checked (`credential_validator`) and hashed (`password_hashing_module`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +39,7 @@ impl PasswordPolicy {
     /// Validates a password and gives it to the user.
     pub fn set(&self, user: &mut User, password: &str) -> Result<(), WeakPassword> {
         self.check(password)?;
-        user.set_password_with(self.hashing, password.as_bytes(), (random_u64() as u32).to_le_bytes());
+        user.set_password_with(self.hashing, password.as_bytes(), (random::id() as u32).to_le_bytes());
         Ok(())
     }
 }

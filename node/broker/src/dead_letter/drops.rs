@@ -1,9 +1,10 @@
 //! Counts dead letters that reach no queue although a dead-letter exchange is configured.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 
 /// Shortest interval between two warnings of one cause.
 pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);

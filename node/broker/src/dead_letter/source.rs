@@ -1,7 +1,6 @@
 //! The queue that messages died in, and the way from there to their next queues.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
@@ -110,7 +109,7 @@ impl Source {
     async fn read(&self, shared: &DeadLetters, mut chunk: Vec<Delivery>) -> Option<Vec<Delivery>> {
         let mut permit = Arc::clone(&shared.readers).acquire_owned().await.ok();
         let (entries, group) = (self.router.entry_reader(), self.group);
-        let loading = tokio::task::spawn_blocking(move || {
+        let loading = warren_env::blocking::spawn(move || {
             for _ in 1..STORE_ATTEMPTS {
                 let mut loaded = chunk.clone();
                 load_bodies(group, &mut loaded, &entries);
@@ -129,7 +128,7 @@ impl Source {
 
     /// The dead message in its new form. `None`, and a line in the log, if it cannot be read.
     pub fn rewritten(&self, body: Bytes, reason: DeadReason, to: &DeadLetter) -> Option<Rewritten> {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
+        let now_ms = warren_env::time::wall_ms();
         let message = Message::parse(body).ok();
         let rewritten = message.and_then(|message| rewrite(&message, &self.name, reason, to, now_ms));
         if rewritten.is_none() {

@@ -1,9 +1,10 @@
 //! Deprecated features: which of them are denied, and what a person is told when one is used.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 
 use super::catalogue::features;
 use super::registry::{Phase, Registry};

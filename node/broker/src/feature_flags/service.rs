@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use warren_env::random;
 use warren_metastore::records;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallReplies, CallTarget, Introduction, Replies, Transport};
@@ -26,7 +27,6 @@ use super::states::State;
 use super::{catalogue, definitions};
 use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls};
-use crate::random::random_u64;
 
 /// Method by which a controller asks a node.
 pub const ASK: &str = "feature_flags.ask";
@@ -200,7 +200,7 @@ impl FeatureFlags {
             Arc::new(Cluster { member: Arc::clone(&member), transport: OnceLock::new(), metadata: OnceLock::new() });
         let nodes: Arc<dyn Nodes> = Arc::clone(&cluster) as Arc<dyn Nodes>;
         Ok(FeatureFlags {
-            controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random_u64())),
+            controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random::id())),
             known: Known {
                 warren_0_2: registry.id(catalogue::WARREN_0_2),
                 warren_0_3: registry.id(catalogue::WARREN_0_3),

@@ -5,13 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
+use warren_env::time::Instant;
 use warren_metastore::legacy::{Committed, Replica, Row};
 use warren_metastore::migration::Command;
 use warren_proto::ids::NodeId;
@@ -99,7 +100,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn offload(&self, work: Box<dyn FnOnce() + Send>) {
-        self.runtime.spawn_blocking(move || {
+        warren_env::blocking::spawn_on(&self.runtime, move || {
             if catch_unwind(AssertUnwindSafe(work)).is_err() {
                 abandon(EXIT_INTERNAL, || tracing::error!("legacy store panicked, exiting"));
             }

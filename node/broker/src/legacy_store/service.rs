@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
+use warren_env::random;
 use warren_proto::ids::NodeId;
 use warren_raft::log_store::StoreError;
 use warren_raft::transport::Transport;
@@ -23,7 +24,6 @@ use crate::feature_flags::member::Member;
 use crate::feature_flags::registry::{Callback, Run, Running};
 use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls};
-use crate::random::random_u64;
 use crate::tasks::Tasks;
 
 /// What the store needs from its node.
@@ -106,7 +106,7 @@ impl LegacyService {
             env: env.clone(),
             attempt: env.metadata.migration(),
             state: Mutex::default(),
-            lock: WriteLock::new(random_u64()),
+            lock: WriteLock::new(random::id()),
             health: Mutex::default(),
             progress: Default::default(),
         });

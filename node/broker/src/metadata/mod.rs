@@ -14,7 +14,7 @@ mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -464,7 +464,7 @@ impl Metadata {
 
 /// Wall clock in milliseconds since 1970, for timestamps that are shown. Deadlines use [`crate::clock::now_ms`].
 pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+    warren_env::time::wall_ms()
 }
 
 #[cfg(test)]

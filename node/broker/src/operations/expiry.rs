@@ -1,9 +1,10 @@
 //! Deletes queues whose `x-expires` has elapsed.
 
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use crate::node::Broker;

@@ -89,7 +89,7 @@ impl Broker {
                 service.retire().await?;
             }
             let data = self.config.data.clone();
-            tokio::task::spawn_blocking(move || legacy_store::purge(&data)).await?
+            warren_env::blocking::spawn(move || legacy_store::purge(&data)).await?
         };
         purged.await.map_err(|error| BrokerError::Internal(format!("failed to delete the legacy store: {error}")))
     }

@@ -20,7 +20,6 @@ use warren_raft::machine::Role;
 use warren_raft::transport::{CallError, CallTarget};
 
 use crate::capabilities::Capabilities;
-use crate::cluster::identity_file::random_u64;
 use crate::metadata::WriteError;
 use crate::node::Broker;
 use crate::peer_calls::{Callers, PeerCalls};
@@ -303,7 +302,7 @@ impl Broker {
                 Err(Refused::Again) => {
                     // Two removals, each of the leader that the other made, must not go on in step.
                     let pause = PAUSE.as_millis() as u64;
-                    tokio::time::sleep(Duration::from_millis(pause / 2 + random_u64() % pause)).await;
+                    tokio::time::sleep(Duration::from_millis(pause / 2 + warren_env::random::id() % pause)).await;
                     known = self.queue_leader(target).await;
                 }
             }
@@ -397,7 +396,7 @@ impl Broker {
         let id = node.id;
         let before = self.stored(target)?.members.iter().any(|m| m.node == id);
         let new = records::Member {
-            uid: MemberUid(random_u64()),
+            uid: MemberUid(warren_env::random::id()),
             node: id,
             node_incarnation: node.incarnation,
             joined: true,

@@ -18,7 +18,6 @@ use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::capabilities::Capabilities;
-use crate::cluster::identity_file::random_u64;
 use crate::error::{BrokerError, no_queue};
 use crate::events::Attributed;
 use crate::feature_flags::Feature;
@@ -341,7 +340,10 @@ impl Broker {
         let serves = |id: &NodeId| self.links.is_up(*id) && !away.contains(id);
         let running: Vec<NodeId> = nodes.iter().map(|n| n.id).filter(serves).collect();
         if self.has_many_queues() {
-            return running.get((random_u64() % running.len().max(1) as u64) as usize).copied().unwrap_or(self.me);
+            return running
+                .get((warren_env::random::id() % running.len().max(1) as u64) as usize)
+                .copied()
+                .unwrap_or(self.me);
         }
         let mut leaders: HashMap<NodeId, usize> = HashMap::new();
         for target in self.metadata.projections().load().queues().filter(|target| target.kind == kind) {
@@ -358,7 +360,7 @@ impl Broker {
     fn place(&self, home: NodeId, size: Option<usize>) -> Vec<Member> {
         let size = size.unwrap_or(self.config.quorum_size as usize).max(1);
         let mut nodes = self.metadata.nodes();
-        let turn = (random_u64() % nodes.len().max(1) as u64) as usize;
+        let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
         nodes.rotate_left(turn);
         let loads = if self.has_many_queues() { HashMap::new() } else { self.members_by_node() };
         let away = self.nodes_in_maintenance();
@@ -370,7 +372,7 @@ impl Broker {
             .iter()
             .take(size)
             .map(|n| Member {
-                uid: MemberUid(random_u64()),
+                uid: MemberUid(warren_env::random::id()),
                 node: n.id,
                 node_incarnation: Incarnation(n.incarnation.0),
                 joined: false,
@@ -542,13 +544,13 @@ fn name_prefix(spec: &mut QueueSpec) -> Result<String, BrokerError> {
 
 fn generated_name(prefix: &str) -> String {
     use base64::Engine as _;
-    let bytes = [random_u64().to_le_bytes(), random_u64().to_le_bytes()].concat();
+    let bytes = [warren_env::random::id().to_le_bytes(), warren_env::random::id().to_le_bytes()].concat();
     format!("{prefix}-{}", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes))
 }
 
 fn new_group() -> GroupId {
     loop {
-        let group = GroupId(random_u64());
+        let group = GroupId(warren_env::random::id());
         if group != GroupId::METADATA {
             return group;
         }

@@ -4,9 +4,10 @@
 //! still copies them. That is safe for the entries that it acknowledges, but a majority of voters says nothing about how
 //! many copies of the history there are. Whatever removes a replica has to count those.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};

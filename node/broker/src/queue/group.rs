@@ -64,7 +64,7 @@ pub struct GroupContext {
     /// The way of dead messages.
     pub dead_letters: Arc<DeadLetters>,
     /// Where groups are named whose queues are to be deleted because nobody uses them, and when that was so.
-    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, std::time::Instant)>,
+    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
     /// How the metadata says that this group's queue is configured; `None` where it does not know.
     pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
     /// Told by a group's leader of nodes with sessions at its queue that are still out of reach. If one has left the cluster,

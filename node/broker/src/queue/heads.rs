@@ -1,10 +1,11 @@
 //! The `timestamp` property of each queue's first ready message, which tells how long messages wait.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 
@@ -32,7 +33,7 @@ impl QueueHosts {
             }
             timestamps
         };
-        tokio::task::spawn_blocking(read).await.unwrap_or_default()
+        warren_env::blocking::spawn(read).await.unwrap_or_default()
     }
 
     fn timestamp(&self, group: GroupId, head: &mut [Delivery], deadline: Instant) -> Option<u64> {

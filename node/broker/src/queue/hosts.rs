@@ -1,8 +1,8 @@
 //! Dispatch by queue type: the one place that knows which host runs which queues.
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Definition, Delta, Queue, QueueKind};
 use warren_proto::amqp091::FieldTable;

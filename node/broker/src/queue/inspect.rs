@@ -37,6 +37,6 @@ impl QueueHosts {
             load_bodies(group, &mut messages, &entries);
             messages
         };
-        tokio::task::spawn_blocking(load).await.ok()
+        warren_env::blocking::spawn(load).await.ok()
     }
 }

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_raft::storage::RocksStore;
 
@@ -104,7 +105,6 @@ impl Quarantine {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
-    use std::time::SystemTime;
 
     use warren_raft::storage::StoreConfig;
 
@@ -119,7 +119,7 @@ mod tests {
         std::fs::create_dir(&quarantine.folder).unwrap();
         for (name, days) in [("old", 8), ("new", 6)] {
             let file = File::create(quarantine.folder.join(name)).unwrap();
-            file.set_modified(SystemTime::now() - Duration::from_secs(days * 24 * 3600)).unwrap();
+            file.set_modified(warren_env::time::wall() - Duration::from_secs(days * 24 * 3600)).unwrap();
         }
         quarantine.expire().unwrap();
         let left: Vec<_> = files_in(&quarantine.folder).unwrap().iter().map(std::fs::DirEntry::file_name).collect();

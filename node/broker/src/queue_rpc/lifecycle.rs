@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_env::random;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 
@@ -9,7 +10,6 @@ use super::router::{QUEUE_TIMEOUT, QueueRouter};
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, not_for_streams};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
-use crate::random::random_u64;
 
 /// A queue that does not reply to a probe within this time counts as alive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ impl QueueRouter {
         }
         let mut reply = QueueReply::Unsupported;
         if self.speaks_0_2(target) {
-            reply = self.command(target, QueueRequest::PurgeOnce { id: random_u64() }, QUEUE_TIMEOUT).await?;
+            reply = self.command(target, QueueRequest::PurgeOnce { id: random::id() }, QUEUE_TIMEOUT).await?;
         }
         if matches!(reply, QueueReply::Unsupported) {
             reply = self.command(target, QueueRequest::Purge, QUEUE_TIMEOUT).await?;

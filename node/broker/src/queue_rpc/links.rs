@@ -281,7 +281,7 @@ async fn loaded(outgoing: Outgoing, entries: &Arc<dyn EntryReader>) -> Option<Ou
     match outgoing {
         Outgoing::Session(mut to) if to.event.needs_bodies() => {
             let entries = Arc::clone(entries);
-            let loading = tokio::task::spawn_blocking(move || {
+            let loading = warren_env::blocking::spawn(move || {
                 to.event.load(to.group, &entries);
                 to
             });

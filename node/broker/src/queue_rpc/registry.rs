@@ -199,7 +199,7 @@ impl EventReceiver {
         match event {
             SessionEvent::Queue(mut to) if to.event.needs_bodies() => {
                 let entries = Arc::clone(&self.entries.0);
-                self.loading = Some(tokio::task::spawn_blocking(move || {
+                self.loading = Some(warren_env::blocking::spawn(move || {
                     to.event.load(to.group, &entries);
                     SessionEvent::Queue(to)
                 }));

@@ -135,7 +135,7 @@ impl QueueRouter {
                 .await?;
             if answer.event.needs_bodies() {
                 let (entries, group) = (self.entry_reader(), target.group);
-                let loading = tokio::task::spawn_blocking(move || {
+                let loading = warren_env::blocking::spawn(move || {
                     answer.event.load(group, &entries);
                     answer
                 });

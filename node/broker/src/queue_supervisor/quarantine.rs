@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use warren_env::random;
+use warren_env::time::Instant;
 use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
@@ -12,7 +14,6 @@ use crate::alarms::disk;
 use crate::node::Broker;
 use crate::operations::members::MemberError;
 use crate::queue::quarantine::files_in;
-use crate::random::random_u64;
 
 /// Free disk space beyond the limit of the disk alarm that a copy leaves.
 const ROOM: u64 = 256 << 20;
@@ -99,7 +100,7 @@ impl Broker {
             return false;
         }
         let store = Arc::clone(&self.quarantine.store);
-        let written = tokio::task::spawn_blocking(move || store.set_aside(group, &folder, &has_room)).await;
+        let written = warren_env::blocking::spawn(move || store.set_aside(group, &folder, &has_room)).await;
         let set = match written {
             Ok(Ok(set)) => set,
             Ok(Err(error)) => {
@@ -145,7 +146,7 @@ impl Broker {
         self.await_history(&target, self.me).await?;
         let local = self.quarantine.store.member(queue.group);
         if local.is_none_or(|local| local == own.uid) {
-            let new = records::Member { uid: MemberUid(random_u64()), joined: true, ..*own };
+            let new = records::Member { uid: MemberUid(random::id()), joined: true, ..*own };
             self.write_members(&target, |members| {
                 members.iter_mut().filter(|m| m.uid == own.uid).for_each(|member| *member = new);
             })

@@ -4,8 +4,7 @@
 //! fanout proceeds a few queues at a time. A session with nothing on its way may always send to one queue: no session waits
 //! for another, and one that waits is woken by its own queues.
 
-use std::time::Instant;
-
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 

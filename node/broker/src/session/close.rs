@@ -1,6 +1,8 @@
 //! Ends a session without losing what it has published.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use warren_env::time::Instant;
 
 use super::Session;
 use super::registry::{SessionEvent, Sessions};
@@ -41,7 +43,7 @@ impl Session {
             client.hurry(now, &mut self.outbox);
         }
         tokio::spawn(async move {
-            let deadline = tokio::time::Instant::now() + LINGER;
+            let deadline = Instant::now() + LINGER;
             let mut tick = tokio::time::interval(LINGER_TICK);
             let mut discard = Vec::new();
             let mut done = Some(done);

@@ -1,8 +1,7 @@
 //! The state that a session keeps for each consumer.
 
-use std::time::Instant;
-
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::credit::Credit;

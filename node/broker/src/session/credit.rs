@@ -3,8 +3,9 @@
 //! The queue gets the credit in bounded batches, with one request in flight. Requests name absolute counts, so they can
 //! be resent. A reply counts only once the deliveries before it have arrived, which may come by another way.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, Reference};
 use warren_queues::CreditState;
 

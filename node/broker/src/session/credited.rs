@@ -1,9 +1,9 @@
 //! Consumers that grant credit. They need the feature flag `warren_0.2.0`.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::{TableRef, ValueRef};

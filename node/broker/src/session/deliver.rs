@@ -1,9 +1,9 @@
 //! Turns deliveries from queues into output for the client, in order and without duplicates.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};

@@ -1,7 +1,6 @@
 //! Dispatches events from queues.
 
-use std::time::Instant;
-
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::Session;

@@ -3,8 +3,7 @@
 //! A leader that was paused or cut off goes on for a moment as if it led, and its events arrive after its successor's. What it
 //! reports of committed entries stays true. What it says of the present, such as who leads or whether the queue is full, does not.
 
-use std::time::Instant;
-
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Session;

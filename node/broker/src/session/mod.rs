@@ -34,11 +34,11 @@ pub mod window;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use slab::Slab;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 

@@ -1,8 +1,8 @@
 //! Hands messages to their queues and collects the confirms.
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 

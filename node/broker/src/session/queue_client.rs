@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};

@@ -1,7 +1,8 @@
 //! Recovers from lost requests, lost deliveries and unreachable nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 

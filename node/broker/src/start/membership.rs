@@ -1,9 +1,10 @@
 //! Joins or forms the cluster at boot, and waits for a metadata leader.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::driver::GroupSpec;
 use warren_raft::log_store::{Member, StoreError};

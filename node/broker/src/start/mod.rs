@@ -10,9 +10,11 @@ mod seed;
 mod stores;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
+use warren_env::random;
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_queues::quorum::Config;
 use warren_raft::log_store::LogStore;
@@ -41,7 +43,6 @@ use crate::queue::classic;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::quarantine::Quarantine;
 use crate::queue_rpc::router::QueueRouter;
-use crate::random::random_u64;
 use crate::session::registry::{CloseReason, Sessions};
 use crate::tasks::Tasks;
 use crate::uri_cipher::UriCipher;
@@ -148,7 +149,7 @@ impl Broker {
         self.leave_legacy_store().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
         let stores = self.stores.clone();
-        let ended = tokio::task::spawn_blocking(move || {
+        let ended = warren_env::blocking::spawn(move || {
             queues.shutdown();
             if let Some(metadata) = metadata {
                 metadata.shutdown();
@@ -206,7 +207,7 @@ impl Boot {
         let clock = ClusterClock::open(config.data.clone(), cluster, transport.clone(), &calls);
         transport.on_call(calls.clone());
 
-        let sessions = Arc::new(Sessions::new(me, random_u64()).with_budget(budget(&config)));
+        let sessions = Arc::new(Sessions::new(me, random::id()).with_budget(budget(&config)));
         transport.limit_waiting(sessions.budget().peer_lanes());
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };

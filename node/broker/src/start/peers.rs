@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{Lane, PeerEvent};
 

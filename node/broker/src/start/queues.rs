@@ -1,10 +1,10 @@
 //! Builds the queue hosts and the router.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{LATEST, SUPPORTED};
 use warren_raft::driver::OpenError;

@@ -52,7 +52,7 @@ pub(super) async fn open(
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
     let sync = !config.faults.has(Fault::NoFsync);
     let (metadata_sizes, queue_sizes) = sizes(budget);
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = warren_env::blocking::spawn(move || {
         let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
         let queues = RocksStore::open(&queues, StoreConfig { sync, ..queue_sizes })?;
         Ok::<_, StoreError>((metadata, queues))
@@ -93,7 +93,7 @@ pub(super) async fn open_classic(
     let fsync = config.classic_fsync && !config.faults.has(Fault::NoFsync);
     let settings =
         classic_store::StoreConfig { fsync, cache_bytes: budget.share(Part::ClassicCache), ..Default::default() };
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = warren_env::blocking::spawn(move || {
         classic::recover(&path, settings, |error| log_write_failed("classic", StoreError::Write(error.to_string())))
     });
     opened.await.map_err(|e| StoreError::Read(e.to_string()))?.map_err(|error| match error {
@@ -148,7 +148,7 @@ pub(super) async fn maintain(stores: [Arc<dyn LogStore>; 2]) {
     loop {
         tick.tick().await;
         let stores = stores.clone();
-        let done = tokio::task::spawn_blocking(move || {
+        let done = warren_env::blocking::spawn(move || {
             for (database, store) in ["metadata", "queues"].into_iter().zip(&stores) {
                 match store.maintain() {
                     Ok(()) => {}

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::SystemTime;
 use std::{fs, io};
 
 use parking_lot::Mutex;
@@ -55,7 +54,7 @@ impl Replica {
         call: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let replica = Arc::clone(self);
-        tokio::task::spawn_blocking(move || call(&replica.store)).await?
+        warren_env::blocking::spawn(move || call(&replica.store)).await?
     }
 }
 
@@ -145,7 +144,7 @@ impl Streams {
     pub(crate) fn trim(&self, replica: &Arc<Replica>, offset: u64) {
         replica.store.trim(offset);
         let replica = Arc::clone(replica);
-        self.runtime.spawn_blocking(move || {
+        warren_env::blocking::spawn_on(&self.runtime, move || {
             if let Err(error) = replica.store.delete_below(offset) {
                 tracing::warn!(group = %replica.group, %error, "failed to delete stream segments");
             }
@@ -170,7 +169,7 @@ impl Streams {
         for file in fs::read_dir(&directory)? {
             let file = file?;
             // The quarantine expires files by this time.
-            fs::File::open(file.path())?.set_modified(SystemTime::now())?;
+            fs::File::open(file.path())?.set_modified(warren_env::time::wall())?;
             fs::rename(file.path(), quarantine.join(format!("stream-{group}-{}", file.file_name().display())))?;
         }
         fs::remove_dir(directory)

@@ -13,8 +13,6 @@ use warren_metastore::tree::{
 use warren_proto::ids::Reference;
 use warren_proto::test_service as proto;
 
-use crate::cluster::identity_file::random_u64;
-
 /// Payload kinds that no record has.
 const REGISTER: u16 = 0xfff0;
 const ELEMENT: u16 = 0xfff1;
@@ -74,7 +72,7 @@ pub(super) fn counted(reply: &Reply, delta: i64) -> Result<i64, Status> {
 
 /// Puts a value. No two writes put the same octets, so that each makes a new version; the last operation answers which.
 fn write(path: Path, condition: Condition, value: u64) -> Write {
-    let bytes: Arc<[u8]> = Arc::from([value.to_be_bytes(), random_u64().to_be_bytes()].concat());
+    let bytes: Arc<[u8]> = Arc::from([value.to_be_bytes(), warren_env::random::id().to_be_bytes()].concat());
     let payload = Some(Payload { kind: REGISTER, schema: 1, bytes });
     let put = Op::Put { path: path.clone(), condition, payload, keep_while: None };
     Write::new(vec![put, Op::Get(path.into())])

@@ -1,9 +1,8 @@
 //! Carries the topology API in AMQP messages.
 
-use std::time::Instant;
-
 use bytes::{Bytes, BytesMut};
 use warren_broker::BrokerError;
+use warren_env::time::Instant;
 use warren_proto::amqp10::{
     Decode, DecodeError, Encode, Properties, Unrepresentable, Value, descriptor, write_array, write_descriptor,
     write_list, write_map,

@@ -34,7 +34,7 @@ impl Tokens {
 
     pub fn issue(&self, name: &str, password: &str, lifetime: Duration) -> Result<String> {
         let mut nonce = [0; NONCE_BYTES];
-        getrandom::fill(&mut nonce).map_err(Error::internal)?;
+        warren_env::random::fill(&mut nonce).map_err(Error::internal)?;
         let claims = serde_json::json!([now_s().saturating_add(lifetime.as_secs()), name, password]).to_string();
         let sealed = self.0.encrypt(&nonce.into(), claims.as_bytes()).map_err(Error::internal)?;
         Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())))

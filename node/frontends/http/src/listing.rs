@@ -3,13 +3,14 @@
 //! A page is chosen from names and sort keys alone, so that only its items need to be built in full.
 
 use std::cmp::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use fancy_regex::{Regex, RegexBuilder};
 use serde_json::{Value, json};
-use tokio::task::block_in_place;
+use warren_env::blocking;
+use warren_env::time::Instant;
 
 use crate::{ApiError, Call, Result};
 
@@ -67,7 +68,7 @@ impl<'a> Listing<'a> {
 
     /// The indexes of the page's items. `outline` gives an item with at least [`sort_field`](Self::sort_field).
     pub fn select(&mut self, names: &[&str], outline: &dyn Fn(usize) -> Value) -> Result<Vec<usize>> {
-        let mut order = block_in_place(|| self.matching(names).map(|found| self.sorted(found, names, outline)))?;
+        let mut order = blocking::in_place(|| self.matching(names).map(|found| self.sorted(found, names, outline)))?;
         if self.reverse {
             order.reverse();
         }
@@ -108,7 +109,7 @@ impl<'a> Listing<'a> {
 
     /// Writes the selected items one by one: as text they take a tenth of the memory.
     pub fn respond(&self, items: &mut dyn Iterator<Item = Value>) -> Result {
-        let items: Vec<String> = block_in_place(|| items.map(|item| self.project(item).to_string()).collect());
+        let items: Vec<String> = blocking::in_place(|| items.map(|item| self.project(item).to_string()).collect());
         let mut body = format!("[{}]", items.join(","));
         if let Some(page) = self.page {
             let counts = json!({

@@ -39,7 +39,7 @@ pub struct Identity {
 impl Identity {
     /// The start of a new sequence.
     pub fn random() -> Self {
-        Identity { origin: getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), sequence: 0 }
+        Identity { origin: warren_env::random::id(), sequence: 0 }
     }
 }
 

@@ -70,7 +70,7 @@ impl Mqtt {
             }
             "" => {
                 let mut random = [0; 16];
-                getrandom::fill(&mut random).map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+                warren_env::random::fill(&mut random).map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
                 Ok(URL_SAFE_NO_PAD.encode(random).into())
             }
             given => Ok(given.into()),

@@ -1,8 +1,9 @@
 //! Tells an election, which is worth waiting for, from a lasting loss of the metadata's majority.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 
 use crate::retained::STORE_TIMEOUT;
 use crate::service::Mqtt;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_broker::metadata::WriteError;
+use warren_env::time::Instant;
 use warren_metastore::machine::Write;
 use warren_metastore::records::MqttRetained;
 use warren_metastore::tree::{MAX_PAYLOAD, Tree};

@@ -1,8 +1,9 @@
 //! Limits warnings that clients can cause with every message or connection.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 

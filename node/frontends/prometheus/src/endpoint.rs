@@ -135,5 +135,5 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         raft::write(&mut page, &selection, &broker, &databases, &members);
         page.text
     };
-    tokio::task::spawn_blocking(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))
+    warren_env::blocking::spawn(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))
 }

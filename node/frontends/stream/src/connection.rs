@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ use warren_broker::intake::Inflow;
 use warren_broker::session::registry::Sessions;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent};
+use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
 

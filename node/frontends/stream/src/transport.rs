@@ -3,12 +3,13 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncWriteExt, Interest};
 use warren_broker::Traffic;
 use warren_broker::stats::Stats;
+use warren_env::time::Instant;
 use warren_net::Socket;
 use warren_proto::amqp091::{Egress, FrameSink};
 use warren_proto::stream::{Code, FrameError, FrameWriter, Request, split_frame};

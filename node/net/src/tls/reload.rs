@@ -22,7 +22,7 @@ pub(super) fn watch<T: Send + Sync + 'static>(
     let weak = Arc::downgrade(&current);
     let mut previous = loaded;
     let poll = move || loop {
-        std::thread::sleep(POLL_INTERVAL);
+        warren_env::blocking::sleep(POLL_INTERVAL);
         let Some(current) = weak.upgrade() else { return };
         let seen = fingerprint(&options);
         // A certificate and its key are replaced one after the other: wait until nothing changes any more.
@@ -53,7 +53,7 @@ fn await_change(options: &TlsOptions, failed: u64) {
         if fingerprint(options) != failed {
             return;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        warren_env::blocking::sleep(POLL_INTERVAL);
     }
 }
 

@@ -228,7 +228,7 @@ impl LogStore for MemStore {
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {
         while self.stalled.load(Ordering::Acquire) {
-            std::thread::sleep(Duration::from_millis(1));
+            warren_env::blocking::sleep(Duration::from_millis(1));
         }
         let mut inner = self.inner.lock();
         if inner.broken {

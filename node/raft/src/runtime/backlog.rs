@@ -1,10 +1,11 @@
 //! Entries that wait for the disk, in mailboxes or for the writer. A follower that is slower than the majority holds no
 //! leader up, so it has to slow its intake down by itself.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 use warren_proto::peer::{RaftBatch, RaftMessageKind};
 
 use super::shard::entry_bytes;

@@ -1,8 +1,9 @@
 //! The thread for slow work: snapshot transfers and the store's maintenance.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::Receiver;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::mailbox::Mailbox;
@@ -23,7 +24,7 @@ pub(super) fn run<M: StateMachine>(
 ) {
     let mut next = Instant::now() + MAINTAIN_EVERY;
     loop {
-        match queue.recv_deadline(next) {
+        match queue.recv_deadline(next.into_std()) {
             Ok(Bulk { shard, work }) => {
                 let (group, transfer) = work.whose();
                 let done = perform(store, work).unwrap_or_else(|e| WorkDone::Failed(e.to_string()));

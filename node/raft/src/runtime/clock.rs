@@ -5,17 +5,14 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Instant, SystemTime};
+
+use warren_env::time::{Instant, wall_ms};
 
 static START: LazyLock<(Instant, u64)> = LazyLock::new(|| (Instant::now(), wall_ms()));
 static CLUSTER_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 
 /// Attempts to read both clocks at the same moment.
 const READ_ATTEMPTS: usize = 4;
-
-fn wall_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
-}
 
 /// Local time. It neither jumps nor goes back.
 pub fn local_ms() -> u64 {

@@ -7,11 +7,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, SendTimeoutError, Sender, TrySendError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use warren_env::time::Instant;
 
 use super::shard::{Core, Mail};
 use crate::machine::StateMachine;
@@ -216,7 +217,7 @@ impl<M: StateMachine> Inbox<M> {
         if self.shared.counter.as_ref().is_some_and(|counter| !counter.is_empty()) {
             return Some(None);
         }
-        match self.mails.recv_deadline(until) {
+        match self.mails.recv_deadline(until.into_std()) {
             Ok(mail) => Some(Some(mail)),
             Err(RecvTimeoutError::Timeout) => Some(None),
             Err(RecvTimeoutError::Disconnected) => None,

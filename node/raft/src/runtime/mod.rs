@@ -17,12 +17,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, TrySendError};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
@@ -623,7 +624,7 @@ fn recover<M: StateMachine>(
         let mut driver = Driver::new(config.driver.clone(), store.clone(), cache.clone());
         driver.set_clock(clock::local_ms());
         driver.set_cluster_offset(clock::cluster_offset_ms());
-        let (began, groups) = (std::time::Instant::now(), records.len());
+        let (began, groups) = (warren_env::time::Instant::now(), records.len());
         let (mut failed, mut replayed) = (Vec::new(), 0);
         for record in records {
             let group = record.group;

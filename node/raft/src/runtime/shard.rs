@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{SendTimeoutError, Sender};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage, RaftMessageKind};
 
@@ -370,7 +371,9 @@ impl<M: StateMachine> Core<M> {
     /// Gives the writer what it had no room for, until the next tick. Answers whether it has all.
     fn hand_over_held(&mut self) -> bool {
         while let Some(handed) = self.held.pop_front() {
-            if let Err(SendTimeoutError::Timeout(handed)) = self.writer.send_deadline(handed, self.pace.next_tick) {
+            if let Err(SendTimeoutError::Timeout(handed)) =
+                self.writer.send_deadline(handed, self.pace.next_tick.into_std())
+            {
                 self.held.push_front(handed);
                 return false;
             }

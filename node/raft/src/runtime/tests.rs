@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::RaftBatch;
@@ -239,7 +240,7 @@ async fn whoever_brings_something_may_work_and_nothing_is_lost_or_done_twice() {
                         std::thread::yield_now();
                     }
                     if n % 100 == 0 {
-                        std::thread::sleep(Duration::from_millis(1));
+                        warren_env::blocking::sleep(Duration::from_millis(1));
                     }
                 }
             });
@@ -384,7 +385,7 @@ fn measure(three: Three, total: u64, window: u64) {
     let leader = loop {
         match three.hosts.iter().find(|h| h.role(GROUP) == Some(Role::Leader)) {
             Some(leader) => break leader.clone(),
-            None => std::thread::sleep(Duration::from_millis(5)),
+            None => warren_env::blocking::sleep(Duration::from_millis(5)),
         }
     };
     let body = Bytes::from_static(b"0123456789ab");
@@ -393,14 +394,14 @@ fn measure(three: Three, total: u64, window: u64) {
         let mut requests = vec![body.clone(); 100];
         while let Err(back) = leader.send_many(GROUP, requests) {
             requests = back;
-            std::thread::sleep(Duration::from_micros(200));
+            warren_env::blocking::sleep(Duration::from_micros(200));
         }
         while sent + 100 - applied() > window {
-            std::thread::sleep(Duration::from_micros(100));
+            warren_env::blocking::sleep(Duration::from_micros(100));
         }
     }
     while applied() < total {
-        std::thread::sleep(Duration::from_millis(1));
+        warren_env::blocking::sleep(Duration::from_millis(1));
     }
     let rate = total as f64 / from.elapsed().as_secs_f64();
     let entries = leader.status(GROUP).expect("group").commit;

@@ -53,7 +53,7 @@ pub(super) fn stalls(progress: &Progress, limit: Duration, writer: &Receiver<Inf
 mod tests {
     use std::sync::Arc;
     use std::thread;
-    use std::time::Instant;
+    use warren_env::time::Instant;
 
     use super::*;
 
@@ -68,10 +68,10 @@ mod tests {
             thread::spawn(move || (stalls(&progress, LIMIT, &watched), Instant::now()))
         };
         // Neither an idle writer nor one that is always busy, but gets on, has stalled.
-        thread::sleep(LIMIT * 3);
+        warren_env::blocking::sleep(LIMIT * 3);
         for _ in 0..40 {
             progress.step();
-            thread::sleep(LIMIT / 10);
+            warren_env::blocking::sleep(LIMIT / 10);
             progress.step();
         }
         assert!(!watching.is_finished());

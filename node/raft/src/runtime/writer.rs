@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select, Sender};
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 
 use super::mailbox::Waker;
 use super::watch::Progress;

@@ -37,13 +37,14 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_disk_stats::{READS, SYNCS, WRITES};
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, StoreFigures, Write};

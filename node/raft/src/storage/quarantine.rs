@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use rocksdb::ReadOptions;
 use warren_proto::ids::{GroupId, MemberUid};
@@ -42,7 +42,7 @@ impl RocksStore {
     ) -> Result<Quarantined, StoreError> {
         // Entries that are moved to another segment meanwhile would be missed.
         let _still = self.upkeep.lock();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+        let now = warren_env::time::wall().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let file = folder.join(format!("group-{:016x}-{now}.{EXTENSION}", group.0));
         // One name for all attempts: what a crash left of one is overwritten by the next.
         let part = folder.join(format!("group-{:016x}.part", group.0));

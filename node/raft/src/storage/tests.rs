@@ -510,7 +510,7 @@ fn segments_close_and_their_files_go_when_they_are_dead() {
         store.write(&[Write::Snapshot(*g, snapshot(400, 1, live.clone(), b"s"), Bytes::from_static(b"s"))]).unwrap();
     }
     let before: Vec<_> = groups.iter().map(|g| dump(&store, *g)).collect();
-    std::thread::sleep(Duration::from_millis(50));
+    warren_env::blocking::sleep(Duration::from_millis(50));
     for _ in 0..4 {
         store.maintain().unwrap();
     }
@@ -549,7 +549,7 @@ fn a_sparse_segment_is_copied_forward() {
     let before = (dump(&store, G), dump(&store, GroupId(8)));
     for _ in 0..5 {
         store.maintain().unwrap();
-        std::thread::sleep(Duration::from_millis(20));
+        warren_env::blocking::sleep(Duration::from_millis(20));
     }
     assert!(store.usage().segments < segments, "{:?} of {segments}", store.usage());
     assert_eq!((dump(&store, G), dump(&store, GroupId(8))), before);

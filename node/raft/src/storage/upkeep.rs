@@ -1,9 +1,10 @@
 //! Work off the hot path: closing an idle segment, dropping dead ones, copying what a sparse one still holds.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rocksdb::{CompactOptions, LiveFile, Range, WriteBatch, properties};
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::StoredTombstone;
 
@@ -125,7 +126,7 @@ impl RocksStore {
     pub(super) fn await_flush(&self) -> Result<(), StoreError> {
         let began = Instant::now();
         while self.unflushed_memtables()? > 0 && began.elapsed() < FLUSH_WAIT {
-            std::thread::sleep(Duration::from_millis(10));
+            warren_env::blocking::sleep(Duration::from_millis(10));
         }
         Ok(())
     }

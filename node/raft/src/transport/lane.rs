@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
+use warren_env::time::Instant;
 use warren_proto::peer::{Frame, LaneOpen, frame};
 
 use super::fragment;

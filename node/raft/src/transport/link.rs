@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 use tracing::{debug, info, warn};
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{Beat, Frame, LaneAck, frame};
 

@@ -1,6 +1,8 @@
 //! Which peers are alive: beats arrive every 100 ms on the control lane, and silence is judged by how regular they were.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use warren_env::time::Instant;
 
 /// How often a sign of life is sent.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);

@@ -40,7 +40,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -49,6 +49,7 @@ use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
+use warren_env::time::Instant;
 use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::Frame;
@@ -222,7 +223,7 @@ impl Transport {
             return Err(TransportError::Config("the node's id is not that of its name"));
         }
         let mut start = [0; 8];
-        getrandom::fill(&mut start).map_err(|_| TransportError::Config("the system gives no random bytes"))?;
+        warren_env::random::fill(&mut start).map_err(|_| TransportError::Config("the system gives no random bytes"))?;
         let threads = Threads::start().map_err(TransportError::Thread)?;
         let listeners = serve::Listeners::bind(config.listen, config.unix_socket.as_deref())?;
         let (events, _) = broadcast::channel(EVENTS);
@@ -580,7 +581,7 @@ impl Inner {
     /// A number in 0..1, to spread redials.
     fn jitter(&self) -> f64 {
         let mut byte = [0; 2];
-        if getrandom::fill(&mut byte).is_err() {
+        if warren_env::random::fill(&mut byte).is_err() {
             return 0.5;
         }
         f64::from(u16::from_le_bytes(byte)) / f64::from(u16::MAX)

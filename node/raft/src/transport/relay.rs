@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 use tracing::debug;
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{RelayGrant, RelayRequest};
 

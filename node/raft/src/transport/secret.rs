@@ -68,9 +68,9 @@ pub(crate) fn is_secret(secret: &[u8], given: &[u8]) -> bool {
 }
 
 /// Random bytes for a challenge.
-pub(crate) fn nonce() -> Result<Bytes, getrandom::Error> {
+pub(crate) fn nonce() -> Result<Bytes, std::io::Error> {
     let mut bytes = [0; NONCE_LEN];
-    getrandom::fill(&mut bytes)?;
+    warren_env::random::fill(&mut bytes)?;
     Ok(Bytes::copy_from_slice(&bytes))
 }
 

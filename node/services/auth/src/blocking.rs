@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
 use crate::AuthError;
@@ -16,10 +15,7 @@ const CONCURRENT_LOGINS: usize = 32;
 /// all but the HTTP backend answer them from memory, for each message.
 pub fn wait<T>(work: impl FnOnce() -> Result<T, AuthError>) -> Result<T, AuthError> {
     let _permit = WAITING.try_acquire().map_err(|_| AuthError::Overloaded)?;
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
-    }
+    warren_env::blocking::in_place(work)
 }
 
 /// Runs one backend's logins on the blocking pool.
@@ -37,7 +33,7 @@ impl LoginPool {
         login: impl FnOnce() -> Result<T, AuthError> + Send + 'static,
     ) -> Result<T, AuthError> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
-        let task = tokio::task::spawn_blocking(move || {
+        let task = warren_env::blocking::spawn(move || {
             let _permit = permit;
             login()
         });

@@ -1,9 +1,10 @@
 //! Answers of the HTTP backend, kept for a fixed time.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
+use warren_env::time::Instant;
 
 /// A digest of the request, so that no password is kept.
 pub type Key = [u8; 32];

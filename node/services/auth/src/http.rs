@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use url::{Url, form_urlencoded};
+use warren_env::time::Instant;
 use warren_net::{Applied, TlsOptions};
 
 use crate::blocking::{self, LoginPool};

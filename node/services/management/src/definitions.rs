@@ -46,7 +46,7 @@ pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mps
     let vhost = vhost.map(find).transpose()?;
     let cipher = Arc::clone(broker.uri_cipher());
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
-    tokio::task::spawn_blocking(move || {
+    warren_env::blocking::spawn(move || {
         let sink = |chunk| chunks.blocking_send(Ok(chunk)).is_ok();
         let sent = match vhost {
             Some(vhost) => export::export_vhost(&view, &cipher, &vhost, sink),

@@ -1,6 +1,6 @@
 //! Health checks of listeners: certificate expiry, and whether new clients can connect.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::Serialize;
 use warren_net::ConnectionLimit;
@@ -43,7 +43,7 @@ pub fn period(count: &str, unit: &str) -> Result<Duration> {
 
 /// The certificates in use, authorities included, that expire within the period.
 pub fn expiring_certificates(process: &dyn Process, within: Duration) -> Vec<ExpiringCertificate> {
-    let now = SystemTime::now();
+    let now = warren_env::time::wall();
     let mut expiring = Vec::new();
     for listener in process.listeners() {
         for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
@@ -70,7 +70,7 @@ pub fn connection_obstacles(process: &dyn Process) -> Vec<String> {
         obstacles.push("no client listener is open".to_owned());
     }
     for listener in &listeners {
-        if listener.tls.as_ref().is_some_and(|tls| !tls.is_valid_at(SystemTime::now())) {
+        if listener.tls.as_ref().is_some_and(|tls| !tls.is_valid_at(warren_env::time::wall())) {
             obstacles.push(format!("the certificate on port {} has expired or is not valid yet", listener.port));
         }
     }

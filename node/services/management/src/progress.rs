@@ -1,10 +1,11 @@
 //! Long operations: bounded concurrency and progress reports.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+use warren_env::time::Instant;
 
 /// Interval between progress reports.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);

@@ -53,7 +53,7 @@ impl Claimant {
     /// Answers a claim. `None` unless this node coordinates.
     pub fn grant(&self, node: NodeId, claim: Claim) -> Option<HashSet<JobId>> {
         (self.coordinating_node()? == self.broker.me())
-            .then(|| self.coordinator.lock().grant(node, claim, &self.nodes(), Instant::now().into_std()))
+            .then(|| self.coordinator.lock().grant(node, claim, &self.nodes(), Instant::now()))
     }
 
     async fn claim(&self, claim: Claim) -> Option<HashSet<JobId>> {

@@ -5,9 +5,10 @@
 //! has ended, and those of one that has exited at once. Nothing is stored: a new leader learns from the claims.
 
 use std::collections::{HashMap, HashSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 
 use crate::job::{JobId, hash};

@@ -11,10 +11,11 @@ mod queues;
 mod report;
 mod target;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use warren_broker::Broker;
 use warren_broker::operations::Context;
+use warren_env::time::Instant;
 use warren_proto::table::FieldTable;
 
 pub use error::ApiError;

@@ -1,9 +1,8 @@
 //! Logs and counts requests.
 
-use std::time::Instant;
-
 use warren_broker::Broker;
 use warren_broker::operations::Context;
+use warren_env::time::Instant;
 
 use crate::{ApiError, Response};
 

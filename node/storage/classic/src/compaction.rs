@@ -1,9 +1,10 @@
 //! Copying what is live out of segments that are mostly dead.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 
 use crate::checkpoint::Checkpoint;
 use crate::directory::SegmentId;

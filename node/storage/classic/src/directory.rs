@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use warren_disk_stats::{READS, SYNCS};
 
@@ -99,7 +99,7 @@ impl Directory {
             let to = directory.join(format!("{segment:010}-{}.seg", fs::metadata(&from)?.ino()));
             if !to.exists() {
                 fs::hard_link(&from, &to)?;
-                File::open(&to)?.set_modified(SystemTime::now())?;
+                File::open(&to)?.set_modified(warren_env::time::wall())?;
             }
             Ok(())
         };
@@ -136,7 +136,7 @@ pub(crate) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
                 if attempt == 0 {
                     tracing::warn!(path = %path.display(), %error, "classic queues wait for a file descriptor");
                 }
-                std::thread::sleep(DESCRIPTOR_WAIT);
+                warren_env::blocking::sleep(DESCRIPTOR_WAIT);
             }
             result => return result,
         }

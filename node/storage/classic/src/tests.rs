@@ -2,10 +2,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use tempfile::TempDir;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queues::classic::Entry;
 
@@ -122,7 +123,7 @@ impl Fixture {
         let files = || fs::read_dir(self.directory.path()).unwrap().filter_map(|file| file.ok()?.metadata().ok());
         while files().map(|file| file.len()).sum::<u64>() >= bytes {
             assert!(Instant::now() < deadline, "{:?}", self.store.stats());
-            std::thread::sleep(Duration::from_millis(10));
+            warren_env::blocking::sleep(Duration::from_millis(10));
         }
     }
 }

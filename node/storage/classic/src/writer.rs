@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 
 use crate::compaction::Compaction;
 use crate::directory::{self, Part, SegmentId};
@@ -103,7 +104,7 @@ impl Writer {
                 break;
             }
             let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
-            if shared.work.wait_until(&mut state, timers.fold(self.expire_at, Instant::min)).timed_out() {
+            if shared.work.wait_until(&mut state, timers.fold(self.expire_at, Instant::min).into_std()).timed_out() {
                 break;
             }
         }

@@ -6,7 +6,9 @@
 use std::io::{self, Write};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use warren_env::time::Instant;
 
 /// Reads.
 pub static READS: Operations = Operations::new();

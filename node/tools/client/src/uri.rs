@@ -172,7 +172,7 @@ impl Uri {
         let mut tls = self.tls.clone();
         if self.secure && tls.is_none() {
             let uri = self.clone();
-            tls = Some(tokio::task::spawn_blocking(move || Tls::load(&uri)).await?.map_err(io::Error::other)?);
+            tls = Some(warren_env::blocking::spawn(move || Tls::load(&uri)).await?.map_err(io::Error::other)?);
         }
         let connect = async {
             let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;

@@ -28,7 +28,7 @@ impl Broker {
     /// [`queue_declare`](Self::queue_declare) that waits up to a minute for a classic queue whose node has crashed, if
     /// the caller has a connection. A request over HTTP has none.
     pub async fn queue_declare_waiting(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        let since = std::time::Instant::now();
+        let since = warren_env::time::Instant::now();
         loop {
             let existing = self.metadata.queue_target(&cx.vhost, &spec.name).filter(|_| cx.connection != 0);
             match (self.queue_declare(cx, spec.clone()).await, existing) {

@@ -1,9 +1,10 @@
 //! Getting messages, with their content, to consumers and to the dead-letter exchange.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use warren_classic_store::{Reader, StoreError};
+use warren_env::time::Instant;
 use warren_proto::ids::Reference;
 use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
@@ -137,7 +138,7 @@ impl BodySource for ClassicQueue {
         }
         if let Some(error) = failure {
             tracing::error!(queue, vhost, %error, "failed to read messages");
-            std::thread::sleep(READ_BACKOFF);
+            warren_env::blocking::sleep(READ_BACKOFF);
         }
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_classic_store::{Recovered, Store, StoreConfig, StoreError, StoreStats};
+use warren_env::random;
+use warren_env::time::Instant;
 use warren_metastore::records::Queue;
 use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, NodeId};
@@ -19,7 +21,6 @@ use crate::clock::now_ms;
 use crate::policy;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
-use crate::random::random_u64;
 
 /// A peer that is unreachable for less than this costs publishers nothing but the wait.
 const SHORT_OUTAGE: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ pub(crate) fn recover(
 
 fn new_machine() -> Machine {
     // Half of all consumer keys are left to count through.
-    Machine::new(now_ms(), random_u64() >> 1)
+    Machine::new(now_ms(), random::id() >> 1)
 }
 
 #[derive(Default)]

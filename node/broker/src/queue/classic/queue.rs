@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use warren_env::time::Instant;
 use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Event, Events, Machine};
@@ -186,7 +187,7 @@ impl ClassicQueue {
         state.sessions.iter().for_each(|session| self.send(*session, QueueEvent::Eol));
         if state.machine.overview().messages > LONG_QUEUE {
             let queue = Arc::clone(&self);
-            self.cx.runtime.spawn_blocking(move || queue.update(|_, _| {}));
+            warren_env::blocking::spawn_on(&self.cx.runtime, move || queue.update(|_, _| {}));
         } else {
             self.follow_up(&mut state, now_ms());
         }

@@ -116,7 +116,7 @@ impl QuorumMachine {
         } else {
             self.unused_said_at = cx.now_ms;
             warren_raft::failpoint!("queue.expire", ());
-            let _ = self.context.unused.send((cx.group, std::time::Instant::now()));
+            let _ = self.context.unused.send((cx.group, warren_env::time::Instant::now()));
         }
     }
 

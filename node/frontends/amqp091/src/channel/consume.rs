@@ -128,7 +128,7 @@ fn timeout(arguments: &FieldTable) -> Option<u64> {
 
 fn generated_tag() -> Result<ShortStr, ProtocolError> {
     let mut random = [0; 16];
-    getrandom::fill(&mut random)
+    warren_env::random::fill(&mut random)
         .map_err(|e| ProtocolError::new(ReplyCode::InternalError, format!("no random numbers: {e}")))?;
     Ok(ShortStr::truncated(&format!("amq.ctag-{}", URL_SAFE_NO_PAD.encode(random))))
 }

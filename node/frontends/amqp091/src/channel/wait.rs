@@ -2,10 +2,11 @@
 //!
 //! The channel is *parked* meanwhile: it handles events from queues, but no frames from the client.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::session::Barrier;
+use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr, TxCommit, TxCommitOk,
 };

@@ -1,6 +1,8 @@
 //! Heartbeats both ways, as arithmetic on instants.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use warren_env::time::Instant;
 
 /// What is due.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -5,11 +5,12 @@ use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWriteExt;
 use warren_broker::Traffic;
+use warren_env::time::Instant;
 use warren_net::Socket;
 use warren_proto::amqp091::{
     ConnectionCloseOk, Egress, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError, write_heartbeat,

@@ -10,7 +10,7 @@ mod parked;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
@@ -21,6 +21,7 @@ use warren_broker::access::Watch;
 use warren_broker::alarms::Resources;
 use warren_broker::intake::Inflow;
 use warren_broker::{Broker, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
+use warren_env::time::Instant;
 use warren_proto::amqp091::{
     ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames, Method,
     ProtocolError, ReplyCode, Scope, method_ids,

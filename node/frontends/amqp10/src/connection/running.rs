@@ -258,7 +258,7 @@ impl Running {
     }
 
     fn next_tick(&self) -> Instant {
-        let expiry = self.access.deadline().map(Instant::from_std);
+        let expiry = self.access.deadline();
         self.deadlines().into_iter().flatten().chain(expiry).fold(Instant::now() + self.pause.max(TICK), Instant::min)
     }
 

@@ -41,7 +41,7 @@ pub struct Outgoing {
     pub timed_out: u32,
     /// The reply to the client's `attach`, until the queue has the consumer.
     pub unsent_attach: Option<Encoded>,
-    pub created_at: std::time::Instant,
+    pub created_at: warren_env::time::Instant,
     pub prefix: Prefix,
     /// For listings; the stream applies them.
     pub filters: Vec<LinkFilter>,
@@ -59,7 +59,7 @@ impl Outgoing {
             credit: 0,
             timed_out: 0,
             unsent_attach: None,
-            created_at: std::time::Instant::now(),
+            created_at: warren_env::time::Instant::now(),
             prefix: Prefix::default(),
             filters: Vec::new(),
             label: Label::of(attach),

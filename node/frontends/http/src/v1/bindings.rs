@@ -116,7 +116,7 @@ async fn list(call: Call) -> Result {
     let (mut listing, metadata) = (Listing::parse(&call)?, call.broker.metadata().projections().load());
     let mut all = Vec::new();
     for vhost in call.vhosts() {
-        all.extend(tokio::task::block_in_place(|| selected(&call, &metadata, &vhost))?);
+        all.extend(warren_env::blocking::in_place(|| selected(&call, &metadata, &vhost))?);
     }
     let names: Vec<&str> = all.iter().map(|binding| &*binding.destination).collect();
     let page = listing.select(&names, &|at| view(&all[at]))?;

@@ -96,7 +96,7 @@ async fn import(call: Call) -> Result {
     let ((text, redirect), vhost) = (upload(&call).await?, call.optional_param("vhost").map(str::to_owned));
     let with_summary = call.flag("summary")?;
     let parse = move || parse(&text, vhost.as_deref());
-    let document = tokio::task::spawn_blocking(parse).await.map_err(Error::internal)??;
+    let document = warren_env::blocking::spawn(parse).await.map_err(Error::internal)??;
     let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
     match redirect {
         Some(location) => Ok(with_header(StatusCode::SEE_OTHER.into_response(), "location", &location)),

@@ -438,7 +438,7 @@ fn a_damaged_file_that_stops_background_work_is_named_and_refused_at_the_next_st
     }
     store.flush(&mut store.writer.lock(), true).unwrap();
     store.db.compact_range_cf(store.family(keys::SNAP).unwrap(), None::<&[u8]>, None::<&[u8]>);
-    std::thread::sleep(Duration::from_millis(200));
+    warren_env::blocking::sleep(Duration::from_millis(200));
     let failed = store.write(&[Write::Append(GroupId(8), entries(6..=6, 1, 10))]).unwrap_err().to_string();
     assert!(failed.contains(&file.display().to_string()), "{failed}");
     drop(store);

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jsonwebtoken::AlgorithmFamily;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use url::Url;
+use warren_env::time::Instant;
 
 use super::jwk::{SigningKey, Unusable};
 use crate::fetch::{Fetcher, unavailable};

@@ -132,7 +132,7 @@ impl Token {
 
     /// Time until it expires; zero once it has.
     pub fn time_left(&self) -> Option<Duration> {
-        self.expires.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default())
+        self.expires.map(|at| at.duration_since(warren_env::time::wall()).unwrap_or_default())
     }
 
     /// Whether a scope allows it, regardless of expiry.

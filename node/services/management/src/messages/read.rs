@@ -1,7 +1,7 @@
 //! Fetching messages, and looking at them where they are.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use warren_broker::operations::Context;
 use warren_broker::queue::protocol::Body;
 use warren_broker::{Broker, Session, Settlement};
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{DeliveryCounts, Message};

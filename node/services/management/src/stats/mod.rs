@@ -191,7 +191,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
         rows.extend(metered(&broker, &query));
         rows
     };
-    tokio::task::spawn_blocking(rows).await.map_err(Error::internal)
+    warren_env::blocking::spawn(rows).await.map_err(Error::internal)
 }
 
 /// The readings of objects that clients of any node may use.

@@ -117,7 +117,7 @@ pub trait End: Send {
 /// Connects to the first of `uris` that works, in random order.
 pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Result<(Box<dyn End>, Uri)> {
     let mut uris = uris.to_vec();
-    fastrand::shuffle(&mut uris);
+    warren_env::random::rng().shuffle(&mut uris);
     let mut error = Error::Definition("no URI".into());
     for mut uri in uris {
         uri.heartbeat.get_or_insert(HEARTBEAT);
