@@ -26,7 +26,7 @@ use crate::output::escape_controls;
 const CATEGORIES: &[(&str, &[&str])] = &[
     ("connection", &["warren_amqp091::connection", "warren_net::listener", "warren_net::dispatch"]),
     ("channel", &["warren_amqp091::channel"]),
-    ("queue", &["warren_broker::queue", "warren_queues"]),
+    ("queue", &["warren_queue_host::queue", "warren_broker::queue", "warren_queues"]),
     ("federation", &["warren_shovel"]),
     ("ra", &["warren_raft"]),
     ("user", &["warren_broker::access"]),

@@ -1,54 +1,29 @@
-//! The broker: what every protocol shares.
+//! What all protocols share. The entry point is [`Broker`], which [`start`] wires together from a [`NodeConfig`].
 //!
-//! [`Broker`](node::Broker) is one node's broker. A frontend authenticates a client, opens a connection, and one
-//! [`Session`](session::Session) per channel; [`operations`] declares, binds and deletes; [`session`] publishes and
-//! consumes. [`alarms`] says when nothing may be published. [`policy`] says what operators' settings make of queues, [`definitions`] writes and reads everything that was declared
-//! and set. [`metadata`] is the replicated tree, [`queue`] the way to queues, [`cluster`] how nodes find each other.
+//! A frontend logs its client in through [`access`] and registers it in [`connections`]. For each channel it opens a
+//! [`Session`], and a [`Publisher`] that authorises and routes what the client publishes. [`operations`] declare, bind and
+//! delete, and [`definitions`] export and import all that was declared.
+//!
+//! The layers below are `warren-queue-host` and `warren-cluster`. What frontends need of them is re-exported here, so
+//! that a frontend depends on one crate.
 
-mod abandon;
 pub mod access;
-pub mod alarms;
 mod announce;
-pub mod budget;
-mod capabilities;
-pub mod clock;
-pub mod cluster;
 mod config;
 pub mod connections;
-pub mod dead_letter;
 pub mod definitions;
 mod definitions_document;
-pub mod direct_reply;
-pub mod error;
-pub mod events;
 pub mod extension;
 mod fault_injection;
-pub mod feature_flags;
-pub mod field_json;
-pub mod identity;
-pub mod intake;
-#[cfg(test)]
-mod layering;
-pub mod legacy_store;
 pub mod limits;
-pub mod metadata;
 pub mod node;
 pub mod operations;
-mod peer_calls;
 pub mod plugins;
-pub mod policy;
 pub mod publisher;
-pub mod queue;
-pub mod queue_rpc;
 mod queue_supervisor;
-mod route;
 mod sampler;
-pub mod session;
 pub mod session_state;
 pub mod start;
-pub mod stats;
-pub mod stream;
-mod tasks;
 #[cfg(feature = "test-service")]
 pub mod test_service;
 pub mod uri_cipher;
@@ -69,3 +44,9 @@ pub use session::registry::{CloseReason, EventReceiver, EventSender, SessionEven
 pub use session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use tasks::Tasks;
 pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;
+pub use warren_cluster::{
+    alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership as cluster, metadata, policy,
+};
+use warren_cluster::{abandon, peer_calls, tasks};
+pub use warren_queue_host::{budget, dead_letter, direct_reply, error, intake, queue, queue_rpc, session, stats, stream};
+use warren_queue_host::{capabilities, route};

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code)]
-#[path = "../../broker/src/cluster/identity_file.rs"]
+#[path = "../../cluster/src/membership/identity_file.rs"]
 mod identity_file;
 
 use identity_file::{Cluster, Founder, NodeIdentity};

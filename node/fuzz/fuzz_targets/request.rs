@@ -9,7 +9,7 @@ extern crate self as warren_broker;
 #[path = "../../frontends/http/src/body.rs"]
 mod body;
 #[allow(dead_code)]
-#[path = "../../broker/src/field_json.rs"]
+#[path = "../../cluster/src/field_json.rs"]
 mod field_json;
 #[path = "../../services/topology-api/src/target.rs"]
 mod target;

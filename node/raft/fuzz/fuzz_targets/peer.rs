@@ -7,10 +7,10 @@
 #[path = "../../src/transport/fragment.rs"]
 mod fragment;
 #[allow(dead_code)]
-#[path = "../../../broker/src/queue_rpc/protocol.rs"]
+#[path = "../../../queue-host/src/queue_rpc/protocol.rs"]
 mod protocol;
 #[allow(dead_code)]
-#[path = "../../../broker/src/queue_rpc/wire.rs"]
+#[path = "../../../queue-host/src/queue_rpc/wire.rs"]
 mod queue_wire;
 #[allow(dead_code)]
 #[path = "../../src/driver/wire.rs"]
