@@ -14,7 +14,7 @@ type Handler = Box<dyn Fn(Bytes, Replies) -> BoxFuture<'static, ()> + Send + Syn
 
 /// Who may call a method.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Callers {
+pub enum Callers {
     /// Other nodes only.
     Nodes,
     /// Nodes and command-line tools.
@@ -31,7 +31,7 @@ impl Callers {
 }
 
 /// The registered methods. All others go to the management handler.
-pub(crate) struct PeerCalls {
+pub struct PeerCalls {
     methods: RwLock<HashMap<&'static str, (Callers, Handler)>>,
     management: Arc<dyn CallHandler>,
 }
@@ -77,7 +77,7 @@ impl CallHandler for PeerCalls {
 }
 
 /// Sends `value` as the call's one reply.
-pub(crate) async fn reply_json<T: Serialize + Sync>(value: &T, replies: &Replies) {
+pub async fn reply_json<T: Serialize + Sync>(value: &T, replies: &Replies) {
     match serde_json::to_vec(value) {
         Ok(bytes) => drop(replies.send(bytes).await),
         Err(error) => replies.fail("internal", error.to_string()).await,

@@ -98,7 +98,7 @@ pub struct Pools {
 }
 
 impl Pools {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub fn new(limit: usize) -> Self {
         let each = (limit / 2).min(MAX_POOL);
         Pools { small: Arc::new(Semaphore::new(each)), large: Arc::new(Semaphore::new(each)), each }
     }
@@ -129,7 +129,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(total: u64) -> Self {
+    pub fn new(total: u64) -> Self {
         let total = usize::try_from(total).unwrap_or(usize::MAX);
         let meter = |part: Part| Meter::new(part.share_of(total));
         Budget {
@@ -142,13 +142,13 @@ impl Budget {
     }
 
     /// Sizes the room for bursts. It is empty most of the time, so it follows the watermark and takes no share from the caches.
-    pub(crate) fn with_watermark(self, watermark: u64) -> Self {
+    pub fn with_watermark(self, watermark: u64) -> Self {
         let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
         Budget { intake: Intake::new(eighth), dead_letters: Pools::new(eighth), ..self }
     }
 
     /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.
-    pub(crate) fn default_size(watermark: u64, shards: usize) -> u64 {
+    pub fn default_size(watermark: u64, shards: usize) -> u64 {
         (watermark / 2).clamp(MIN_BYTES, BYTES_PER_SHARD * shards.max(2) as u64)
     }
 

@@ -27,7 +27,7 @@ const NONCE: usize = 12;
 /// Where a direct reply goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyAddress {
-    pub(crate) session: SessionRef,
+    pub session: SessionRef,
     secret: Bytes,
 }
 
@@ -40,7 +40,7 @@ impl ReplyAddress {
     }
 
     /// Whether it was generated for this virtual host.
-    pub(crate) fn is_in(&self, vhost: &str) -> bool {
+    pub fn is_in(&self, vhost: &str) -> bool {
         self.secret.first_chunk().is_some_and(|nonce| self.has_secret(&secret(nonce, vhost)))
     }
 
@@ -55,7 +55,7 @@ impl ReplyAddress {
     }
 
     /// Reads an address; `None` for every other name. Names from clients go through `Broker::reply_address`.
-    pub(crate) fn decode(name: &[u8]) -> Option<Self> {
+    pub fn decode(name: &[u8]) -> Option<Self> {
         let opaque = name.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
         let opaque = URL_SAFE_NO_PAD.decode(opaque).ok()?;
         let number = |at: usize| opaque.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_be_bytes);
@@ -70,7 +70,7 @@ impl ReplyAddress {
     }
 
     /// Whether the session may still exist: certain for this node, a guess for others.
-    pub(crate) fn may_be_alive(&self, router: &QueueRouter) -> bool {
+    pub fn may_be_alive(&self, router: &QueueRouter) -> bool {
         if self.session.node == router.me() {
             return router.sessions().contains(self.session);
         }
@@ -78,7 +78,7 @@ impl ReplyAddress {
     }
 
     /// Sends a reply, at most once.
-    pub(crate) fn send(&self, message: &QueuedMessage, router: &QueueRouter) {
+    pub fn send(&self, message: &QueuedMessage, router: &QueueRouter) {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };

@@ -46,7 +46,7 @@ impl Turns {
 }
 
 impl Intake {
-    pub(crate) fn new(limit: usize) -> Arc<Self> {
+    pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Intake { incomplete: Meter::new(limit), unconfirmed: Meter::new(limit), turns: Mutex::default() })
     }
 

@@ -28,8 +28,8 @@ pub struct Route {
 /// Who publishes, for the firehose.
 #[derive(Debug)]
 pub struct Traced {
-    pub(crate) vhost: Arc<str>,
-    pub(crate) user: Arc<str>,
+    pub vhost: Arc<str>,
+    pub user: Arc<str>,
 }
 
 impl Route {

@@ -14,7 +14,7 @@ const SHORT: Duration = Duration::from_secs(1);
 const WRITTEN: u64 = 250_000;
 
 /// Bytes that this process may still write in any of the folders: the least, where they are on several file systems.
-pub(crate) fn free(folders: &[PathBuf]) -> io::Result<u64> {
+pub fn free(folders: &[PathBuf]) -> io::Result<u64> {
     let mut least = u64::MAX;
     for folder in folders {
         let stat = rustix::fs::statvfs(folder)?;

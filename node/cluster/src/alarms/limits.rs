@@ -65,7 +65,7 @@ pub struct AlarmSettings {
 
 impl AlarmSettings {
     /// The configured watermark in bytes.
-    pub(crate) fn watermark(&self) -> u64 {
+    pub fn watermark(&self) -> u64 {
         self.memory.bytes(super::memory::available(self.total_memory))
     }
 }

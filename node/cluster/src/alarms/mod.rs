@@ -8,7 +8,7 @@
 //! For a frontend there are [`Alarms::now`], which costs next to nothing, to ask before it takes a publish, and
 //! [`Alarms::changes`], to wait for the end. What a client is told, and how it is stopped, is up to its protocol.
 
-pub(crate) mod disk;
+pub mod disk;
 mod limits;
 mod memory;
 mod monitor;
@@ -26,7 +26,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::Transport;
 
 pub use limits::{AlarmSettings, DiskLimit, MemoryLimit};
-pub(crate) use monitor::start;
+pub use monitor::start;
 pub use resource::{Resource, Resources};
 use state::{Change, State};
 
@@ -64,7 +64,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    pub(crate) fn new(transport: Transport, name: &str, settings: AlarmSettings, folders: Vec<PathBuf>) -> Self {
+    pub fn new(transport: Transport, name: &str, settings: AlarmSettings, folders: Vec<PathBuf>) -> Self {
         let available = memory::available(settings.total_memory);
         let figures = Figures {
             memory_setting: settings.memory,

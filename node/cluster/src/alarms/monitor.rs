@@ -12,7 +12,7 @@ const HEARING: Duration = Duration::from_secs(2);
 const FIRST_LOOK: Duration = Duration::from_secs(5);
 
 /// Has a node know all alarms, its own included, before clients may publish, and keeps them true from then on.
-pub(crate) async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
+pub async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
     alarms.look_at_memory();
     let _ = tokio::time::timeout(FIRST_LOOK, alarms.look_at_disk()).await;
     let _ = tokio::time::timeout(HEARING, heard_all(alarms)).await;

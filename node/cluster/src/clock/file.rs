@@ -15,7 +15,7 @@ const FILE_BYTES: usize = 256;
 const UPTIME_TOLERANCE_MS: u64 = 1_000;
 
 /// Deletes the stored reading, whose time means nothing in another cluster.
-pub(crate) fn forget(data: &Path) -> io::Result<()> {
+pub fn forget(data: &Path) -> io::Result<()> {
     match fs::remove_file(data.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,

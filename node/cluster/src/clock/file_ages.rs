@@ -11,7 +11,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const LARGE_STEP_MS: u64 = 3_600_000;
 
 /// Restarts the age of the files in `directories` after each large step of the wall clock.
-pub(crate) async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
+pub async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
     let mut known_ms = 0;
     loop {
         let offset_ms = wall_offset_ms();

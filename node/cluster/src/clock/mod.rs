@@ -10,12 +10,12 @@ mod sync;
 
 use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, wall_offset_ms};
 
-pub(crate) use file::forget;
-pub(crate) use file_ages::restart_ages_after_steps;
-pub(crate) use sync::ClusterClock;
+pub use file::forget;
+pub use file_ages::restart_ages_after_steps;
+pub use sync::ClusterClock;
 
 /// A wall clock that differs from cluster time by no more than this counts as equal to it.
-pub(crate) const WALL_TOLERANCE_MS: u64 = 50;
+pub const WALL_TOLERANCE_MS: u64 = 50;
 
 /// Cluster time in ms.
 pub fn now_ms() -> u64 {

@@ -63,7 +63,7 @@ fn median(mut offsets: Vec<i64>) -> Option<i64> {
 }
 
 /// Sets this process's cluster time.
-pub(crate) struct ClusterClock {
+pub struct ClusterClock {
     data: PathBuf,
     transport: Transport,
     cluster: AtomicU64,

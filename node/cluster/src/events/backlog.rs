@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 const MAX_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Backlog<T> {
+pub struct Backlog<T> {
     items: Mutex<VecDeque<(usize, T)>>,
     bytes: AtomicUsize,
     dropped: AtomicU64,

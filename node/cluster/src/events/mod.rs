@@ -19,15 +19,15 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 pub use attribution::Attributed;
 pub(crate) use attribution::acting_user;
-pub(crate) use backlog::Backlog;
+pub use backlog::Backlog;
 pub use kind::EventKind;
 pub use watchers::Watcher;
 use watchers::Watchers;
 
 /// The field that names who caused an event.
-pub(crate) const ACTOR: &str = "user_who_performed_action";
+pub const ACTOR: &str = "user_who_performed_action";
 /// Its value for the node's own actions.
-pub(crate) const INTERNAL_USER: &str = "rmq-internal";
+pub const INTERNAL_USER: &str = "rmq-internal";
 
 /// One change of state.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub struct Event {
 
 /// A message that a client published or received in a traced virtual host.
 #[derive(Debug)]
-pub(crate) struct Trace {
+pub struct Trace {
     pub vhost: Arc<str>,
     /// The queue that delivered it; `None` for a publish.
     pub queue: Option<Arc<str>>,
@@ -57,8 +57,8 @@ pub struct Events {
     /// Whether the event exchange takes events.
     enabled: AtomicBool,
     watchers: Watchers,
-    pub(crate) backlog: Backlog<Event>,
-    pub(crate) traces: Backlog<Trace>,
+    pub backlog: Backlog<Event>,
+    pub traces: Backlog<Trace>,
 }
 
 impl Events {
@@ -69,7 +69,7 @@ impl Events {
     }
 
     /// Starts or stops the events for the event exchange. Returns whether it took them before.
-    pub(crate) fn set_enabled(&self, enabled: bool) -> bool {
+    pub fn set_enabled(&self, enabled: bool) -> bool {
         self.enabled.swap(enabled, Relaxed)
     }
 
@@ -99,11 +99,11 @@ impl Events {
 }
 
 /// An encoded table as a field.
-pub(crate) fn table(encoded: &[u8]) -> FieldTable {
+pub fn table(encoded: &[u8]) -> FieldTable {
     FieldTable::decode_bare(encoded).unwrap_or_default()
 }
 
 /// A list of names as a field.
-pub(crate) fn texts(items: impl IntoIterator<Item = impl AsRef<str>>) -> FieldValue {
+pub fn texts(items: impl IntoIterator<Item = impl AsRef<str>>) -> FieldValue {
     FieldValue::Array(items.into_iter().map(|item| item.as_ref().into()).collect())
 }

@@ -23,7 +23,7 @@ impl Events {
     }
 
     /// Reports that other policies apply to a queue, if they do.
-    pub(crate) fn policies_changed(&self, queue: &QueueTarget, before: &Applied, now: &Applied) {
+    pub fn policies_changed(&self, queue: &QueueTarget, before: &Applied, now: &Applied) {
         if before == now {
             return;
         }

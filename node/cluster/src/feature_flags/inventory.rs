@@ -183,7 +183,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// A node of version 1.0.0 with flags of the core.
-    pub(crate) fn node(name: &str, known: &[&str], enabled: &[&str]) -> Inventory {
+    pub fn node(name: &str, known: &[&str], enabled: &[&str]) -> Inventory {
         let flag = |name: &&str| ((*name).to_owned(), Properties::flag(name, Stability::Stable, ""));
         Inventory {
             node: name.to_owned(),

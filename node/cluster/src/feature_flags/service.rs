@@ -311,13 +311,13 @@ impl FeatureFlags {
     }
 
     /// Sets the sources of the node list and of feature usage, which start later than the flags.
-    pub(crate) fn connect(&self, metadata: Metadata, host: Box<dyn Host>) {
+    pub fn connect(&self, metadata: Metadata, host: Box<dyn Host>) {
         let _ = self.cluster.metadata.set(metadata);
         self.member.connect(host);
     }
 
     /// Registers the calls by which other nodes read and change this node's flags.
-    pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(ASK, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
             flags.answer_ask(&payload, &replies).await;
         });
@@ -326,12 +326,12 @@ impl FeatureFlags {
         });
     }
 
-    pub(crate) fn set_transport(&self, transport: &Transport) {
+    pub fn set_transport(&self, transport: &Transport) {
         let _ = self.cluster.transport.set(transport.clone());
     }
 
     /// Brings this node's flags in line with those of the others when it starts.
-    pub(crate) async fn agree(&self) -> Result<(), FlagsError> {
+    pub async fn agree(&self) -> Result<(), FlagsError> {
         let mut attempt = 0;
         loop {
             let wanted: Vec<String> = self.wanted.lock().iter().cloned().collect();
@@ -359,7 +359,7 @@ impl FeatureFlags {
     }
 
     /// Looks after what was left undecided, unwritten or different.
-    pub(crate) async fn look_after(self: Arc<Self>) {
+    pub async fn look_after(self: Arc<Self>) {
         for tick in 1_u64.. {
             let compare = tokio::select! {
                 () = tokio::time::sleep(TICK) => tick.is_multiple_of(COMPARE),
@@ -392,12 +392,12 @@ impl FeatureFlags {
     }
 
     /// A node is there, or there again.
-    pub(crate) fn peer_up(&self) {
+    pub fn peer_up(&self) {
         self.compare.notify_one();
     }
 
     /// A node is down.
-    pub(crate) fn peer_down(&self, node: NodeId) {
+    pub fn peer_down(&self, node: NodeId) {
         if let Some(owner) = self.member.lease_owner()
             && NodeId::of_name(&owner) == node
         {

@@ -24,12 +24,12 @@ const FORMAT: &[u8] = &[1];
 const WRITE_BUFFER: usize = 8 << 20;
 
 /// The store's directory before and after the migration.
-pub(crate) fn directories(data: &Path) -> [PathBuf; 2] {
+pub fn directories(data: &Path) -> [PathBuf; 2] {
     [data.join(ACTIVE), data.join(MIGRATED)]
 }
 
 /// Creates the empty tables of a new cluster's initial member.
-pub(crate) fn create(data: &Path, mut nodes: Vec<String>) -> Result<(), StoreError> {
+pub fn create(data: &Path, mut nodes: Vec<String>) -> Result<(), StoreError> {
     nodes.sort();
     Disk::new(data).store(&[], &Header { view: View { number: 0, nodes }, ..Header::default() })
 }
@@ -45,7 +45,7 @@ pub fn force_boot(data: &Path) -> io::Result<()> {
 }
 
 /// Deletes the tables that a migration left. Returns whether there were any.
-pub(crate) fn purge(data: &Path) -> io::Result<bool> {
+pub fn purge(data: &Path) -> io::Result<bool> {
     existed(fs::remove_dir_all(data.join(MIGRATED)))
 }
 

@@ -30,10 +30,10 @@ use warren_metastore::legacy::{Committed, Replica, Row, Tables};
 use warren_metastore::migration::{Attempt, Command};
 use warren_metastore::records::Node;
 
-pub(crate) use disk::{create, directories, purge};
+pub use disk::{create, directories, purge};
 pub use disk::{exists, force_boot};
 pub use progress::MigrationStatus;
-pub(crate) use service::{LegacyContext, LegacyService};
+pub use service::{LegacyContext, LegacyService};
 
 use crate::metadata::gate::Answer;
 use messages::{Call, Header, Request, Response};

@@ -27,7 +27,7 @@ use crate::peer_calls::{Callers, PeerCalls};
 use crate::tasks::Tasks;
 
 /// What the store needs from its node.
-pub(crate) struct LegacyContext {
+pub struct LegacyContext {
     pub name: String,
     pub cluster: u64,
     pub data: PathBuf,
@@ -40,7 +40,7 @@ pub(crate) struct LegacyContext {
 }
 
 /// The legacy store of a running node.
-pub(crate) struct LegacyService {
+pub struct LegacyService {
     store: Arc<LegacyStore>,
     env: Arc<NodeEnvironment>,
 }

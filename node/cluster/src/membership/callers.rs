@@ -30,7 +30,7 @@ const ASK_PAUSE: Duration = Duration::from_secs(30);
 
 /// Adds this node's address to its introduction, and notes the nodes that pass the handshake.
 #[derive(Debug)]
-pub(crate) struct Callers {
+pub struct Callers {
     inner: Arc<dyn Introduction>,
     own: Peer,
     opened: Instant,
@@ -109,7 +109,7 @@ impl Introduction for Callers {
 
 /// Reports a cluster that calls only after this node has formed its own. Joining deletes what clients may have stored here
 /// since, so that is left to the operator.
-pub(crate) async fn watch(member: Arc<LocalMember>) {
+pub async fn watch(member: Arc<LocalMember>) {
     let LocalMember { callers, metadata, transport, .. } = &*member;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;

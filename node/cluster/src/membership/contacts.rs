@@ -18,7 +18,7 @@ pub fn contacts(data: &Path) -> Vec<Peer> {
 }
 
 /// Whether a node that belongs to no cluster was reset, which leaves an empty list. A new data directory has none.
-pub(crate) fn was_reset(data: &Path) -> bool {
+pub fn was_reset(data: &Path) -> bool {
     data.join(CONTACTS).exists()
 }
 
@@ -29,7 +29,7 @@ pub(super) fn store_contacts(data: &Path, contacts: &[Peer]) -> Result<(), Ident
 
 /// Keeps the notes true while the node runs. To be started once the metadata is current: a log that is replayed names nodes as they
 /// were.
-pub(crate) async fn keep(member: Arc<LocalMember>, data: PathBuf) {
+pub async fn keep(member: Arc<LocalMember>, data: PathBuf) {
     let mut changes = member.metadata.nodes_changed();
     while save(data.clone(), member.peers()).await.is_ok() && changes.changed().await.is_ok() {}
 }

@@ -26,7 +26,7 @@ pub enum Discovery {
 }
 
 /// The list of peers during formation. The transport dials exactly these.
-pub(crate) struct Candidates<'a> {
+pub struct Candidates<'a> {
     /// Where they come from.
     pub discovery: &'a Discovery,
     /// May include this node.

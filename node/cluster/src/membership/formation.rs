@@ -119,7 +119,7 @@ const ROUNDS_A_WORD: u32 = 10;
 
 /// Finds or founds the cluster; logs what it waits for. It waits for as long as it takes, for the nodes that have to found the
 /// cluster and for a majority of one that is there, which it needs to be taken in.
-pub(crate) async fn find_cluster(
+pub async fn find_cluster(
     identity: &NodeIdentity,
     me: &Peer,
     mut candidates: Candidates<'_>,
@@ -248,7 +248,7 @@ async fn ask_all(others: &[&Peer], transport: &Transport) -> Vec<Hello> {
 
 /// Why a node did not say who it is.
 #[derive(Debug)]
-pub(crate) enum NoHello {
+pub enum NoHello {
     /// It is there, and does not go together with this node.
     Incompatible(String),
     /// One side rejected the other's secret or certificate.
@@ -258,7 +258,7 @@ pub(crate) enum NoHello {
 }
 
 /// What the node at a peer's address says about itself, if it is that peer.
-pub(crate) async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
+pub async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
     let target = CallTarget::Address(peer.address.clone());
     let reply = async {
         let replies = transport.call(target, HELLO, Bytes::new(), HELLO_TIMEOUT).await?;

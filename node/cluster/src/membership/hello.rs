@@ -12,7 +12,7 @@ use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// What this node advertises about itself.
-pub(crate) struct HelloService {
+pub struct HelloService {
     hello: Mutex<Hello>,
     flags: Arc<FeatureFlags>,
     metadata: OnceLock<Metadata>,

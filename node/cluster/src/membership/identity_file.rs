@@ -205,7 +205,7 @@ fn founders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Founder>, 
 }
 
 /// The databases of the metadata and of the queues.
-pub(crate) fn database_paths(data: &Path, queues_data: &Path) -> [PathBuf; 2] {
+pub fn database_paths(data: &Path, queues_data: &Path) -> [PathBuf; 2] {
     [data.join("metadata"), queues_data.join("queues")]
 }
 

@@ -13,7 +13,7 @@ use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// Admits joining nodes, lists peers and detects this node's own removal.
-pub(crate) struct LocalMember {
+pub struct LocalMember {
     pub me: NodeId,
     /// This node's name and peer address.
     pub own: Peer,
@@ -62,7 +62,7 @@ impl LocalMember {
 }
 
 /// The configured peers and the initial members, possibly including this node.
-pub(crate) fn known_peers(configured: &[Peer], cluster: &Cluster) -> Vec<Peer> {
+pub fn known_peers(configured: &[Peer], cluster: &Cluster) -> Vec<Peer> {
     let mut peers = configured.to_vec();
     let founders = cluster.founders.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
     peers.extend(founders);

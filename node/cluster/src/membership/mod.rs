@@ -1,12 +1,12 @@
 //! Which nodes there are, and how this one became one of them.
 
 mod admission;
-pub(crate) mod callers;
+pub mod callers;
 pub mod contacts;
 pub mod discovery;
 pub mod dns;
 pub mod formation;
-pub(crate) mod hello;
+pub mod hello;
 pub mod identity_file;
 pub mod join;
 mod local_member;
@@ -15,4 +15,4 @@ pub mod removal;
 pub mod standalone;
 pub mod voters;
 
-pub(crate) use local_member::{LocalMember, known_peers};
+pub use local_member::{LocalMember, known_peers};

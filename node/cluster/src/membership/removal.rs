@@ -60,7 +60,7 @@ pub(super) async fn ask(peer: &Peer, payload: Bytes, transport: &Transport) -> R
 
 impl LocalMember {
     /// Whether peers say that this node's member was removed from the metadata group, and none says that it was not.
-    pub(crate) async fn was_removed(&self) -> bool {
+    pub async fn was_removed(&self) -> bool {
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let Some(status) = status else { return false };
         let from = self.own.clone();
@@ -127,7 +127,7 @@ impl LocalMember {
 }
 
 /// Ends the process of a node that was removed while it ran, cut off from the others.
-pub(crate) async fn watch(member: Arc<LocalMember>) {
+pub async fn watch(member: Arc<LocalMember>) {
     let mut leaderless = false;
     loop {
         tokio::time::sleep(LOOK).await;

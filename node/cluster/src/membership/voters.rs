@@ -34,7 +34,7 @@ enum Health {
 }
 
 /// The part of the founder with this number.
-pub(crate) fn founding_role(number: usize) -> MemberRole {
+pub fn founding_role(number: usize) -> MemberRole {
     if number < VOTERS { MemberRole::Voter } else { MemberRole::NonVoter }
 }
 
@@ -75,7 +75,7 @@ fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -
 }
 
 /// Maintains the voters while this node leads. One that is down for `replace_after` loses its vote to a non-voter.
-pub(crate) async fn watch(metadata: Metadata, replace_after: Duration) {
+pub async fn watch(metadata: Metadata, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         tokio::time::sleep(LOOK).await;

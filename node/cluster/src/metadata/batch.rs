@@ -13,12 +13,12 @@ const OBJECTS: usize = 500;
 /// Octets of one command, about.
 const BYTES: usize = 1 << 20;
 /// Commands under way where a file of definitions is read.
-pub(crate) const MANY: usize = 16;
+pub const MANY: usize = 16;
 /// Commands under way where clients are not to notice them.
-pub(crate) const FEW: usize = 2;
+pub const FEW: usize = 2;
 
 /// A write and what it weighs.
-pub(crate) struct Item {
+pub struct Item {
     /// Its place among the objects of its kind, to name it by.
     pub index: usize,
     /// The write.
@@ -31,7 +31,7 @@ pub(crate) struct Item {
 pub(crate) type Items<'i> = Box<dyn Iterator<Item = Item> + Send + 'i>;
 
 /// The write of one object that was not carried out.
-pub(crate) struct Refused {
+pub struct Refused {
     /// [`Item::index`].
     pub index: usize,
     /// Why.
@@ -40,7 +40,7 @@ pub(crate) struct Refused {
 
 /// Carries out writes that do not depend on each other, `in_flight` commands at once, and calls `done` with how many were. Where a
 /// command is refused, its writes are carried out one by one, which finds the one that is at fault.
-pub(crate) async fn write_all(
+pub async fn write_all(
     metadata: &Metadata,
     items: Items<'_>,
     in_flight: usize,

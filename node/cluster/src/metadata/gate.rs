@@ -12,7 +12,7 @@ use warren_metastore::machine::{MAX_COMMAND, Machine, Reply, Write};
 use warren_metastore::migration::{Attempt, Command};
 use warren_metastore::tree::{Changes, MetaError};
 
-pub(crate) use super::pending::Answer;
+pub use super::pending::Answer;
 use super::publish::Absent;
 use super::{Metadata, Shared, WriteError};
 

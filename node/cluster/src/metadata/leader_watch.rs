@@ -18,7 +18,7 @@ impl Metadata {
     }
 }
 
-pub(crate) async fn run(metadata: Metadata) {
+pub async fn run(metadata: Metadata) {
     loop {
         while metadata.reaches_leader() {
             sleep(POLL_INTERVAL).await;

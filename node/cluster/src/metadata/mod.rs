@@ -1,15 +1,15 @@
 //! This node's access to the metadata tree: reads from the local tree and its projections, writes through the leader.
 
-pub(crate) mod batch;
+pub mod batch;
 mod follow;
 pub(crate) mod gate;
-pub(crate) mod leader_watch;
+pub mod leader_watch;
 mod machine;
 mod peers;
 mod pending;
 mod publish;
 mod reads;
-pub(crate) mod visibility;
+pub mod visibility;
 mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -77,7 +77,7 @@ pub enum Favor {
 /// Notified of changed records, after the projections show them and before the write is acknowledged.
 ///
 /// Called while the entry is applied, also during log replay, so it must not block.
-pub(crate) trait Observer: Send + Sync {
+pub trait Observer: Send + Sync {
     /// A queue was declared, updated or deleted.
     fn queue_changed(&self, delta: &Delta<Queue>);
 }
@@ -204,7 +204,7 @@ impl Metadata {
     }
 
     /// Adds an observer of the changes that are applied from now on.
-    pub(crate) fn observe(&self, observer: Arc<dyn Observer>) {
+    pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.shared.observers.write().push(observer);
     }
 
@@ -220,7 +220,7 @@ impl Metadata {
     }
 
     /// From now on, answers to writes wait until other nodes have seen them, so long at most. The first call counts.
-    pub(crate) fn show_to_others(&self, transport: Transport, wait: Duration) {
+    pub fn show_to_others(&self, transport: Transport, wait: Duration) {
         if !wait.is_zero() {
             let _ = self.shared.visibility.set(Visibility::new(transport, wait));
         }
@@ -273,17 +273,17 @@ impl Metadata {
     }
 
     /// Changes whenever records of nodes changed.
-    pub(crate) fn nodes_changed(&self) -> watch::Receiver<()> {
+    pub fn nodes_changed(&self) -> watch::Receiver<()> {
         self.shared.nodes.subscribe()
     }
 
     /// Changes whenever policies changed.
-    pub(crate) fn policies_changed(&self) -> watch::Receiver<()> {
+    pub fn policies_changed(&self) -> watch::Receiver<()> {
         self.shared.policies.subscribe()
     }
 
     /// From now on, this node's tree is what the cluster's was when the process began, or newer.
-    pub(crate) fn set_current(&self) {
+    pub fn set_current(&self) {
         self.shared.current.store(true, Ordering::Release);
     }
 
@@ -438,7 +438,7 @@ impl Metadata {
     }
 
     /// A [`fence`](Self::fence) that also covers the cluster's membership, which is in the Raft group with either store.
-    pub(crate) async fn fence_membership(&self, timeout: Duration) -> Result<(), WriteError> {
+    pub async fn fence_membership(&self, timeout: Duration) -> Result<(), WriteError> {
         let deadline = Instant::now() + timeout;
         self.try_legacy(None, deadline).await.transpose()?;
         self.fence_raft(deadline).await

@@ -23,7 +23,7 @@ impl Metadata {
     }
 
     /// Hands a command to the local member. A full mailbox drops it, and the writer retries.
-    pub(crate) fn accept_command(&self, from: NodeId, command: Bytes) {
+    pub fn accept_command(&self, from: NodeId, command: Bytes) {
         if from != self.shared.node {
             self.shared.waits(from);
         }
@@ -33,17 +33,17 @@ impl Metadata {
     }
 
     /// The leader reports that all other reachable nodes have applied `index`.
-    pub(crate) fn accept_applied(&self, leader: NodeId, index: u64) {
+    pub fn accept_applied(&self, leader: NodeId, index: u64) {
         self.shared.applied_by_others(leader, index);
     }
 
     /// Whether a node is reachable. This one always is.
-    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+    pub fn is_up(&self, node: NodeId) -> bool {
         node == self.shared.node || self.transport.get().is_some_and(|transport| transport.is_up(node))
     }
 
     /// Registers [`APPLIED`], which replies with the applied index once that has reached the requested one, or on timeout.
-    pub(crate) fn register_calls(&self, calls: &PeerCalls) {
+    pub fn register_calls(&self, calls: &PeerCalls) {
         calls.register(APPLIED, Callers::Any, Arc::downgrade(&self.host), |host, payload, replies| async move {
             let Some(host) = host.get() else { return reply_not_ready(&replies).await };
             let Ok(index) = payload.as_ref().try_into().map(u64::from_be_bytes) else {

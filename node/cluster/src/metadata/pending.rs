@@ -14,7 +14,7 @@ use crate::events::{INTERNAL_USER, acting_user};
 const PRUNE_AT: usize = 1024;
 
 /// What a write is answered with.
-pub(crate) type Answer = Result<Reply, MetaError>;
+pub type Answer = Result<Reply, MetaError>;
 
 /// See the module's head.
 #[derive(Default)]

@@ -88,7 +88,7 @@ impl Metadata {
     }
 
     /// How long a consumer's node may be unreachable before the consumer is passed over, by default.
-    pub(crate) fn consumer_disconnected_timeout_ms(&self) -> u64 {
+    pub fn consumer_disconnected_timeout_ms(&self) -> u64 {
         self.shared.queue_defaults.consumer_disconnected_timeout_ms
     }
 

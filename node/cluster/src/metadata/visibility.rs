@@ -23,10 +23,10 @@ use warren_raft::transport::{CallTarget, Transport};
 use super::peers::send_one;
 
 /// Method of the transport's calls by which a node is asked to say when it has applied an index.
-pub(crate) const APPLIED: &str = "metadata.applied";
+pub const APPLIED: &str = "metadata.applied";
 
 /// How long the one that is asked waits before it says how far it is.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(200);
+pub const PATIENCE: Duration = Duration::from_millis(200);
 /// Pause after a question that was not answered.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A node that has sent no command for so long is not told of others any more.

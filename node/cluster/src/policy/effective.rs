@@ -47,7 +47,7 @@ impl<'a> Sources<'a> {
 
 /// The configuration of a quorum queue's machine. `policies` is its [effective definition](super::merged); what neither says is
 /// as in `default`.
-pub(crate) fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Config) -> Config {
+pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Config) -> Config {
     let sources = Sources { arguments, policies };
     Config {
         delivery_limit: match sources.numbers("delivery-limit") {
@@ -76,7 +76,7 @@ pub(crate) fn quorum_config(arguments: &FieldTable, policies: &Definition, defau
 }
 
 /// The configuration of a classic queue's machine. `policies` is its [effective definition](super::merged).
-pub(crate) fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic::Config {
+pub fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic::Config {
     let sources = Sources { arguments, policies };
     let shared = quorum_config(arguments, policies, &Config::default());
     classic::Config {
@@ -98,7 +98,7 @@ pub(crate) fn classic_config(arguments: &FieldTable, policies: &Definition) -> c
 
 /// Tells operators of a queue that does not keep dead messages although it was to. Said when it is declared and when its
 /// policies change.
-pub(crate) fn warn_of_fallback(config: &Config, vhost: &str, queue: &str) {
+pub fn warn_of_fallback(config: &Config, vhost: &str, queue: &str) {
     if config.falls_back_to_at_most_once() {
         tracing::warn!(
             queue,
@@ -133,14 +133,14 @@ fn delayed_retry(sources: &Sources<'_>) -> Option<DelayedRetry> {
 }
 
 /// The members that a quorum queue is to have.
-pub(crate) fn target_group_size(arguments: &FieldTable, policies: &Definition) -> Option<usize> {
+pub fn target_group_size(arguments: &FieldTable, policies: &Definition) -> Option<usize> {
     let argument = arguments.get("x-quorum-target-group-size").and_then(FieldValue::as_int);
     let policy = policies.get("target-group-size").and_then(Value::as_i64);
     argument.into_iter().chain(policy).filter_map(|n| usize::try_from(n).ok()).filter(|n| *n > 0).max()
 }
 
 /// Where a new queue's arguments and policies want its leader, or a classic queue its home.
-pub(crate) fn leader_locator(arguments: &FieldTable, policies: &Definition) -> Option<LeaderLocator> {
+pub fn leader_locator(arguments: &FieldTable, policies: &Definition) -> Option<LeaderLocator> {
     let policy = policies.get("queue-leader-locator").or_else(|| policies.get("queue-master-locator"));
     let argument = arguments.get("x-queue-leader-locator").or_else(|| arguments.get("x-queue-master-locator"));
     let argument = argument.and_then(FieldValue::as_str);
@@ -148,7 +148,7 @@ pub(crate) fn leader_locator(arguments: &FieldTable, policies: &Definition) -> O
 }
 
 /// The locator of a name. The names of older RabbitMQ versions spread leaders, so they mean `balanced`.
-pub(crate) fn locator(name: &str) -> Option<LeaderLocator> {
+pub fn locator(name: &str) -> Option<LeaderLocator> {
     match name {
         "client-local" => Some(LeaderLocator::ClientLocal),
         "balanced" | "random" | "least-leaders" | "min-masters" => Some(LeaderLocator::Balanced),

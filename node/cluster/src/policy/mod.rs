@@ -10,12 +10,12 @@ mod merge;
 mod priority_mode;
 mod stream;
 
-pub(crate) use effective::{
+pub use effective::{
     classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback,
 };
-pub(crate) use keys::term;
+pub use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use priority_mode::priority_mode;
-pub(crate) use stream::{initial_cluster_size, stream_config};
+pub use stream::{initial_cluster_size, stream_config};

@@ -13,7 +13,7 @@ fn number(key: &str, arguments: &FieldTable, policies: &Definition) -> Option<u6
     policies.get(key).and_then(Value::as_u64).or_else(|| arguments.get(&format!("x-{key}"))?.as_int()?.try_into().ok())
 }
 
-pub(crate) fn stream_config(arguments: &FieldTable, policies: &Definition) -> StreamConfig {
+pub fn stream_config(arguments: &FieldTable, policies: &Definition) -> StreamConfig {
     let number = |key| number(key, arguments, policies);
     let age = policies.get("max-age").and_then(Value::as_str).or_else(|| arguments.get("x-max-age")?.as_str());
     StreamConfig {
@@ -27,7 +27,7 @@ pub(crate) fn stream_config(arguments: &FieldTable, policies: &Definition) -> St
 }
 
 /// The replicas of a new stream; by default, one on every node.
-pub(crate) fn initial_cluster_size(arguments: &FieldTable, policies: &Definition) -> usize {
+pub fn initial_cluster_size(arguments: &FieldTable, policies: &Definition) -> usize {
     number("initial-cluster-size", arguments, policies)
         .filter(|size| *size > 0)
         .map_or(usize::MAX, |size| size as usize)

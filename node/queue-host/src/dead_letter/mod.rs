@@ -136,7 +136,7 @@ impl DeadLetters {
     }
 
     /// Starts publishing: the metadata is current and this node's queues run.
-    pub(crate) fn start(&self) {
+    pub fn start(&self) {
         self.phase.send_replace(Phase::Running);
     }
 
@@ -151,7 +151,7 @@ impl DeadLetters {
     }
 
     /// Stops those timers, and waits a bounded time for what has already left its queue.
-    pub(crate) async fn drain(&self) {
+    pub async fn drain(&self) {
         self.phase.send_replace(Phase::Stopping);
         let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;
         loop {

@@ -8,7 +8,7 @@ use crate::metadata::Metadata;
 
 /// The exclusive queues of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct OwnQueues {
+pub struct OwnQueues {
     /// Some may be gone.
     queues: Vec<Arc<QueueTarget>>,
     /// With so many, those that are gone are forgotten.

@@ -22,7 +22,7 @@ use crate::policy::quorum_config;
 use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.
-pub(crate) struct QueueHosts {
+pub struct QueueHosts {
     pub me: NodeId,
     /// Incarnation of this node's data directory.
     pub incarnation: u64,

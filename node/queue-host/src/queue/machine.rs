@@ -24,7 +24,7 @@ pub enum GroupMachine {
 
 impl GroupMachine {
     /// The initial state for a queue's arguments, which always name the type of a stream.
-    pub(crate) fn new(context: &Arc<GroupContext>, streams: &Arc<Streams>, arguments: &[u8]) -> Self {
+    pub fn new(context: &Arc<GroupContext>, streams: &Arc<Streams>, arguments: &[u8]) -> Self {
         let table = FieldTable::decode_bare(arguments).unwrap_or_default();
         if table.get("x-queue-type").and_then(FieldValue::as_str) == Some(QueueKind::Stream.name()) {
             return Self::Stream(Box::new(StreamMachine::new(Arc::clone(context), Arc::clone(streams), &table)));

@@ -1,17 +1,17 @@
 //! The queues that run on this node.
 
 pub mod classic;
-pub(crate) mod exclusive;
+pub mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;
 mod heads;
-pub(crate) mod hosts;
+pub mod hosts;
 mod inspect;
 pub mod machine;
 mod mqtt_qos0;
-pub(crate) mod pause;
-pub(crate) mod policies;
-pub(crate) mod quarantine;
+pub mod pause;
+pub mod policies;
+pub mod quarantine;
 mod stream;
 
 pub use crate::queue_rpc::{links, protocol};

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When this process last knew that it had missed nothing by standing still.
-pub(crate) struct PauseDetector {
+pub struct PauseDetector {
     start: Instant,
     /// Since `start`.
     checked_ms: AtomicU64,

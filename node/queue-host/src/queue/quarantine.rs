@@ -19,7 +19,7 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The files of a folder; none where there is no folder.
-pub(crate) fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
+pub fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
     match std::fs::read_dir(folder) {
         Ok(files) => files.collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -28,7 +28,7 @@ pub(crate) fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>>
 }
 
 /// What is known of such data, and where it goes.
-pub(crate) struct Quarantine {
+pub struct Quarantine {
     pub store: Arc<RocksStore>,
     pub folder: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.

@@ -99,7 +99,7 @@ impl Drop for Claim {
 
 impl Links {
     /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
-    pub(crate) async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
+    pub async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
         let ((sender, takeover), (done, mut granted)) = (oneshot::channel(), oneshot::channel());
         let (nodes, mut missed_by): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.is_up(*node));
         let epoch = {
@@ -138,7 +138,7 @@ impl Links {
     }
 
     /// Applies a claim that this node has missed. Returns whether it still has an older connection.
-    pub(crate) fn end_older_claims(&self, key: &Key, epoch: u64) -> bool {
+    pub fn end_older_claims(&self, key: &Key, epoch: u64) -> bool {
         let mut ids = self.client_ids.lock();
         ids.clock = ids.clock.max(epoch);
         let mut found = false;
@@ -152,7 +152,7 @@ impl Links {
     }
 
     /// Repeats all claims to a peer that may have missed them.
-    pub(crate) fn repeat_claims(self: &Arc<Self>, node: NodeId) {
+    pub fn repeat_claims(self: &Arc<Self>, node: NodeId) {
         if self.client_ids.lock().repeats.insert(node, true).is_none() {
             tokio::spawn(Arc::clone(self).repeat_while_due(node));
         }

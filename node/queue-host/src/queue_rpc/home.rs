@@ -41,7 +41,7 @@ pub(super) fn home_is_down(target: &QueueTarget) -> BrokerError {
 }
 
 impl QueueRouter {
-    pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(STOPPING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
             if let Ok(node) = serde_json::from_slice(&payload) {
                 router.stopped.0.lock().insert(NodeId(node));
@@ -51,7 +51,7 @@ impl QueueRouter {
     }
 
     /// Tells the running peers that this node stops in order.
-    pub(crate) async fn announce_stop(&self, transport: &Transport) {
+    pub async fn announce_stop(&self, transport: &Transport) {
         let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
         let tell = |node| async move {
             let call = transport.call(CallTarget::Node(node), STOPPING, self.me.0.to_string(), STOPPING_TIMEOUT);
@@ -63,7 +63,7 @@ impl QueueRouter {
     }
 
     /// A peer became reachable.
-    pub(crate) fn peer_up(&self, node: NodeId) {
+    pub fn peer_up(&self, node: NodeId) {
         self.stopped.0.lock().remove(&node);
     }
 
@@ -76,7 +76,7 @@ impl QueueRouter {
     }
 
     /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
-    pub(crate) async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
+    pub async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
         // A node that is back answers its peers before it has recovered its queues.
         if *error != home_is_down(target) && !matches!(error, BrokerError::Timeout(_)) {
             return false;

@@ -31,14 +31,14 @@ impl QueueRouter {
     }
 
     /// Whether a queue is deleted or has irrevocably decided to be.
-    pub(crate) async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
+    pub async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
         let decided = self.speaks_0_2(target)
             && matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
         decided || !self.metadata.has_queue(target.group)
     }
 
     /// Drops a queue's ready messages, at most once. Returns how many.
-    pub(crate) async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
+    pub async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
         if target.kind == QueueKind::Stream {
             return Err(not_for_streams("queue.purge", &target.vhost, &target.name));
         }

@@ -168,7 +168,7 @@ impl Mailboxes {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn groups(&self) -> Vec<GroupId> {
+    pub fn groups(&self) -> Vec<GroupId> {
         self.open.read().keys().copied().collect()
     }
 

@@ -254,7 +254,7 @@ impl Sessions {
     }
 
     /// Sets the budget, which is otherwise the smallest.
-    pub(crate) fn with_budget(self, budget: Budget) -> Self {
+    pub fn with_budget(self, budget: Budget) -> Self {
         Sessions { budget, ..self }
     }
 

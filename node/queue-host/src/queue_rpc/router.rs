@@ -32,7 +32,7 @@ pub(crate) trait QueueLocator: Send + Sync {
 }
 
 /// The settings of the queues' clients: sessions and dead-letter workers.
-pub(crate) struct ClientSettings {
+pub struct ClientSettings {
     /// Default delivery acknowledgement timeout.
     pub consumer_timeout_ms: Option<u64>,
     /// Unconfirmed at-least-once dead letters per queue.
@@ -43,17 +43,17 @@ pub(crate) struct ClientSettings {
 
 /// What a session needs to reach any queue in the cluster.
 pub struct QueueRouter {
-    pub(crate) me: NodeId,
-    pub(crate) sessions: Arc<Sessions>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) metadata: Metadata,
-    pub(crate) flags: Arc<FeatureFlags>,
-    pub(crate) stats: Arc<crate::stats::Stats>,
-    pub(crate) entries: Arc<dyn EntryReader>,
-    pub(crate) settings: ClientSettings,
-    pub(crate) locator: Arc<dyn QueueLocator>,
-    pub(crate) streams: Arc<crate::stream::Streams>,
-    pub(crate) stopped: StoppedPeers,
+    pub me: NodeId,
+    pub sessions: Arc<Sessions>,
+    pub links: Arc<Links>,
+    pub metadata: Metadata,
+    pub flags: Arc<FeatureFlags>,
+    pub stats: Arc<crate::stats::Stats>,
+    pub entries: Arc<dyn EntryReader>,
+    pub settings: ClientSettings,
+    pub locator: Arc<dyn QueueLocator>,
+    pub streams: Arc<crate::stream::Streams>,
+    pub stopped: StoppedPeers,
 }
 
 impl QueueRouter {

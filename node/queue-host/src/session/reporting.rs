@@ -77,7 +77,7 @@ impl Session {
     }
 
     /// Whether one queue has not answered enough publishes.
-    pub(crate) fn is_blocked_at(&self, queue: GroupId) -> bool {
+    pub fn is_blocked_at(&self, queue: GroupId) -> bool {
         self.clients.get(&queue).is_some_and(|client| client.is_blocked())
     }
 

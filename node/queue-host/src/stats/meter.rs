@@ -196,7 +196,7 @@ impl Meter {
     }
 
     /// Returns the value before.
-    pub(crate) fn set(&self, metric: Metric, value: u64) -> u64 {
+    pub fn set(&self, metric: Metric, value: u64) -> u64 {
         self.values[metric as usize].swap(value, Relaxed)
     }
 

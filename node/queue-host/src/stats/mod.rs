@@ -87,7 +87,7 @@ impl Default for Stats {
 }
 
 impl Stats {
-    pub(crate) fn new(settings: StatsSettings) -> Self {
+    pub fn new(settings: StatsSettings) -> Self {
         let node = Arc::new(Meter::of_node());
         let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
         Stats {
@@ -104,7 +104,7 @@ impl Stats {
         }
     }
 
-    pub(crate) fn with_login_sources(self, tracked: bool) -> Self {
+    pub fn with_login_sources(self, tracked: bool) -> Self {
         Stats { login_sources: tracked.then(Mutex::default), ..self }
     }
 
@@ -200,12 +200,12 @@ impl Stats {
         self.meters().iter().for_each(|(_, meter)| meter.reset_history());
     }
 
-    pub(crate) fn meter(&self, subject: Subject) -> Arc<Meter> {
+    pub fn meter(&self, subject: Subject) -> Arc<Meter> {
         Arc::clone(self.meters.lock().entry(subject).or_default())
     }
 
     /// Records every meter's values, and drops the meters that no recorder holds and whose object is gone.
-    pub(crate) fn sample(&self, now_s: u64, exists: impl Fn(&Subject) -> bool) {
+    pub fn sample(&self, now_s: u64, exists: impl Fn(&Subject) -> bool) {
         let previous = Some(self.sampled_at()).filter(|at| (1..now_s).contains(at));
         let previous = previous.unwrap_or(now_s.saturating_sub(self.settings.interval_s));
         for (subject, meter) in self.meters() {

@@ -35,11 +35,11 @@ impl Pending {
 pub struct ExchangeSlot(NonZeroU16);
 
 impl ExchangeSlot {
-    pub(crate) fn new(index: usize) -> Option<Self> {
+    pub fn new(index: usize) -> Option<Self> {
         NonZeroU16::new(u16::try_from(index + 1).ok()?).map(ExchangeSlot)
     }
 
-    pub(crate) fn index(self) -> usize {
+    pub fn index(self) -> usize {
         usize::from(self.0.get()) - 1
     }
 }

@@ -124,7 +124,7 @@ impl Recorder {
 
     /// The slot of an exchange, valid until [`trim`](Self::trim) frees it.
     #[inline]
-    pub(crate) fn exchange(&mut self, name: &Arc<str>) -> Option<ExchangeSlot> {
+    pub fn exchange(&mut self, name: &Arc<str>) -> Option<ExchangeSlot> {
         self.exchanges.slot(name, || {
             let (vhost, session) = (&self.vhost, self.session);
             let flow = session.map(|_| Flow {
@@ -138,7 +138,7 @@ impl Recorder {
     }
 
     /// Frees the slots that are not `in_use`, if there are many.
-    pub(crate) fn trim(&mut self, in_use: impl Fn(ExchangeSlot) -> bool) {
+    pub fn trim(&mut self, in_use: impl Fn(ExchangeSlot) -> bool) {
         if self.exchanges.len() > self.trim_above {
             self.flush();
             self.queues.retain(|(_, slot), _| slot.is_none_or(&in_use));
@@ -209,7 +209,7 @@ impl Recorder {
     }
 
     /// Lets go of a deleted queue's meter.
-    pub(crate) fn forget(&mut self, queue: GroupId) {
+    pub fn forget(&mut self, queue: GroupId) {
         self.flush();
         self.queues.retain(|(group, _), _| *group != queue);
     }

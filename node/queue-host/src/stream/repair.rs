@@ -22,7 +22,7 @@ impl Streams {
     }
 
     /// Logs those replicas. The metadata has to be current.
-    pub(crate) fn report_incomplete(&self) {
+    pub fn report_incomplete(&self) {
         let incomplete = std::mem::take(&mut *self.incomplete_at_boot.lock());
         for (group, segments) in incomplete {
             let Some(record) = self.metadata.queue_of_group(group) else { continue };

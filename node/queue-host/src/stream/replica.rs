@@ -74,8 +74,8 @@ pub struct Streams {
     pub(super) incomplete_at_boot: Mutex<FxHashMap<GroupId, usize>>,
     pub(super) transport: Transport,
     pub(super) runtime: Handle,
-    pub(crate) metadata: Metadata,
-    pub(crate) flags: Arc<FeatureFlags>,
+    pub metadata: Metadata,
+    pub flags: Arc<FeatureFlags>,
     /// Ends the process.
     pub(crate) write_failed: fn(io::Error) -> !,
     /// The clients of the stream protocol.
@@ -83,7 +83,7 @@ pub struct Streams {
 }
 
 impl Streams {
-    pub(crate) fn new(
+    pub fn new(
         directory: PathBuf,
         metadata: Metadata,
         flags: Arc<FeatureFlags>,
@@ -116,7 +116,7 @@ impl Streams {
     }
 
     /// Registers an empty replica.
-    pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
+    pub fn open(&self, group: GroupId) -> Arc<Replica> {
         let store = Store::new(self.directory_of(group));
         let replica = Arc::new(Replica {
             group,
@@ -136,12 +136,12 @@ impl Streams {
         replica.end.send_replace(STOPPED);
     }
 
-    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+    pub fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.replicas.lock().get(&group).cloned()
     }
 
     /// Applies retention.
-    pub(crate) fn trim(&self, replica: &Arc<Replica>, offset: u64) {
+    pub fn trim(&self, replica: &Arc<Replica>, offset: u64) {
         replica.store.trim(offset);
         let replica = Arc::clone(replica);
         warren_env::blocking::spawn_on(&self.runtime, move || {
@@ -152,7 +152,7 @@ impl Streams {
     }
 
     /// Deletes a group's files, if it has any.
-    pub(crate) async fn delete(&self, group: GroupId) -> io::Result<()> {
+    pub async fn delete(&self, group: GroupId) -> io::Result<()> {
         if let Some(replica) = self.replica(group) {
             self.close(&replica);
         }
@@ -161,7 +161,7 @@ impl Streams {
     }
 
     /// Moves a stopped group's files, if it has any, into `quarantine`.
-    pub(crate) fn set_aside(&self, group: GroupId, quarantine: &Path) -> io::Result<()> {
+    pub fn set_aside(&self, group: GroupId, quarantine: &Path) -> io::Result<()> {
         let directory = self.directory_of(group);
         if !directory.exists() {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
 use crate::queue::links::Links;
 
-pub(crate) struct Context {
+pub struct Context {
     pub me: NodeId,
     pub store: Store,
     pub links: Arc<Links>,

@@ -7,7 +7,7 @@ use warren_proto::ids::NodeId;
 use crate::metadata::Metadata;
 
 /// The metadata has to be current. Queues that were deleted meanwhile are left out.
-pub(crate) fn report_damage(damage: &Damage, metadata: &Metadata, me: NodeId) {
+pub fn report_damage(damage: &Damage, metadata: &Metadata, me: NodeId) {
     let named = |(group, messages): (&_, &u64)| Some((metadata.queue_of_group(*group)?, *messages));
     for (record, messages) in damage.lost.iter().filter_map(named) {
         let (queue, vhost) = (&*record.name, &*record.vhost);

@@ -26,10 +26,10 @@ use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 const SHORT_OUTAGE: Duration = Duration::from_secs(2);
 
 /// Queues as the store has them, by group.
-pub(crate) type Machines = FxHashMap<GroupId, Machine>;
+pub type Machines = FxHashMap<GroupId, Machine>;
 
 /// Opens the store and rebuilds its queues. Blocks.
-pub(crate) fn recover(
+pub fn recover(
     path: &Path,
     config: StoreConfig,
     on_failure: impl FnOnce(StoreError) + Send + 'static,
@@ -64,14 +64,14 @@ pub struct ClassicHost {
 }
 
 impl ClassicHost {
-    pub(crate) fn new(cx: Context, recovered: Machines) -> Self {
+    pub fn new(cx: Context, recovered: Machines) -> Self {
         let queues = RwLock::new(Queues { recovered, ..Queues::default() });
         ClassicHost { cx: Arc::new(cx), queues, unreachable: Mutex::default() }
     }
 
     /// Lets queues start. The metadata has to be current: they act on their policies at once. `retired`: transient
     /// queues of the last process whose records could not be deleted yet.
-    pub(crate) fn serve(&self, retired: impl Iterator<Item = GroupId>) {
+    pub fn serve(&self, retired: impl Iterator<Item = GroupId>) {
         self.queues.write().serving = true;
         for group in retired {
             self.start(group);
@@ -83,7 +83,7 @@ impl ClassicHost {
     }
 
     /// Starts a queue with the messages that the store has of it. One that is running checks its policies.
-    pub(crate) fn start(&self, group: GroupId) {
+    pub fn start(&self, group: GroupId) {
         // The metadata is read under the lock, so that neither a deletion nor a new policy is missed.
         let mut queues = self.queues.write();
         if !queues.serving || queues.running.contains_key(&group) {
@@ -130,7 +130,7 @@ impl ClassicHost {
     }
 
     /// Stops the queues that the metadata lacks although their deletion was not seen. Their messages are quarantined.
-    pub(crate) fn quarantine_unknown(&self) {
+    pub fn quarantine_unknown(&self) {
         let is_unknown = |group: &GroupId| !self.cx.metadata.has_queue(*group);
         let unknown: Vec<GroupId> = {
             let queues = self.queues.read();
@@ -145,13 +145,13 @@ impl ClassicHost {
         }
     }
 
-    pub(crate) fn quarantine_path(&self) -> std::path::PathBuf {
+    pub fn quarantine_path(&self) -> std::path::PathBuf {
         self.cx.store.quarantine_path()
     }
 
     /// Until its record is deleted, the queue takes no consumers, and a transient one keeps nothing. Publishes are
     /// confirmed: no successor can be declared while the record exists.
-    pub(crate) fn retire(&self, group: GroupId) {
+    pub fn retire(&self, group: GroupId) {
         if let Some(queue) = self.get(group) {
             queue.update(|state, _| state.retire());
         }
@@ -166,7 +166,7 @@ impl ClassicHost {
     }
 
     /// The stats of the running queues: all, or those among `only`.
-    pub(crate) fn stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
+    pub fn stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
         let queues: Vec<_> = match only {
             Some(groups) => groups.iter().filter_map(|group| self.get(*group)).collect(),
             None => self.queues.read().running.values().cloned().collect(),
@@ -182,7 +182,7 @@ impl ClassicHost {
     }
 
     /// Up to `count` ready messages from `offset` on, which stay in the queue.
-    pub(crate) fn peek(&self, group: GroupId, offset: usize, count: usize) -> Option<Vec<Delivery>> {
+    pub fn peek(&self, group: GroupId, offset: usize, count: usize) -> Option<Vec<Delivery>> {
         let queue = self.get(group)?;
         let (state, mut bodies, mut room) = (queue.state.lock(), queue.bodies(), Room::new(PEEK_BYTES));
         let entries = state.machine.peek().skip(offset).take(count).take_while(|entry| room.take(entry.size()));
@@ -212,7 +212,7 @@ impl ClassicHost {
 
     /// A peer is reachable again, or traffic to it may be lost. Its sessions ask for what they missed, and the peer
     /// reports those that have ended.
-    pub(crate) fn node_up(&self, node: NodeId) {
+    pub fn node_up(&self, node: NodeId) {
         self.unreachable.lock().remove(&node);
         self.update_queues_of(node, |queue, state, _| {
             for session in state.sessions.iter().filter(|session| session.node == node) {
@@ -223,7 +223,7 @@ impl ClassicHost {
     }
 
     /// Ends the sessions of peers that are unreachable and have left the cluster.
-    pub(crate) fn end_those_that(&self, have_left: impl Fn(NodeId) -> bool) {
+    pub fn end_those_that(&self, have_left: impl Fn(NodeId) -> bool) {
         let gone: Vec<_> = self.unreachable.lock().extract_if(.., |node, _| have_left(*node)).collect();
         for (node, _) in gone {
             self.update_queues_of(node, |_, state, now_ms| state.machine.node_gone(now_ms, node, &mut state.events));
@@ -231,7 +231,7 @@ impl ClassicHost {
     }
 
     /// Stops all queues and closes the store. Blocks.
-    pub(crate) fn shutdown(&self) {
+    pub fn shutdown(&self) {
         let Queues { running, recovered, .. } = std::mem::take(&mut *self.queues.write());
         let mut delivered: Vec<_> = running.iter().map(|(group, queue)| (*group, queue.close())).collect();
         delivered.extend(recovered.iter().map(|(group, machine)| (*group, machine.delivered_positions().collect())));

@@ -13,7 +13,7 @@ mod queue;
 mod requests;
 mod stats;
 
-pub(crate) use context::Context;
-pub(crate) use damage::report_damage;
+pub use context::Context;
+pub use damage::report_damage;
 pub use host::ClassicHost;
-pub(crate) use host::{Machines, recover};
+pub use host::{Machines, recover};

@@ -7,7 +7,7 @@ use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
 
 impl QuorumMachine {
-    pub(crate) fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
+    pub fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
         let mut room = Room::new(PEEK_BYTES);
         let messages = self.queue.peek().skip(offset).take(count).take_while(|message| room.take(message.size));
         messages
@@ -25,7 +25,7 @@ impl QuorumMachine {
         (overview.bytes + overview.bytes_dead, self.queue.reclaimable_bytes())
     }
 
-    pub(crate) fn stats(&self) -> QueueStats {
+    pub fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
         QueueStats {
             ready: overview.ready,

@@ -97,7 +97,7 @@ impl StreamMachine {
         None
     }
 
-    pub(crate) fn stats(&self) -> QueueStats {
+    pub fn stats(&self) -> QueueStats {
         let extent = self.stream.extent();
         QueueStats {
             ready: extent.next_offset - extent.first_offset,
