@@ -198,7 +198,9 @@ fn stream_services(
 ) -> [Service; 2] {
     let handler =
         warren_stream::handler(Arc::clone(broker), crate::config::stream::frontend_settings(settings, shared));
-    broker.router().streams().clients.advertise(settings.stream.endpoints(broker.name()), broker.plugin_changes());
+    let plugins = broker.plugin_changes();
+    let is_listening = Box::new(move || plugins.borrow().is_enabled(Plugin::Stream));
+    broker.router().streams().clients.advertise(settings.stream.endpoints(broker.name()), is_listening);
     [
         (&settings.stream.tcp, "stream", "the stream protocol", None),
         (&settings.stream.ssl, "stream/ssl", "the stream protocol over TLS", settings.tls.clients.clone()),

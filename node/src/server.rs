@@ -386,7 +386,7 @@ impl Server {
                 Err(error) if cluster.retry_limit.is_some_and(|limit| failed >= limit) => {
                     return Err(Refused::new(Exit::Timeout, format!("peer discovery failed: {error}")));
                 }
-                Err(error) => tracing::warn!(error, "peer discovery failed, retrying"),
+                Err(error) => tracing::warn!(%error, "peer discovery failed, retrying"),
             }
             failed += 1;
             tokio::time::sleep(cluster.retry_interval).await;

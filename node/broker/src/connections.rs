@@ -178,6 +178,16 @@ pub struct Connection {
     events: Arc<Events>,
 }
 
+impl crate::session::Owner for Connection {
+    fn name(&self) -> String {
+        Connection::name(self)
+    }
+
+    fn user(&self) -> &str {
+        &self.info.user
+    }
+}
+
 impl Connection {
     /// Channels open now, by number.
     pub fn channels(&self) -> Vec<Arc<Channel>> {

@@ -200,8 +200,17 @@ impl Document {
     }
 }
 
+/// Tags of another shape than [`tags`] reads.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidTags {
+    #[error("the tag {0} is not a text")]
+    Item(Value),
+    #[error("the tags {0} are not a list of texts")]
+    List(Value),
+}
+
 /// Tags: a list of texts, or one text with commas.
-pub(super) fn tags(value: &Value) -> Result<Vec<String>, String> {
+pub(super) fn tags(value: &Value) -> Result<Vec<String>, InvalidTags> {
     let mut tags: Vec<String> = Vec::new();
     let mut add = |tag: &str| {
         if !tag.is_empty() && !tags.iter().any(|have| have == tag) {
@@ -213,10 +222,10 @@ pub(super) fn tags(value: &Value) -> Result<Vec<String>, String> {
         Value::String(text) => text.split(',').map(str::trim).for_each(add),
         Value::Array(items) => {
             for item in items {
-                add(item.as_str().ok_or_else(|| format!("the tag {item} is not a text"))?);
+                add(item.as_str().ok_or_else(|| InvalidTags::Item(item.clone()))?);
             }
         }
-        other => return Err(format!("the tags {other} are not a list of texts")),
+        other => return Err(InvalidTags::List(other.clone())),
     }
     Ok(tags)
 }

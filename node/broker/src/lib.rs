@@ -43,10 +43,12 @@ pub use route::Route;
 pub use session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use tasks::Tasks;
-pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;
+use warren_cluster::{abandon, peer_calls, tasks};
 pub use warren_cluster::{
     alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership as cluster, metadata, policy,
 };
-use warren_cluster::{abandon, peer_calls, tasks};
-pub use warren_queue_host::{budget, dead_letter, direct_reply, error, intake, queue, queue_rpc, session, stats, stream};
+pub use warren_queue_host::{
+    budget, dead_letter, direct_reply, error, intake, queue, queue_rpc, session, stats, stream,
+};
 use warren_queue_host::{capabilities, route};
+pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;

@@ -15,7 +15,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallTarget, Transport};
 
 use crate::connections::Connections;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Restriction};
 use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
@@ -100,14 +100,12 @@ impl ConnectionLimits {
             false => self.used(user, vhost).await,
         };
         if let Some(limit) = of_vhost.filter(|limit| used.vhost_connections > *limit) {
-            return Err(BrokerError::NotAllowed(format!(
-                "access to vhost '{vhost}' refused for user '{user}': connection limit ({limit}) is reached"
-            )));
+            return Err(
+                Restriction::VhostConnectionLimit { vhost: vhost.to_string(), user: user.to_string(), limit }.into()
+            );
         }
         if let Some(limit) = of_user.filter(|limit| used.user_connections > *limit) {
-            return Err(BrokerError::NotAllowed(format!(
-                "connection refused for user '{user}': user connection limit ({limit}) is reached"
-            )));
+            return Err(Restriction::UserConnectionLimit { user: user.to_string(), limit }.into());
         }
         Ok(admission)
     }
@@ -133,9 +131,7 @@ impl ConnectionLimits {
         if limit > 0 && self.used(user, "").await.user_channels <= limit {
             return Ok(());
         }
-        Err(BrokerError::NotAllowed(format!(
-            "number of channels opened for user '{user}' has reached the maximum allowed user limit of ({limit})"
-        )))
+        Err(Restriction::UserChannelLimit { user: user.to_string(), limit }.into())
     }
 
     /// What all nodes have open.

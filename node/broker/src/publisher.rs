@@ -13,7 +13,7 @@ use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::Format;
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
-use crate::error::{BrokerError, no_exchange};
+use crate::error::{BrokerError, Precondition, Refusal, no_exchange};
 use crate::node::Broker;
 use crate::route::{Route, Traced};
 
@@ -62,10 +62,11 @@ impl Publisher {
         } else {
             let record = vhost.exchange(exchange).ok_or_else(missing)?.record();
             if record.internal {
-                return Err(BrokerError::AccessRefused(format!(
-                    "cannot publish to internal exchange '{exchange}' in vhost '{}'",
-                    self.vhost
-                )));
+                return Err(Refusal::InternalExchange {
+                    exchange: exchange.to_string(),
+                    vhost: self.vhost.to_string(),
+                }
+                .into());
             }
             check_topics(vhost, &self.user, record, Permission::Write, keys)?;
         }
@@ -95,7 +96,7 @@ impl Publisher {
         if flags.has_warren_0_3() || std::str::from_utf8(routing_key).is_ok() && properties.is_text() {
             return Ok(());
         }
-        flags.require_warren_0_3("a routing key, property or header name that is not UTF-8")
+        Ok(flags.require_warren_0_3("a routing key, property or header name that is not UTF-8")?)
     }
 
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an
@@ -105,11 +106,11 @@ impl Publisher {
         if claimed == self.user.name.as_bytes() || self.user.has_current_tag(self.broker.metadata(), IMPERSONATOR) {
             return Ok(());
         }
-        Err(BrokerError::PreconditionFailed(format!(
-            "user_id property set to '{}' but authenticated user was '{}'",
-            String::from_utf8_lossy(claimed),
-            self.user.name
-        )))
+        Err(Precondition::OtherUserId {
+            claimed: String::from_utf8_lossy(claimed).to_string(),
+            user: self.user.name.to_string(),
+        }
+        .into())
     }
 
     fn check_write(&mut self, exchange: &str, generation: u64) -> Result<Arc<str>, BrokerError> {

@@ -4,8 +4,6 @@
 use serde_json::{Map, Value};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-use crate::error::BrokerError;
-
 /// The deepest level at which arguments, client properties and parameters may have a value. A table's own fields are at level 1.
 pub const MAX_DEPTH: usize = 32;
 /// Stands for deeper levels, which earlier versions stored: JSON parsers would refuse the whole document.
@@ -16,10 +14,24 @@ const OMITTED: &str = "(nested too deeply)";
 #[error("tables and arrays are nested deeper than {MAX_DEPTH}")]
 pub struct TooDeep;
 
-impl From<TooDeep> for BrokerError {
-    fn from(error: TooDeep) -> Self {
-        BrokerError::PreconditionFailed(format!("invalid arguments: {error}"))
-    }
+/// Why JSON cannot become a table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotATable {
+    /// It is some other value.
+    #[error("{0} is not an object")]
+    NotAnObject(Value),
+    /// A field's name does not fit.
+    #[error("the name '{name}' is longer than 255 bytes")]
+    NameTooLong {
+        /// The name.
+        name: String,
+    },
+    /// An integer does not fit.
+    #[error("{0} is no 64-bit number")]
+    NumberTooLarge(serde_json::Number),
+    /// It is nested too deeply.
+    #[error(transparent)]
+    TooDeep(#[from] TooDeep),
 }
 
 /// Refuses a table that could not be listed, exported and imported as it is.
@@ -87,30 +99,30 @@ pub fn value(field: &FieldValue) -> Value {
 }
 
 /// The table of a JSON object. An empty array is one as well: some tools write it for "no arguments".
-pub fn table(from: &Value) -> Result<FieldTable, String> {
+pub fn table(from: &Value) -> Result<FieldTable, NotATable> {
     table_at(from, 0)
 }
 
-fn table_at(from: &Value, depth: usize) -> Result<FieldTable, String> {
+fn table_at(from: &Value, depth: usize) -> Result<FieldTable, NotATable> {
     let fields = match from {
         Value::Object(fields) => fields,
         Value::Null => return Ok(FieldTable::new()),
         Value::Array(items) if items.is_empty() => return Ok(FieldTable::new()),
-        other => return Err(format!("{other} is not an object")),
+        other => return Err(NotATable::NotAnObject(other.clone())),
     };
     let mut table = FieldTable::new();
     for (name, value) in fields {
         if name.len() > 255 {
-            return Err(format!("the name '{name}' is longer than 255 bytes"));
+            return Err(NotATable::NameTooLong { name: name.clone() });
         }
         table.push(name, field(value, depth + 1)?);
     }
     Ok(table)
 }
 
-fn field(from: &Value, depth: usize) -> Result<FieldValue, String> {
+fn field(from: &Value, depth: usize) -> Result<FieldValue, NotATable> {
     if depth > MAX_DEPTH {
-        return Err(TooDeep.to_string());
+        return Err(TooDeep.into());
     }
     Ok(match from {
         Value::Null => FieldValue::Void,
@@ -118,7 +130,7 @@ fn field(from: &Value, depth: usize) -> Result<FieldValue, String> {
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(number), _) => FieldValue::I64(number),
             (None, Some(float)) if number.is_f64() => FieldValue::F64(float),
-            _ => return Err(format!("{number} is no 64-bit number")),
+            _ => return Err(NotATable::NumberTooLarge(number.clone())),
         },
         Value::String(text) => FieldValue::text(text.as_str()),
         Value::Array(items) => {

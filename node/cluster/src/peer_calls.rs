@@ -37,6 +37,7 @@ pub struct PeerCalls {
 }
 
 impl PeerCalls {
+    /// Calls of methods that nobody registers go to `management`.
     pub fn new(management: Arc<dyn CallHandler>) -> Self {
         PeerCalls { methods: RwLock::default(), management }
     }

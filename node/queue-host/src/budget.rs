@@ -98,6 +98,7 @@ pub struct Pools {
 }
 
 impl Pools {
+    /// Empty, with room for `limit` bytes.
     pub fn new(limit: usize) -> Self {
         let each = (limit / 2).min(MAX_POOL);
         Pools { small: Arc::new(Semaphore::new(each)), large: Arc::new(Semaphore::new(each)), each }
@@ -129,6 +130,7 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// Divides `total` bytes among the accounts.
     pub fn new(total: u64) -> Self {
         let total = usize::try_from(total).unwrap_or(usize::MAX);
         let meter = |part: Part| Meter::new(part.share_of(total));

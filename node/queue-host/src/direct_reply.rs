@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, QueuedMessage, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 
@@ -27,6 +27,7 @@ const NONCE: usize = 12;
 /// Where a direct reply goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyAddress {
+    /// The session that consumes the replies.
     pub session: SessionRef,
     secret: Bytes,
 }
@@ -35,7 +36,8 @@ impl ReplyAddress {
     /// A new, unguessable address of `session`, which is in `vhost`. Fails if the system has no random numbers.
     pub fn generate(session: SessionRef, vhost: &str) -> Result<Self, BrokerError> {
         let mut nonce = [0; NONCE];
-        warren_env::random::fill(&mut nonce).map_err(|e| BrokerError::Internal(format!("no random numbers: {e}")))?;
+        warren_env::random::fill(&mut nonce)
+            .map_err(|e| BrokerError::from(Failure::NoRandomNumbers { cause: e.to_string() }))?;
         Ok(ReplyAddress { session, secret: Bytes::copy_from_slice(&secret(&nonce, vhost)) })
     }
 

@@ -46,6 +46,7 @@ impl Turns {
 }
 
 impl Intake {
+    /// Empty, with room for `limit` bytes.
     pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Intake { incomplete: Meter::new(limit), unconfirmed: Meter::new(limit), turns: Mutex::default() })
     }

@@ -28,7 +28,9 @@ pub struct Route {
 /// Who publishes, for the firehose.
 #[derive(Debug)]
 pub struct Traced {
+    /// The traced virtual host.
     pub vhost: Arc<str>,
+    /// The publishing user.
     pub user: Arc<str>,
 }
 

@@ -7,7 +7,7 @@ use warren_net::{Certificate, LoginFrom};
 use warren_proto::table::FieldTable;
 
 use super::{Principal, vhost_refused};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Refusal, Restriction};
 use crate::events::EventKind;
 use crate::node::Broker;
 use crate::stats::Protocol;
@@ -50,7 +50,7 @@ impl Broker {
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
         let Some(name) = certificate.login_name(from) else {
-            return Err(BrokerError::AccessRefused("the certificate lacks the name for ssl_cert_login_from".into()));
+            return Err(Refusal::NoNameInCertificate.into());
         };
         self.login(&self.config.auth_backends, &name, None, client).await
     }
@@ -84,12 +84,14 @@ impl Broker {
         // Boxed, so that a connection's task does not carry its size for life.
         let login = Box::pin(chain.login(name, password, &client, &users)).await;
         let login = login.map_err(|reasons| {
-            let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
-            let what = if password.is_some() { "-" } else { "does not exist:" };
-            BrokerError::AccessRefused(format!("user '{name}' {what} {}", reasons.join("; ")))
+            let (user, reasons) = (name.to_owned(), reasons.iter().map(ToString::to_string).collect());
+            match password {
+                Some(_) => Refusal::Login { user, reasons },
+                None => Refusal::UnknownUser { user, reasons },
+            }
         })?;
         if !client.loopback && self.config.loopback_users.contains(&login.name) {
-            return Err(BrokerError::AccessRefused(format!("user '{}' can only connect via localhost", login.name)));
+            return Err(Refusal::LoopbackOnly { user: login.name.to_string() }.into());
         }
         Ok(Principal::new(login, client))
     }
@@ -110,7 +112,7 @@ impl Broker {
         let token = current.refresh(secret).map_err(|error| {
             tracing::warn!(user = &*user.name, %error, "token refresh refused");
             events.emit(EventKind::UserAuthenticationFailure, || fields().with("error", error.to_string()));
-            BrokerError::NotAllowed("New secret was refused by one of the backends".to_owned())
+            BrokerError::from(Restriction::SecretRefused)
         })?;
         if matches!(user.authority, Authority::Scopes) && !token.allows(vhost, Question::Vhost) {
             return Err(vhost_refused(user, vhost));

@@ -10,7 +10,7 @@ pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, User};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Refusal, Restriction};
 use crate::node::Broker;
 pub use principal::Principal;
 pub use watch::{Revoked, Watch};
@@ -19,7 +19,7 @@ impl Broker {
     /// Whether the user may open connections to the vhost.
     pub fn check_vhost_access(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
         if self.metadata.vhost(vhost).is_none() {
-            return Err(BrokerError::NotAllowed(format!("vhost {vhost} not found")));
+            return Err(Restriction::NoVhost { vhost: vhost.to_string() }.into());
         }
         if user.may_enter(&self.metadata, vhost) { Ok(()) } else { Err(vhost_refused(user, vhost)) }
     }
@@ -36,10 +36,14 @@ impl Broker {
             return Ok(());
         }
         let (user, kind, name) = (&user.name, resource.kind(), resource.name());
-        Err(BrokerError::AccessRefused(format!(
-            "{} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'",
-            permission_name(permission)
-        )))
+        Err(Refusal::Resource {
+            permission: permission_name(permission),
+            kind,
+            name: name.to_string(),
+            vhost: vhost.to_string(),
+            user: user.to_string(),
+        }
+        .into())
     }
 
     /// Checks that the user has any of the three permissions: what a passive declare needs.
@@ -73,18 +77,19 @@ pub fn check_topics(
     let user = &user.name;
     match topics.iter().find(|topic| !allows(topic)) {
         None => Ok(()),
-        Some(topic) => Err(BrokerError::AccessRefused(format!(
-            "{} access to topic '{}' in exchange '{}' in vhost '{}' refused for user '{user}'",
-            permission_name(permission),
-            String::from_utf8_lossy(topic),
-            exchange.name,
-            exchange.vhost,
-        ))),
+        Some(topic) => Err(Refusal::Topic {
+            permission: permission_name(permission),
+            topic: String::from_utf8_lossy(topic).to_string(),
+            exchange: exchange.name.to_string(),
+            vhost: exchange.vhost.to_string(),
+            user: user.to_string(),
+        }
+        .into()),
     }
 }
 
 fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {
-    BrokerError::NotAllowed(format!("access to vhost '{vhost}' refused for user '{}'", user.name))
+    BrokerError::from(Restriction::VhostRefused { vhost: vhost.to_string(), user: user.name.to_string() })
 }
 
 /// A user that nobody is, so that checking a password takes as long for unknown names.

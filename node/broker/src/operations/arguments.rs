@@ -12,7 +12,7 @@ use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_queues::quorum::{MV3, PriorityMode};
 
 use crate::capabilities::Capabilities;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Precondition};
 use crate::feature_flags::FeatureFlags;
 use crate::metadata::now_ms;
 use crate::policy::locator;
@@ -107,10 +107,12 @@ fn support(kind: QueueKind, name: &str) -> Option<Support> {
 }
 
 fn invalid(name: &str, queue: Named<'_>, why: &str) -> BrokerError {
-    BrokerError::PreconditionFailed(format!(
-        "invalid arg '{name}' for queue '{}' in vhost '{}': {why}",
-        queue.name, queue.vhost
-    ))
+    BrokerError::from(Precondition::InvalidArgument {
+        argument: name.to_string(),
+        queue: queue.name.to_string(),
+        vhost: queue.vhost.to_string(),
+        reason: why.to_string(),
+    })
 }
 
 /// Removes an `x-queue-type` of `undefined`, which is how RabbitMQ lists a missing default type and which tools send back.
@@ -144,12 +146,13 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
                 return Err(invalid(name, queue, "not available in this version of Warren"));
             }
             Some(Support::No) => {
-                return Err(BrokerError::PreconditionFailed(format!(
-                    "invalid arg '{name}' for queue '{}' in vhost '{}' of queue type rabbit_{}_queue",
-                    queue.name,
-                    queue.vhost,
-                    kind.name()
-                )));
+                return Err(Precondition::ArgumentOfOtherType {
+                    argument: name.to_string(),
+                    queue: queue.name.to_string(),
+                    vhost: queue.vhost.to_string(),
+                    kind: kind.name(),
+                }
+                .into());
             }
         }
     }
@@ -162,7 +165,8 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
         flags.require_warren_0_3("an 'x-delivery-limit' that is not an integer")?;
     }
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
-    flagged.try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))
+    Ok(flagged
+        .try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))?)
 }
 
 /// Arguments whose meaning Warren does not have yet for the type.
@@ -329,13 +333,15 @@ pub(super) fn equivalent(
             ),
         };
         if !same {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "inequivalent arg '{name}' for queue '{}' in vhost '{}': received {} but current is {}",
-                queue.name,
-                queue.vhost,
-                show(received),
-                show(current)
-            )));
+            return Err(Precondition::InequivalentArgument {
+                argument: name.to_string(),
+                kind: "queue",
+                name: queue.name.to_string(),
+                vhost: queue.vhost.to_string(),
+                received: show(received),
+                current: show(current),
+            }
+            .into());
         }
     }
     wanted.iter().try_for_each(|(name, value)| match support(kind, name) {

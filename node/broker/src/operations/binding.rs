@@ -12,7 +12,7 @@ use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource, check_topics};
 use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, no_exchange, no_queue};
+use crate::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use crate::events::Attributed;
 use crate::metadata::{Metadata, WriteError};
 use crate::node::Broker;
@@ -68,11 +68,11 @@ impl Broker {
 
     /// Whether the user may make and remove the binding.
     pub fn check_binding(&self, cx: &Context, spec: &BindingSpec) -> Result<(), BrokerError> {
-        let default = || BrokerError::AccessRefused("operation not permitted on the default exchange".into());
+        let default = || BrokerError::from(Refusal::DefaultExchange);
         let destination = match spec.kind {
             DestinationKind::Queue => {
                 if spec.destination.starts_with(crate::operations::queue::REPLY_TO) {
-                    return Err(BrokerError::AccessRefused("a direct reply-to name cannot be bound".into()));
+                    return Err(Refusal::BindingReplyAddress.into());
                 }
                 Resource::Queue(&spec.destination)
             }
@@ -140,10 +140,10 @@ pub(crate) fn binding(vhost: &Arc<str>, spec: &BindingSpec) -> Binding {
 
 fn check_weight(spec: &BindingSpec) -> Result<(), BrokerError> {
     binding_weight(&spec.key).map(drop).ok_or_else(|| {
-        BrokerError::PreconditionFailed(format!(
-            "binding key '{}' must be a weight: an integer from 1 to {MAX_WEIGHT}",
-            String::from_utf8_lossy(&spec.key)
-        ))
+        BrokerError::from(Precondition::InvalidWeight {
+            key: String::from_utf8_lossy(&spec.key).to_string(),
+            max: MAX_WEIGHT,
+        })
     })
 }
 
@@ -153,18 +153,16 @@ fn check_local_random(metadata: &Metadata, vhost: &str, spec: &BindingSpec) -> R
     if spec.kind == DestinationKind::Queue && !replicated && spec.key.is_empty() {
         return Ok(());
     }
-    Err(BrokerError::PreconditionFailed(format!(
-        "exchange '{}' of type x-local-random binds only classic queues, with an empty binding key",
-        spec.source
-    )))
+    Err(Precondition::LocalRandomBinding { exchange: spec.source.to_string() }.into())
 }
 
 fn check_topic_key(spec: &BindingSpec) -> Result<(), BrokerError> {
     if hash_words(&spec.key) > MAX_HASH_WORDS {
-        return Err(BrokerError::PreconditionFailed(format!(
-            "binding key '{}' has more than {MAX_HASH_WORDS} '#' words",
-            String::from_utf8_lossy(&spec.key)
-        )));
+        return Err(Precondition::TooManyWildcards {
+            key: String::from_utf8_lossy(&spec.key).to_string(),
+            max: MAX_HASH_WORDS,
+        }
+        .into());
     }
     Ok(())
 }
@@ -173,9 +171,6 @@ fn check_x_match(spec: &BindingSpec) -> Result<(), BrokerError> {
     match spec.arguments.get("x-match") {
         None => Ok(()),
         Some(value) if matches!(value.as_str(), Some("all" | "any" | "all-with-x" | "any-with-x")) => Ok(()),
-        Some(value) => Err(BrokerError::PreconditionFailed(format!(
-            "invalid x-match: expected 'all', 'any', 'all-with-x' or 'any-with-x', got {}",
-            show(Some(value))
-        ))),
+        Some(value) => Err(Precondition::InvalidMatch { value: show(Some(value)) }.into()),
     }
 }

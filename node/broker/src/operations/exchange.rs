@@ -9,7 +9,7 @@ use warren_proto::amqp091::{FieldTable, FieldValue, TableRef};
 use super::arguments::show;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
-use crate::error::{BrokerError, no_exchange};
+use crate::error::{BrokerError, Precondition, Refusal, no_exchange};
 use crate::events::Attributed;
 use crate::metadata::WriteError;
 use crate::node::Broker;
@@ -43,15 +43,14 @@ impl Broker {
         if vhosts.map(|vhost| vhost.exchanges().count()).sum::<usize>() < limit {
             return Ok(());
         }
-        let text = format!("cannot declare exchange '{name}': exchange limit of {limit} is reached");
-        Err(BrokerError::PreconditionFailed(text))
+        Err(Precondition::ExchangeLimit { exchange: name.to_string(), limit }.into())
     }
 
     /// Declares an exchange, or checks that it exists.
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
         let name = clean_name(&spec.name);
         if name.is_empty() {
-            return Err(BrokerError::AccessRefused("operation not permitted on the default exchange".into()));
+            return Err(Refusal::DefaultExchange.into());
         }
         if spec.passive {
             self.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name))?;
@@ -87,7 +86,7 @@ impl Broker {
             return equivalent(&existing, &wanted);
         }
         if name.starts_with("amq.") {
-            return Err(BrokerError::AccessRefused(format!("exchange name '{name}' contains reserved prefix 'amq.*'")));
+            return Err(Refusal::ReservedPrefix { kind: "exchange", name: name.to_string() }.into());
         }
         if let Some(alternate) = alternate {
             self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
@@ -110,13 +109,10 @@ impl Broker {
     pub async fn exchange_delete(&self, cx: &Context, name: &str, if_unused: bool) -> Result<(), BrokerError> {
         let name = clean_name(name);
         if name.is_empty() {
-            return Err(BrokerError::AccessRefused("operation not permitted on the default exchange".into()));
+            return Err(Refusal::DefaultExchange.into());
         }
         if name.starts_with("amq.") {
-            return Err(BrokerError::AccessRefused(format!(
-                "deletion of system exchange '{name}' in vhost '{}' not allowed",
-                cx.vhost
-            )));
+            return Err(Refusal::SystemExchange { exchange: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
@@ -124,7 +120,8 @@ impl Broker {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchExchange })) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse })) => {
-                Err(BrokerError::PreconditionFailed(format!("exchange '{name}' in vhost '{}' in use", cx.vhost)))
+                Err(Precondition::InUse { kind: "exchange", name: name.to_string(), vhost: cx.vhost.to_string() }
+                    .into())
             }
             Err(error) => Err(write_failed(error, "deleting exchange", &name)),
         }
@@ -135,25 +132,25 @@ impl Broker {
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
         (ExchangeKind::Other(name), None) if !kind.is_federation_upstream() => {
-            Err(format!("unknown exchange type '{name}'"))
+            Err(Precondition::UnknownExchangeType { kind: name.to_string() })
         }
-        (_, Some(Balancing::ConsistentHash)) => {
-            HashOn::from_arguments(TableRef::new(&bare(arguments))).map(drop).map_err(|error| error.to_string())
-        }
+        (_, Some(Balancing::ConsistentHash)) => HashOn::from_arguments(TableRef::new(&bare(arguments)))
+            .map(drop)
+            .map_err(|error| Precondition::InvalidHashArguments { reason: error.to_string() }),
         _ => Ok(()),
     };
-    checked.map_err(BrokerError::PreconditionFailed)
+    Ok(checked?)
 }
 
 /// The alternate exchange that an exchange's arguments name.
 fn alternate_of<'a>(cx: &Context, name: &str, arguments: &'a FieldTable) -> Result<Option<&'a str>, BrokerError> {
     let Some(value) = arguments.get(ALTERNATE_EXCHANGE) else { return Ok(None) };
     value.as_str().map(Some).ok_or_else(|| {
-        BrokerError::PreconditionFailed(format!(
-            "invalid type '{}' for arg '{ALTERNATE_EXCHANGE}' in exchange '{name}' in vhost '{}'",
-            value.type_name(),
-            cx.vhost
-        ))
+        BrokerError::from(Precondition::AlternateExchangeType {
+            found: value.type_name().to_string(),
+            exchange: name.to_string(),
+            vhost: cx.vhost.to_string(),
+        })
     })
 }
 
@@ -171,10 +168,15 @@ fn alternate(exchange: &Exchange) -> Option<FieldValue> {
 
 fn equivalent(existing: &Exchange, wanted: &Exchange) -> Result<(), BrokerError> {
     let differs = |field: &str, received: &str, current: &str| {
-        Err(BrokerError::PreconditionFailed(format!(
-            "inequivalent arg '{field}' for exchange '{}' in vhost '{}': received '{received}' but current is '{current}'",
-            existing.name, existing.vhost
-        )))
+        Err(Precondition::InequivalentProperty {
+            argument: field.to_string(),
+            kind: "exchange",
+            name: existing.name.to_string(),
+            vhost: existing.vhost.to_string(),
+            received: received.to_string(),
+            current: current.to_string(),
+        }
+        .into())
     };
     if existing.kind != wanted.kind {
         return differs("type", wanted.kind.name(), existing.kind.name());
@@ -191,13 +193,15 @@ fn equivalent(existing: &Exchange, wanted: &Exchange) -> Result<(), BrokerError>
     }
     let (received, current) = (alternate(wanted), alternate(existing));
     if received != current {
-        return Err(BrokerError::PreconditionFailed(format!(
-            "inequivalent arg '{ALTERNATE_EXCHANGE}' for exchange '{}' in vhost '{}': received {} but current is {}",
-            existing.name,
-            existing.vhost,
-            show(received.as_ref()),
-            show(current.as_ref())
-        )));
+        return Err(Precondition::InequivalentArgument {
+            argument: ALTERNATE_EXCHANGE.to_string(),
+            kind: "exchange",
+            name: existing.name.to_string(),
+            vhost: existing.vhost.to_string(),
+            received: show(received.as_ref()),
+            current: show(current.as_ref()),
+        }
+        .into());
     }
     Ok(())
 }

@@ -6,13 +6,12 @@ use std::time::Duration;
 use warren_raft::log_store::StoreError;
 
 use crate::CloseReason;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure, Precondition, Unavailable};
 use crate::feature_flags::catalogue::KHEPRI_DB;
 use crate::legacy_store::{self, LegacyContext, LegacyService, MigrationStatus};
 use crate::node::Broker;
 use crate::peer_calls::PeerCalls;
 
-const PAUSED: &str = "the node is paused because it cannot reach a majority of the cluster";
 /// Timeout of the round in which a stopping node records who is still running.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,7 +32,7 @@ impl Broker {
             metadata: self.metadata.clone(),
             alarms: Arc::clone(&self.alarms),
             close_connections: Box::new(move || {
-                sessions.close_all(&CloseReason::Operator(PAUSED.to_owned()));
+                sessions.close_all(&CloseReason::Operator(Unavailable::Paused.to_string()));
             }),
         };
         let _ = self.legacy.set(LegacyService::start(context, self.flags.member(), calls, &self.tasks).await?);
@@ -64,7 +63,7 @@ impl Broker {
     /// Fails while `pause_minority` has paused this node.
     pub(crate) fn check_not_paused(&self) -> Result<(), BrokerError> {
         if self.active_legacy().is_some_and(LegacyService::is_paused) {
-            return Err(BrokerError::Timeout(PAUSED.to_owned()));
+            return Err(Unavailable::Paused.into());
         }
         Ok(())
     }
@@ -81,8 +80,7 @@ impl Broker {
     /// Deletes this node's migrated legacy tables, and returns whether it had any. Fails before the migration.
     pub async fn purge_legacy_store(&self) -> Result<bool, BrokerError> {
         if self.metadata.is_legacy() {
-            let reason = format!("the legacy store is in use: enable the feature flag '{KHEPRI_DB}' first");
-            return Err(BrokerError::PreconditionFailed(reason));
+            return Err(Precondition::LegacyStoreInUse { flag: KHEPRI_DB }.into());
         }
         let purged = async {
             if let Some(service) = self.legacy.get() {
@@ -91,6 +89,6 @@ impl Broker {
             let data = self.config.data.clone();
             warren_env::blocking::spawn(move || legacy_store::purge(&data)).await?
         };
-        purged.await.map_err(|error| BrokerError::Internal(format!("failed to delete the legacy store: {error}")))
+        purged.await.map_err(|error| BrokerError::from(Failure::LegacyStorePurge { cause: error.to_string() }))
     }
 }

@@ -14,7 +14,7 @@ pub mod members;
 mod mqtt;
 pub(crate) mod orphans;
 mod parameter;
-mod parameter_limits;
+pub(crate) mod parameter_limits;
 pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
@@ -31,7 +31,7 @@ use warren_metastore::tree::MetaError;
 use warren_proto::table::{FieldTable, TableRef};
 
 use crate::access::Principal;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure, Unavailable};
 use crate::metadata::WriteError;
 use crate::node::Broker;
 
@@ -52,19 +52,22 @@ pub struct Context {
 }
 
 /// A metadata write that failed, as the client of an operation on `object` sees it.
-fn write_failed(error: WriteError, what: &str, object: &str) -> BrokerError {
+fn write_failed(error: WriteError, what: &'static str, object: &str) -> BrokerError {
     match error {
-        WriteError::Timeout => BrokerError::Timeout(format!(
-            "{what} '{object}' timed out: the metadata store may have lost its majority, and it is not known whether it \
-             was done"
-        )),
-        WriteError::NoQuorum => BrokerError::Timeout(format!("{what} '{object}' failed: {error}")),
+        WriteError::Timeout => {
+            BrokerError::from(Unavailable::WriteTimedOut { operation: what, object: object.to_string() })
+        }
+        WriteError::NoQuorum => BrokerError::from(Unavailable::WriteFailed {
+            operation: what,
+            object: object.to_string(),
+            cause: error.to_string(),
+        }),
         WriteError::Refused(error) => refused(&error, what, object),
     }
 }
 
-fn refused(error: &MetaError, what: &str, object: &str) -> BrokerError {
-    BrokerError::Internal(format!("{what} '{object}' was refused: {error}"))
+fn refused(error: &MetaError, what: &'static str, object: &str) -> BrokerError {
+    BrokerError::from(Failure::WriteRefused { operation: what, object: object.to_string(), cause: error.to_string() })
 }
 
 impl Broker {
@@ -74,7 +77,7 @@ impl Broker {
         if self.flags.has_warren_0_3() || TableRef::new(&arguments.to_bytes()).has_text_names() {
             return Ok(());
         }
-        self.flags.require_warren_0_3("an argument name that is not UTF-8")
+        Ok(self.flags.require_warren_0_3("an argument name that is not UTF-8")?)
     }
 }
 

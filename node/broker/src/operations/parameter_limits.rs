@@ -7,13 +7,17 @@ use warren_metastore::records::Parameter;
 use super::policy::SetError;
 use crate::node::Broker;
 
+#[derive(Debug, thiserror::Error)]
+#[error("the value exceeds runtime_parameters.global.max_value_size ({limit} bytes)")]
+pub(crate) struct ValueTooLarge {
+    limit: u64,
+}
+
 impl Broker {
     /// Fails if the value is too large for a global parameter.
-    pub(crate) fn check_global_parameter_size(&self, value: &serde_json::Value) -> Result<(), String> {
+    pub(crate) fn check_global_parameter_size(&self, value: &serde_json::Value) -> Result<(), ValueTooLarge> {
         match self.config.max_global_parameter_size {
-            Some(limit) if value.to_string().len() as u64 > limit => {
-                Err(format!("the value exceeds runtime_parameters.global.max_value_size ({limit} bytes)"))
-            }
+            Some(limit) if value.to_string().len() as u64 > limit => Err(ValueTooLarge { limit }),
             _ => Ok(()),
         }
     }

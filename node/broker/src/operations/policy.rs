@@ -11,7 +11,7 @@ use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
 use crate::events::Attributed;
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
-use crate::feature_flags::Feature;
+use crate::feature_flags::{Feature, FeatureDenied};
 use crate::field_json;
 use crate::metadata::WriteError;
 use crate::node::Broker;
@@ -96,7 +96,7 @@ impl Broker {
         self.authorise_policy(actor, kind, &spec.vhost)?;
         let policy = checked(kind, spec)?;
         self.must_exist(&policy.vhost)?;
-        self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why]))?;
+        self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         let vhost = policy.vhost.clone();
         let write = match kind {
             Kind::Policy => policy.set(),
@@ -110,7 +110,7 @@ impl Broker {
     }
 
     /// Refuses a policy that uses a deprecated feature that is denied.
-    pub(crate) fn check_deprecated_keys(&self, policy: &Policy) -> Result<(), String> {
+    pub(crate) fn check_deprecated_keys(&self, policy: &Policy) -> Result<(), FeatureDenied> {
         match policy.definition.get("queue-master-locator") {
             Some(_) => self.flags.permits(Feature::QueueMasterLocator),
             None => Ok(()),
@@ -245,7 +245,7 @@ impl Broker {
         let mut faults = Vec::new();
         faults.extend(name_fault(name));
         faults.extend(value_fault("value", &value));
-        faults.extend(self.check_global_parameter_size(&value).err());
+        faults.extend(self.check_global_parameter_size(&value).err().map(|error| error.to_string()));
         if name == "cluster_name" && !value.is_string() {
             faults.push(format!("{name} should be binary, actually was {}", term(&value)));
         }

@@ -18,7 +18,7 @@ use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, no_queue};
+use crate::error::{BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue};
 use crate::events::Attributed;
 use crate::feature_flags::Feature;
 use crate::metadata::batch::{FEW, Item, write_all};
@@ -119,17 +119,11 @@ impl Broker {
         spec.durable &= !spec.exclusive;
         if spec.name.is_empty() {
             if !Capabilities::of(kind).temporary {
-                return Err(BrokerError::PreconditionFailed(format!(
-                    "cannot declare a server-named queue of type rabbit_{}_queue",
-                    kind.name()
-                )));
+                return Err(Precondition::ServerNamed { kind: kind.name() }.into());
             }
             spec.name = generated_name(prefix);
         } else if spec.name.starts_with("amq.") {
-            return Err(BrokerError::AccessRefused(format!(
-                "queue name '{}' contains reserved prefix 'amq.*'",
-                spec.name
-            )));
+            return Err(Refusal::ReservedPrefix { kind: "queue", name: spec.name.to_string() }.into());
         }
         self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
         for _ in 0..DECLARE_ATTEMPTS {
@@ -188,7 +182,7 @@ impl Broker {
             Ok(CreateOrGet::Created) => {}
             Ok(CreateOrGet::Exists(_)) => return Ok(None),
             Err(MetaError::Aborted { code: AbortCode::NoSuchVhost }) => {
-                return Err(BrokerError::NotFound(format!("no vhost '{}'", cx.vhost)));
+                return Err(Missing::Vhost { vhost: cx.vhost.to_string() }.into());
             }
             Err(error) => return Err(super::refused(&error, "declaring queue", &spec.name)),
         }
@@ -208,10 +202,10 @@ impl Broker {
     /// Refuses what uses a deprecated feature that is denied.
     pub(crate) fn check_deprecated(&self, spec: &QueueSpec) -> Result<(), BrokerError> {
         if !spec.durable && !spec.exclusive {
-            self.flags.permits(Feature::TransientNonexclQueues).map_err(BrokerError::Deprecated)?;
+            self.flags.permits(Feature::TransientNonexclQueues)?;
         }
         if spec.arguments.get("x-queue-master-locator").is_some() {
-            self.flags.permits(Feature::QueueMasterLocator).map_err(BrokerError::Deprecated)?;
+            self.flags.permits(Feature::QueueMasterLocator)?;
         }
         Ok(())
     }
@@ -234,9 +228,7 @@ impl Broker {
     /// Fails if `queue_types.TYPE.enabled` is false.
     pub(crate) fn check_type_enabled(&self, kind: QueueKind) -> Result<(), BrokerError> {
         match self.config.disabled_queue_types.iter().find(|name| *name == kind.name()) {
-            Some(name) => {
-                Err(BrokerError::PreconditionFailed(format!("queue type '{name}' is not enabled on this node")))
-            }
+            Some(name) => Err(Precondition::QueueTypeDisabled { kind: name.to_string() }.into()),
             None => Ok(()),
         }
     }
@@ -249,15 +241,17 @@ impl Broker {
             && let Some(limit) = record.max_queues.and_then(|limit| usize::try_from(limit).ok())
             && vhost.queue_count() >= limit
         {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "cannot declare queue '{name}': queue limit in vhost '{}' ({limit}) is reached",
-                record.name
-            )));
+            return Err(Precondition::VhostQueueLimit {
+                queue: name.to_string(),
+                vhost: record.name.to_string(),
+                limit,
+            }
+            .into());
         }
         match self.config.limits.queues {
-            Some(limit) if view.queue_count() >= limit => Err(BrokerError::PreconditionFailed(format!(
-                "cannot declare queue '{name}': queue limit in cluster ({limit}) is reached"
-            ))),
+            Some(limit) if view.queue_count() >= limit => {
+                Err(Precondition::ClusterQueueLimit { queue: name.to_string(), limit }.into())
+            }
             _ => Ok(()),
         }
     }
@@ -426,10 +420,7 @@ impl Broker {
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {
-            return Err(BrokerError::NotImplemented(format!(
-                "cannot delete queue '{name}' in vhost '{}': queue type quorum does not support if-unused and if-empty",
-                cx.vhost
-            )));
+            return Err(Unsupported::ConditionalDelete { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
         let Ok(target) = self.target(cx, &name) else { return Ok(0) };
         let conditional = if_unused || if_empty;
@@ -441,10 +432,12 @@ impl Broker {
                 Err(error) => return Err(error),
             };
         if if_unused && !stats.consumers.is_empty() {
-            return Err(BrokerError::PreconditionFailed(format!("queue '{name}' in vhost '{}' in use", cx.vhost)));
+            return Err(
+                Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
+            );
         }
         if if_empty && stats.ready > 0 {
-            return Err(BrokerError::PreconditionFailed(format!("queue '{name}' in vhost '{}' not empty", cx.vhost)));
+            return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
         self.delete_queue(&queue).by(&cx.user.name).await?;
         Ok(stats.ready)
@@ -453,7 +446,8 @@ impl Broker {
     /// Deletes this incarnation of a queue, whoever asks.
     pub async fn delete_queue(&self, queue: &Queue) -> Result<(), BrokerError> {
         let tree = self.metadata.tree();
-        let stored = Queue::get(&tree, &queue.vhost, &queue.name).map_err(|e| BrokerError::Internal(e.to_string()))?;
+        let stored = Queue::get(&tree, &queue.vhost, &queue.name)
+            .map_err(|e| BrokerError::from(Failure::UnreadableRecord { cause: e.to_string() }))?;
         let Some(stored) = stored.filter(|s| s.group == queue.group) else { return Ok(()) };
         match self.metadata.write(Queue::delete(&queue.vhost, &queue.name, stored.create_revision)).await {
             Ok(_) => Ok(()),
@@ -485,7 +479,7 @@ impl Broker {
         let outcome = match self.metadata.has_majority() {
             true => self.delete_queues(&owned.iter().map(|target| target.record()).collect::<Vec<_>>()).await,
             // The client does not wait for a majority to hear that its connection is closed.
-            false => Err(BrokerError::Timeout("the metadata store has lost its majority".into())),
+            false => Err(Unavailable::NoMajority.into()),
         };
         if let Err(error) = outcome {
             tracing::warn!(queues = owned.len(), %error, "a connection's exclusive queues were not all deleted yet");
@@ -507,19 +501,17 @@ impl Broker {
 }
 
 fn locked(queue: &Queue) -> BrokerError {
-    BrokerError::ResourceLocked(format!(
-        "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on another \
-         connection or the exclusive property value does not match that of the original declaration.",
-        queue.name, queue.vhost
-    ))
+    BrokerError::from(Lock::Exclusive { queue: queue.name.to_string(), vhost: queue.vhost.to_string() })
 }
 
 pub(crate) fn check_quorum_flags(spec: &QueueSpec, queue: Named<'_>) -> Result<(), BrokerError> {
     let invalid = |property: &str| {
-        Err(BrokerError::PreconditionFailed(format!(
-            "invalid property '{property}' for queue '{}' in vhost '{}'",
-            queue.name, queue.vhost
-        )))
+        Err(Precondition::InvalidProperty {
+            property: property.to_string(),
+            queue: queue.name.to_string(),
+            vhost: queue.vhost.to_string(),
+        }
+        .into())
     };
     if spec.exclusive {
         return invalid("exclusive-owner");
@@ -537,7 +529,7 @@ fn name_prefix(spec: &mut QueueSpec) -> Result<String, BrokerError> {
     let prefix = spec.arguments.remove("x-name-prefix");
     let prefix = prefix.as_ref().and_then(FieldValue::as_str).unwrap_or_default();
     if prefix.len() > 64 && spec.name.is_empty() {
-        return Err(BrokerError::PreconditionFailed("x-name-prefix is longer than 64 bytes".into()));
+        return Err(Precondition::NamePrefixTooLong.into());
     }
     Ok(if prefix.is_empty() { "amq.gen".to_owned() } else { prefix.to_owned() })
 }

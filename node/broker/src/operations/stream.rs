@@ -9,7 +9,7 @@ use warren_proto::table::{FieldTable, FieldValue, TableRef, ValueRef};
 
 use super::{BindingSpec, Context, ExchangeSpec, QueueSpec, clean_name, rules};
 use crate::access::{Permission, Resource};
-use crate::error::{BrokerError, no_exchange};
+use crate::error::{BrokerError, Failure, Missing, Precondition, no_exchange};
 use crate::node::Broker;
 
 /// The default limit on a super stream's partitions.
@@ -29,9 +29,7 @@ impl Partition {
     /// Partitions named `NAME-KEY`, for comma-separated binding keys or else for the keys from 0 below `count`.
     pub fn conventional(name: &str, keys: Option<&str>, count: usize) -> Result<Vec<Self>, BrokerError> {
         if keys.map_or(count, |keys| keys.split(',').count()) > MAX_PARTITIONS {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "a super stream has at most {MAX_PARTITIONS} partitions"
-            )));
+            return Err(Precondition::TooManyPartitions { max: MAX_PARTITIONS }.into());
         }
         let partition = |binding_key: String| Partition { stream: format!("{name}-{binding_key}"), binding_key };
         Ok(match keys {
@@ -45,7 +43,7 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
     if rules::name(name).is_ok() && !name.starts_with("amq.") && clean_name(name) == name {
         return Ok(());
     }
-    Err(BrokerError::PreconditionFailed(format!("invalid stream name {name:?}")))
+    Err(Precondition::InvalidStreamName { name: name.to_string() }.into())
 }
 
 impl Broker {
@@ -54,7 +52,7 @@ impl Broker {
         let found = self.metadata.find(|| self.metadata.queue_target(vhost, name)).await;
         found
             .filter(|target| target.kind == QueueKind::Stream)
-            .ok_or_else(|| BrokerError::NotFound(format!("no stream '{name}' in vhost '{vhost}'")))
+            .ok_or_else(|| BrokerError::from(Missing::Stream { name: name.to_string(), vhost: vhost.to_string() }))
     }
 
     /// Creates a stream. Returns false if an equivalent one exists.
@@ -91,9 +89,7 @@ impl Broker {
             || streams.len() < partitions.len()
             || partitions.iter().any(|p| p.binding_key.len() > rules::MAX_NAME)
         {
-            return Err(BrokerError::PreconditionFailed(
-                "a super stream needs distinct partitions with keys of up to 255 bytes".into(),
-            ));
+            return Err(Precondition::InvalidPartitions.into());
         }
         streams.iter().copied().chain([name]).try_for_each(check_name)?;
         self.check_configure(cx, name, partitions)?;
@@ -176,8 +172,8 @@ impl Broker {
     /// The streams bound to an exchange, in partition order.
     pub fn stream_partitions(&self, vhost: &str, name: &str) -> Result<Vec<Partition>, BrokerError> {
         self.metadata.exchange(vhost, name).ok_or_else(|| no_exchange(vhost, name))?;
-        let mut bindings =
-            Binding::list_from(&self.metadata.tree(), vhost, name).map_err(|e| BrokerError::Internal(e.to_string()))?;
+        let mut bindings = Binding::list_from(&self.metadata.tree(), vhost, name)
+            .map_err(|e| BrokerError::from(Failure::UnreadableRecord { cause: e.to_string() }))?;
         let is_stream =
             |name: &str| self.metadata.queue(vhost, name).is_some_and(|queue| queue.kind == QueueKind::Stream);
         bindings

@@ -4,7 +4,7 @@ use warren_proto::amqp091::{FieldTable, FieldValue, MalformedArguments};
 use warren_proto::message::{Format, Message, annotations};
 
 use super::Publisher;
-use crate::error::{BrokerError, no_queue};
+use crate::error::{BrokerError, Refusal, no_queue};
 use crate::route::Route;
 
 /// Such a user can give itself every permission and the tag `impersonator`, so a put grants it nothing new.
@@ -18,7 +18,7 @@ impl Publisher {
             return Ok(());
         }
         let user = &self.user.name;
-        Err(BrokerError::AccessRefused(format!("user '{user}' needs the tag {REQUIRED_TAG} to put messages")))
+        Err(Refusal::PutWithoutTag { user: user.to_string(), tag: REQUIRED_TAG }.into())
     }
 
     /// The route of a put. It also needs the permission to publish to the default exchange, and fails with `NotFound`

@@ -41,11 +41,13 @@ pub enum QueueChange {
 }
 
 /// Queues changes of replicated queues for [`run`]: starting and removing their members waits for the disk.
-impl Observer for mpsc::UnboundedSender<QueueChange> {
+pub struct Changes(pub mpsc::UnboundedSender<QueueChange>);
+
+impl Observer for Changes {
     fn queue_changed(&self, delta: &Delta<Queue>) {
         let send = |change: fn(GroupId) -> QueueChange, queue: Option<&Stored<Queue>>| {
             if let Some(queue) = queue.filter(|queue| Capabilities::of(queue.kind).replicated) {
-                let _ = self.send(change(queue.group));
+                let _ = self.0.send(change(queue.group));
             }
         };
         send(QueueChange::Deleted, delta.removed());

@@ -80,7 +80,7 @@ impl Broker {
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
         // Before the metadata log is replayed, so that the supervisor sees every deletion in it.
-        boot.metadata.observe(Arc::new(supervisor.clone()));
+        boot.metadata.observe(Arc::new(crate::queue_supervisor::Changes(supervisor.clone())));
         stores::watch_corruption(&meta_store, &queue_store, &quarantine, supervisor);
         let meta_host = raft::start_metadata_host(&boot, meta_store.clone())?;
         let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), classic_store, &quarantine)?;
@@ -267,7 +267,7 @@ impl Boot {
             config,
         });
         broker.dead_letters().connect(Arc::downgrade(&broker.router));
-        broker.flags.connect(broker.metadata.clone(), Box::new(Arc::clone(&broker.hosts)));
+        broker.flags.connect(broker.metadata.clone(), broker.hosts.clone());
         broker.member.register_calls(&calls);
         broker.metadata.register_calls(&calls);
         broker.limits.register_calls(&calls);

@@ -64,6 +64,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
+    /// No alarm is set yet. Free disk space is watched in `folders`.
     pub fn new(transport: Transport, name: &str, settings: AlarmSettings, folders: Vec<PathBuf>) -> Self {
         let available = memory::available(settings.total_memory);
         let figures = Figures {

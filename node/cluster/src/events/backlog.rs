@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 /// Bytes at which further items are dropped: some 50,000 events. One item of any size fits below it.
 const MAX_BYTES: usize = 16 << 20;
 
+/// A bounded queue of what waits to be published.
 #[derive(Debug)]
 pub struct Backlog<T> {
     items: Mutex<VecDeque<(usize, T)>>,
@@ -37,6 +38,7 @@ impl<T> Backlog<T> {
         self.added.notify_one();
     }
 
+    /// Takes the oldest item.
     pub fn pop(&self) -> Option<T> {
         let (bytes, item) = self.items.lock().pop_front()?;
         self.bytes.fetch_sub(bytes, Relaxed);
@@ -50,10 +52,12 @@ impl<T> Backlog<T> {
         }
     }
 
+    /// Counts an item that was taken and could not be published.
     pub fn count_dropped(&self) {
         self.dropped.fetch_add(1, Relaxed);
     }
 
+    /// Items that were dropped since the node started.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
     }

@@ -43,11 +43,13 @@ pub struct Event {
 /// A message that a client published or received in a traced virtual host.
 #[derive(Debug)]
 pub struct Trace {
+    /// The traced virtual host.
     pub vhost: Arc<str>,
     /// The queue that delivered it; `None` for a publish.
     pub queue: Option<Arc<str>>,
     /// What the message itself does not tell, as an encoded table.
     pub fields: Bytes,
+    /// The whole message.
     pub container: Bytes,
 }
 
@@ -57,7 +59,9 @@ pub struct Events {
     /// Whether the event exchange takes events.
     enabled: AtomicBool,
     watchers: Watchers,
+    /// Events that wait for the event exchange.
     pub backlog: Backlog<Event>,
+    /// Messages that wait for the firehose.
     pub traces: Backlog<Trace>,
 }
 

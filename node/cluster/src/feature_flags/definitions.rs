@@ -89,18 +89,29 @@ impl Callback for Scripts {
     }
 }
 
+/// Why a file of definitions cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Unreadable {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("larger than {MAX_FILE} bytes")]
+    TooLarge,
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+}
+
 /// Adds what a file defines; gives back the providers that it names.
-pub fn read(path: &Path, entries: &mut Vec<Entry>) -> Result<Vec<String>, String> {
-    let size = std::fs::metadata(path).map_err(|error| error.to_string())?.len();
+pub fn read(path: &Path, entries: &mut Vec<Entry>) -> Result<Vec<String>, Unreadable> {
+    let size = std::fs::metadata(path)?.len();
     if size > MAX_FILE {
-        return Err(format!("larger than {MAX_FILE} bytes"));
+        return Err(Unreadable::TooLarge);
     }
-    let text = std::fs::read(path).map_err(|error| error.to_string())?;
+    let text = std::fs::read(path)?;
     add(&text, entries)
 }
 
-fn add(text: &[u8], entries: &mut Vec<Entry>) -> Result<Vec<String>, String> {
-    let definitions: Definitions = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+fn add(text: &[u8], entries: &mut Vec<Entry>) -> Result<Vec<String>, Unreadable> {
+    let definitions: Definitions = serde_json::from_slice(text)?;
     entries.retain(|entry| !definitions.unknown.contains(&entry.properties.name));
     for entry in entries.iter_mut() {
         if let Some(phase) = definitions.phases.get(&entry.properties.name) {

@@ -154,7 +154,7 @@ pub struct Member {
     description: Description,
     states: Arc<States>,
     file: FlagFile,
-    host: OnceLock<Box<dyn Host>>,
+    host: OnceLock<Arc<dyn Host>>,
     coordinator_callback: OnceLock<(&'static str, Arc<dyn Callback>)>,
     inner: Mutex<Inner>,
     /// The lease is another one, or none.
@@ -214,7 +214,7 @@ impl Member {
     }
 
     /// Connects it to what else the node knows.
-    pub fn connect(&self, host: Box<dyn Host>) {
+    pub fn connect(&self, host: Arc<dyn Host>) {
         let _ = self.host.set(host);
     }
 

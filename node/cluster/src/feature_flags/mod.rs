@@ -25,4 +25,4 @@ mod tests;
 pub use controller::{EnableError, Planned, Skipped};
 pub use inventory::{Incompatible, Inventory, check_compatible};
 pub(crate) use service::join_turn;
-pub use service::{Feature, FeatureFlags, FlagSettings, FlagsError};
+pub use service::{Feature, FeatureDenied, FeatureFlags, FlagRequired, FlagSettings, FlagsError};

@@ -106,13 +106,28 @@ pub struct FeatureFlags {
     version: String,
 }
 
-fn require(enabled: bool, flag: &str, feature: &str) -> Result<(), crate::error::BrokerError> {
-    if enabled {
-        return Ok(());
-    }
-    Err(crate::error::BrokerError::PreconditionFailed(format!(
-        "{feature} requires the feature flag '{flag}': enable it once all nodes are upgraded"
-    )))
+/// Something that nodes of an earlier release could not handle.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{feature} requires the feature flag '{flag}': enable it once all nodes are upgraded")]
+pub struct FlagRequired {
+    /// What was asked for.
+    pub feature: String,
+    /// The flag that is off.
+    pub flag: &'static str,
+}
+
+/// A deprecated feature that is denied here.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{explanation}")]
+pub struct FeatureDenied {
+    /// Which one.
+    pub feature: Feature,
+    /// Its phase of deprecation, and how to permit it if that is possible.
+    pub explanation: String,
+}
+
+fn require(enabled: bool, flag: &'static str, feature: &str) -> Result<(), FlagRequired> {
+    if enabled { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag }) }
 }
 
 /// Flags and deprecated features that this binary's own code asks about.
@@ -311,7 +326,7 @@ impl FeatureFlags {
     }
 
     /// Sets the sources of the node list and of feature usage, which start later than the flags.
-    pub fn connect(&self, metadata: Metadata, host: Box<dyn Host>) {
+    pub fn connect(&self, metadata: Metadata, host: Arc<dyn Host>) {
         let _ = self.cluster.metadata.set(metadata);
         self.member.connect(host);
     }
@@ -326,6 +341,7 @@ impl FeatureFlags {
         });
     }
 
+    /// Sets the way to the other nodes, which starts later than the flags.
     pub fn set_transport(&self, transport: &Transport) {
         let _ = self.cluster.transport.set(transport.clone());
     }
@@ -418,15 +434,14 @@ impl FeatureFlags {
         id.is_some_and(|id| self.member.states().is_on(id))
     }
 
-    /// Whether a deprecated feature may be used, which is about to be. If not, the text for whoever wanted to. Either is logged
-    /// once a day.
-    pub fn permits(&self, feature: Feature) -> Result<(), String> {
+    /// Whether a deprecated feature may be used, which is about to be. Its use or denial is logged once a day.
+    pub fn permits(&self, feature: Feature) -> Result<(), FeatureDenied> {
         let denied = self.denies(feature);
         if self.told.is_due(feature.name()) {
             let text = self.message(feature.name());
             if denied { tracing::error!("{text}") } else { tracing::warn!("{text}") }
         }
-        if denied { Err(self.message(feature.name())) } else { Ok(()) }
+        if denied { Err(FeatureDenied { feature, explanation: self.message(feature.name()) }) } else { Ok(()) }
     }
 
     /// Whether every node reads the formats and peer messages of Warren 0.2. One atomic load.
@@ -435,7 +450,7 @@ impl FeatureFlags {
     }
 
     /// Refuses `feature` while a node of Warren 0.1 may be in the cluster.
-    pub fn require_warren_0_2(&self, feature: &str) -> Result<(), crate::error::BrokerError> {
+    pub fn require_warren_0_2(&self, feature: &str) -> Result<(), FlagRequired> {
         require(self.has_warren_0_2(), catalogue::WARREN_0_2, feature)
     }
 
@@ -445,7 +460,7 @@ impl FeatureFlags {
     }
 
     /// Refuses `feature` while a node of Warren 0.2 may be in the cluster.
-    pub fn require_warren_0_3(&self, feature: &str) -> Result<(), crate::error::BrokerError> {
+    pub fn require_warren_0_3(&self, feature: &str) -> Result<(), FlagRequired> {
         require(self.has_warren_0_3(), catalogue::WARREN_0_3, feature)
     }
 

@@ -212,7 +212,7 @@ impl World {
         let enabled = file.load().unwrap().unwrap();
         let member = Arc::new(Member::new(description, registry, file));
         member.load(enabled, false);
-        member.connect(Box::new(Knows(Arc::downgrade(self))));
+        member.connect(Arc::new(Knows(Arc::downgrade(self))));
         let view: Arc<dyn Nodes> = Arc::new(View { world: Arc::downgrade(self), me: node });
         let mut inner = self.inner.lock();
         inner.lives += 1;

@@ -28,12 +28,19 @@ use crate::tasks::Tasks;
 
 /// What the store needs from its node.
 pub struct LegacyContext {
+    /// This node's name.
     pub name: String,
+    /// The cluster's identifier.
     pub cluster: u64,
+    /// The node's data directory.
     pub data: PathBuf,
+    /// What a node does when it is cut off.
     pub partition_handling: PartitionHandling,
+    /// The way to the other nodes.
     pub transport: Transport,
+    /// The handle whose writes this store takes until the migration.
     pub metadata: Metadata,
+    /// The cluster's alarms.
     pub alarms: Arc<Alarms>,
     /// Closes all client connections.
     pub close_connections: Box<dyn Fn() + Send + Sync>,
@@ -133,6 +140,7 @@ impl LegacyService {
         self.env.paused.load(Ordering::Acquire)
     }
 
+    /// How far the migration is.
     pub async fn status(&self) -> MigrationStatus {
         self.store.status().await
     }

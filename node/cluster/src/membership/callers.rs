@@ -39,6 +39,7 @@ pub struct Callers {
 }
 
 impl Callers {
+    /// Wraps the introduction of the node `own`.
     pub fn new(inner: Arc<dyn Introduction>, own: Peer) -> Self {
         Callers { inner, own, opened: Instant::now(), heard: Mutex::default() }
     }

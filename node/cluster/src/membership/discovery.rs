@@ -48,7 +48,7 @@ impl Candidates<'_> {
                     self.replace(found, me, transport);
                 }
             }
-            Err(error) => tracing::warn!(error, "peer discovery failed, retrying"),
+            Err(error) => tracing::warn!(%error, "peer discovery failed, retrying"),
         }
     }
 

@@ -6,13 +6,29 @@ use std::net::SocketAddr;
 
 use super::formation::Peer;
 
+/// Why a host name gives no nodes.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant's text says what it and its fields are")]
+pub enum DnsError {
+    #[error("{hostname}: {cause}")]
+    Lookup { hostname: String, cause: std::io::Error },
+    #[error("{hostname} has no address")]
+    NoAddress { hostname: String },
+    #[error("none of {hostname}'s addresses has a name")]
+    NoName { hostname: String },
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// The nodes behind a host name, in order of their names. They are called like `own` (`name@host`) before the `@`, and have
 /// its kind of host name, short or with dots; their peer port is `port`.
-pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>, String> {
-    let found = tokio::net::lookup_host((hostname, port)).await.map_err(|error| format!("{hostname}: {error}"))?;
+pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>, DnsError> {
+    let found = tokio::net::lookup_host((hostname, port))
+        .await
+        .map_err(|cause| DnsError::Lookup { hostname: hostname.to_owned(), cause })?;
     let addresses: Vec<SocketAddr> = found.collect();
     if addresses.is_empty() {
-        return Err(format!("{hostname} has no address"));
+        return Err(DnsError::NoAddress { hostname: hostname.to_owned() });
     }
     let (prefix, host) = own.split_once('@').unwrap_or((own, ""));
     let (prefix, long) = (prefix.to_owned(), host.contains('.'));
@@ -26,9 +42,9 @@ pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>,
         }
         peers
     });
-    let peers = named.await.map_err(|error| error.to_string())?;
+    let peers = named.await?;
     if peers.is_empty() {
-        return Err(format!("none of {hostname}'s addresses has a name"));
+        return Err(DnsError::NoName { hostname: hostname.to_owned() });
     }
     Ok(peers.into_iter().map(|(name, address)| Peer { name, address: address.to_string() }).collect())
 }

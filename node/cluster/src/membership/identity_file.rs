@@ -10,7 +10,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use warren_proto::ids::Incarnation;
 
-pub use warren_env::random;
+use warren_env::random;
 
 /// A member of the metadata group as the cluster was formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,15 +14,21 @@ use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// Admits joining nodes, lists peers and detects this node's own removal.
 pub struct LocalMember {
+    /// This node.
     pub me: NodeId,
     /// This node's name and peer address.
     pub own: Peer,
     /// The peers in the configuration.
     pub configured: Vec<Peer>,
+    /// The cluster as it was formed.
     pub cluster: Cluster,
+    /// Holds the current list of nodes.
     pub metadata: Metadata,
+    /// The way to the other nodes.
     pub transport: Transport,
+    /// Replies to nodes that look for a cluster.
     pub hello: Arc<HelloService>,
+    /// The nodes that have dialled this one.
     pub callers: Arc<super::callers::Callers>,
 }
 
@@ -36,7 +42,7 @@ impl LocalMember {
         calls.register(STANDING, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
             match member.standing(&payload).await {
                 Ok(standing) => reply_json(&standing, &replies).await,
-                Err(reason) => replies.fail("unknown", reason).await,
+                Err(reason) => replies.fail("unknown", reason.to_string()).await,
             }
         });
     }

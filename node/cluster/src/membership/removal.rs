@@ -58,6 +58,19 @@ pub(super) async fn ask(peer: &Peer, payload: Bytes, transport: &Transport) -> R
     Ok(serde_json::from_slice(&reply).ok())
 }
 
+/// Why this node cannot say whether another is a member.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unsure {
+    #[error(transparent)]
+    Unreadable(#[from] serde_json::Error),
+    #[error("this node belongs to another cluster")]
+    OtherCluster,
+    #[error(transparent)]
+    NotCurrent(#[from] crate::metadata::WriteError),
+    #[error("this node is starting")]
+    Starting,
+}
+
 impl LocalMember {
     /// Whether peers say that this node's member was removed from the metadata group, and none says that it was not.
     pub async fn was_removed(&self) -> bool {
@@ -96,14 +109,14 @@ impl LocalMember {
     }
 
     /// Answers another node's question; an error where this node cannot be sure.
-    pub(crate) async fn standing(&self, payload: &[u8]) -> Result<Standing, String> {
-        let question: Question = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
+    pub(crate) async fn standing(&self, payload: &[u8]) -> Result<Standing, Unsure> {
+        let question: Question = serde_json::from_slice(payload)?;
         if question.cluster != self.cluster.id {
-            return Err("this node belongs to another cluster".to_owned());
+            return Err(Unsure::OtherCluster);
         }
-        self.metadata.fence_membership(COMPARE).await.map_err(|error| error.to_string())?;
+        self.metadata.fence_membership(COMPARE).await?;
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
-        let membership = status.ok_or("this node is starting")?.membership;
+        let membership = status.ok_or(Unsure::Starting)?.membership;
         let id = NodeId::of_name(&question.from.name);
         let belongs = membership.member(MemberUid(question.member)).is_some_and(|member| member.node == id);
         if belongs {

@@ -18,6 +18,7 @@ impl Metadata {
     }
 }
 
+/// Watches for as long as the node runs.
 pub async fn run(metadata: Metadata) {
     loop {
         while metadata.reaches_leader() {

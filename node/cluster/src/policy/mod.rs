@@ -10,9 +10,7 @@ mod merge;
 mod priority_mode;
 mod stream;
 
-pub use effective::{
-    classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback,
-};
+pub use effective::{classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
 pub use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;

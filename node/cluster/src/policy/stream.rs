@@ -13,6 +13,7 @@ fn number(key: &str, arguments: &FieldTable, policies: &Definition) -> Option<u6
     policies.get(key).and_then(Value::as_u64).or_else(|| arguments.get(&format!("x-{key}"))?.as_int()?.try_into().ok())
 }
 
+/// What a stream's arguments and its merged policies make together.
 pub fn stream_config(arguments: &FieldTable, policies: &Definition) -> StreamConfig {
     let number = |key| number(key, arguments, policies);
     let age = policies.get("max-age").and_then(Value::as_str).or_else(|| arguments.get("x-max-age")?.as_str());

@@ -1,7 +1,6 @@
 //! Carries the topology API in AMQP messages.
 
 use bytes::{Bytes, BytesMut};
-use warren_broker::BrokerError;
 use warren_env::time::Instant;
 use warren_proto::amqp10::{
     Decode, DecodeError, Encode, Properties, Unrepresentable, Value, descriptor, write_array, write_descriptor,
@@ -23,7 +22,9 @@ pub async fn execute(cx: &Context, request: &[u8]) -> Result<Bytes, Fault> {
     let result = respond(cx, &properties, body, request.len()).await;
     let response = match result {
         Err(ApiError::Unauthorized(text)) if cx.settings.tuning.unauthorized_scope == ErrorScope::Session => {
-            return Err(cx.fault(BrokerError::AccessRefused(text)));
+            return Err(
+                Fault::new(warren_proto::amqp10::condition::UNAUTHORIZED_ACCESS, text).with_scope(ErrorScope::Session)
+            );
         }
         Err(error) => Response { status: error.status(), body: Document::Text(error.to_string()), location: None },
         Ok(response) => response,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_broker::access::{Client, Principal};
+use warren_broker::error::Restriction;
 use warren_broker::limits::Admission;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError, ConnectionInfo, identity, operations};
@@ -164,7 +165,8 @@ impl Handshake<'_> {
         self.broker.feature_flags().require_warren_0_2("the stream protocol")?;
         self.broker.check_vhost_access(user, vhost)?;
         let slot = Arc::clone(&self.slots).try_acquire_owned();
-        let slot = slot.map_err(|_| BrokerError::NotAllowed("stream.max_connections is reached".into()))?;
+        let slot =
+            slot.map_err(|_| BrokerError::from(Restriction::ConnectionLimit { key: "stream.max_connections" }))?;
         Ok((self.broker.admit_connection(&user.name, vhost).await?, slot))
     }
 }

@@ -19,6 +19,7 @@ impl OwnQueues {
     /// Fewer are not looked through.
     const FEW: usize = 16;
 
+    /// Notes a queue that the connection has declared.
     pub fn add(&mut self, queue: Arc<QueueTarget>, metadata: &Metadata) {
         if self.queues.len() >= self.look_at.max(Self::FEW) {
             self.queues.retain(|queue| metadata.has_queue(queue.group));

@@ -1,7 +1,5 @@
 //! What the broker knows that flags depend on: whether deprecated features are in use, and how far quorum queues are.
 
-use std::sync::Arc;
-
 use warren_metastore::records::MqttShare;
 use warren_proto::ids::NodeId;
 
@@ -10,7 +8,7 @@ use crate::capabilities::Capabilities;
 use crate::feature_flags::catalogue::features;
 use crate::feature_flags::member::{Behind, Host};
 
-impl Host for Arc<QueueHosts> {
+impl Host for QueueHosts {
     /// Whether a deprecated feature is in use, where that can be told.
     fn uses(&self, feature: &str) -> bool {
         match feature {

@@ -17,7 +17,7 @@ const READ_BUDGET: Duration = Duration::from_millis(250);
 
 /// The position and timestamp of each queue's head that was last read from disk, so that it is read only once.
 #[derive(Default)]
-pub(crate) struct HeadCache(Mutex<FxHashMap<GroupId, (u64, Option<u64>)>>);
+pub struct HeadCache(Mutex<FxHashMap<GroupId, (u64, Option<u64>)>>);
 
 impl QueueHosts {
     /// The head timestamps of those of `groups` that have one. Wakes no group.

@@ -23,16 +23,25 @@ use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.
 pub struct QueueHosts {
+    /// This node.
     pub me: NodeId,
     /// Incarnation of this node's data directory.
     pub incarnation: u64,
+    /// Holds the queues' records.
     pub metadata: Metadata,
+    /// The way to sessions and to other nodes' queues.
     pub links: Arc<Links>,
+    /// The classic queues.
     pub classic: Arc<ClassicHost>,
+    /// The Raft groups of quorum queues and streams.
     pub quorum: Host<GroupMachine>,
+    /// The streams' data.
     pub streams: Arc<crate::stream::Streams>,
+    /// What the groups' machines share.
     pub groups: Arc<GroupContext>,
+    /// The timestamps of first messages.
     pub heads: super::heads::HeadCache,
+    /// Notices stalls of this process.
     pub pauses: Arc<super::pause::PauseDetector>,
 }
 

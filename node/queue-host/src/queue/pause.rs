@@ -25,6 +25,7 @@ pub struct PauseDetector {
 }
 
 impl PauseDetector {
+    /// Has seen no pause yet.
     pub fn new() -> Self {
         PauseDetector { start: Instant::now(), checked_ms: AtomicU64::new(0) }
     }

@@ -29,7 +29,9 @@ pub fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
 
 /// What is known of such data, and where it goes.
 pub struct Quarantine {
+    /// The log that groups are taken from.
     pub store: Arc<RocksStore>,
+    /// Where their data goes.
     pub folder: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.
     pub damaged: Mutex<BTreeSet<GroupId>>,
@@ -89,6 +91,7 @@ impl Quarantine {
         Ok(())
     }
 
+    /// The groups whose data was found corrupt.
     pub fn damaged(&self) -> Vec<GroupId> {
         self.damaged.lock().iter().copied().collect()
     }

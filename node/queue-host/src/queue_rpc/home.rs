@@ -17,7 +17,7 @@ use warren_raft::transport::{CallTarget, Transport};
 
 use super::protocol::{QueueReply, QueueRequest};
 use super::router::QueueRouter;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Missing};
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// How long a request waits for a crashed node.
@@ -30,17 +30,15 @@ const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The peers that announced their stop and have not been back since.
 #[derive(Default)]
-pub(crate) struct StoppedPeers(Mutex<HashSet<NodeId>>);
+pub struct StoppedPeers(Mutex<HashSet<NodeId>>);
 
 /// The error for a queue whose only node is down.
 pub(super) fn home_is_down(target: &QueueTarget) -> BrokerError {
-    BrokerError::NotFound(format!(
-        "home node of durable queue '{}' in vhost '{}' is down or inaccessible",
-        target.name, target.vhost
-    ))
+    BrokerError::from(Missing::HomeNode { queue: target.name.to_string(), vhost: target.vhost.to_string() })
 }
 
 impl QueueRouter {
+    /// Registers the call by which peers announce their stop.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(STOPPING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
             if let Ok(node) = serde_json::from_slice(&payload) {

@@ -8,7 +8,7 @@ use warren_metastore::records::QueueKind;
 
 use super::router::{QUEUE_TIMEOUT, QueueRouter};
 use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, not_for_streams};
+use crate::error::{BrokerError, Failure, not_for_streams};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
 
 /// A queue that does not reply to a probe within this time counts as alive.
@@ -74,5 +74,5 @@ impl QueueRouter {
 }
 
 fn unexpected(reply: &dyn std::fmt::Debug) -> BrokerError {
-    BrokerError::Internal(format!("unexpected reply from queue: {reply:?}"))
+    BrokerError::from(Failure::UnexpectedReply { from: "queue", reply: format!("{reply:?}") })
 }

@@ -168,6 +168,7 @@ impl Mailboxes {
         self.dropped.load(Ordering::Relaxed)
     }
 
+    /// The queues that have a mailbox here.
     pub fn groups(&self) -> Vec<GroupId> {
         self.open.read().keys().copied().collect()
     }

@@ -8,7 +8,7 @@ use warren_proto::ids::{NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
 use crate::capabilities::Capabilities;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure, Unavailable};
 use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
@@ -24,7 +24,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(30);
 
 /// The part of routing that depends on the queue type. [`QueueRouter`] documents the methods.
-pub(crate) trait QueueLocator: Send + Sync {
+#[allow(missing_docs, reason = "the router documents the methods")]
+pub trait QueueLocator: Send + Sync {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId>;
     fn known_leader(&self, target: &QueueTarget) -> Option<NodeId>;
     fn home_is_lost(&self, target: &QueueTarget) -> bool;
@@ -43,16 +44,27 @@ pub struct ClientSettings {
 
 /// What a session needs to reach any queue in the cluster.
 pub struct QueueRouter {
+    /// This node.
     pub me: NodeId,
+    /// This node's sessions.
     pub sessions: Arc<Sessions>,
+    /// Carries requests and events.
     pub links: Arc<Links>,
+    /// Says where queues are.
     pub metadata: Metadata,
+    /// Say which requests all nodes understand.
     pub flags: Arc<FeatureFlags>,
+    /// This node's counters.
     pub stats: Arc<crate::stats::Stats>,
+    /// Reads bodies from this node's log.
     pub entries: Arc<dyn EntryReader>,
+    /// What sessions are configured with.
     pub settings: ClientSettings,
+    /// Finds a queue's leader.
     pub locator: Arc<dyn QueueLocator>,
+    /// The streams' data.
     pub streams: Arc<crate::stream::Streams>,
+    /// Peers that have stopped in order.
     pub stopped: StoppedPeers,
 }
 
@@ -139,7 +151,7 @@ impl QueueRouter {
                     answer.event.load(group, &entries);
                     answer
                 });
-                answer = loading.await.map_err(|e| BrokerError::Internal(e.to_string()))?;
+                answer = loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
             }
             // Another member leads in a moment, and answers the same.
             if !answer.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
@@ -149,10 +161,10 @@ impl QueueRouter {
         }
         match answer.event {
             QueueEvent::Replied { reply, .. } => match reply {
-                QueueReply::Unsupported => Err(BrokerError::Internal(format!(
-                    "queue '{}' in vhost '{}' has a member that does not support this yet",
-                    target.name, target.vhost
-                ))),
+                QueueReply::Unsupported => {
+                    Err(Failure::OutdatedMember { queue: target.name.to_string(), vhost: target.vhost.to_string() }
+                        .into())
+                }
                 QueueReply::NotFound
                     if matches!(request, QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. }) =>
                 {
@@ -160,7 +172,7 @@ impl QueueRouter {
                 }
                 reply => Ok((answer.leader, reply)),
             },
-            other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
+            other => Err(Failure::UnexpectedReply { from: "queue", reply: format!("{other:?}") }.into()),
         }
     }
 
@@ -171,7 +183,7 @@ impl QueueRouter {
             self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation, renew: false }).await?;
         match answer.event {
             QueueEvent::Stats { stats, .. } => Ok(*stats),
-            other => Err(BrokerError::Internal(format!("unexpected reply from queue: {other:?}"))),
+            other => Err(Failure::UnexpectedReply { from: "queue", reply: format!("{other:?}") }.into()),
         }
     }
 
@@ -215,10 +227,9 @@ impl QueueRouter {
                 return Err(home_is_down(target));
             }
             if tokio::time::Instant::now() >= deadline {
-                return Err(BrokerError::Timeout(format!(
-                    "queue '{}' in vhost '{}' has no leader: the operation timed out",
-                    target.name, target.vhost
-                )));
+                return Err(
+                    Unavailable::NoLeader { queue: target.name.to_string(), vhost: target.vhost.to_string() }.into()
+                );
             }
             if hint.is_none() {
                 tokio::time::sleep(backoff).await;

@@ -11,7 +11,7 @@ use warren_queues::stream::Operation;
 
 use super::protocol::{QueueReply, QueueRequest};
 use super::router::QueueRouter;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure, Missing};
 use crate::stream::{Reader, Streams};
 
 /// How long a new consumer waits for a leader before a replica's word counts.
@@ -32,7 +32,7 @@ impl QueueRouter {
     ) -> Result<StreamReply, BrokerError> {
         match self.call_queue(from, target, QueueRequest::Stream(Box::new(operation))).await? {
             QueueReply::Stream(reply) => Ok(*reply),
-            other => Err(BrokerError::Internal(format!("unexpected reply from stream: {other:?}"))),
+            other => Err(Failure::UnexpectedReply { from: "stream", reply: format!("{other:?}") }.into()),
         }
     }
 
@@ -47,10 +47,10 @@ impl QueueRouter {
             extents.extend(self.streams.status(member.node, target.group).await.and_then(|status| status.extent));
         }
         extents.into_iter().max_by_key(|extent| extent.next_offset).ok_or_else(|| {
-            BrokerError::NotFound(format!(
-                "stream '{}' in vhost '{}' has no running replica",
-                target.name, target.vhost
-            ))
+            BrokerError::from(Missing::RunningReplica {
+                stream: target.name.to_string(),
+                vhost: target.vhost.to_string(),
+            })
         })
     }
 

@@ -14,7 +14,7 @@ use super::queue_client::ConsumerHandle;
 use super::reporting::is_traced;
 use super::unacked::Unacked;
 use super::{Session, unexpected};
-use crate::error::{BrokerError, no_queue, not_for_streams};
+use crate::error::{BrokerError, Failure, Lock, no_queue, not_for_streams};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 use crate::stats::Metric;
 
@@ -46,17 +46,17 @@ impl Session {
                     return Ok(None);
                 }
                 QueueReply::SingleActive => {
-                    return Err(BrokerError::ResourceLocked(format!(
-                        "cannot obtain access to locked queue '{}' in vhost '{}'. basic.get operations are not supported by \
-                     quorum queues with single active consumer",
-                        target.name, target.vhost
-                    )));
+                    return Err(Lock::SingleActiveConsumer {
+                        queue: target.name.to_string(),
+                        vhost: target.vhost.to_string(),
+                    }
+                    .into());
                 }
                 other => return Err(unexpected(&other)),
             }
         };
         let Body::Here(container) = message.body else {
-            return Err(BrokerError::Internal("the message could not be read".into()));
+            return Err(Failure::UnreadableMessage.into());
         };
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
         if no_ack {

@@ -42,7 +42,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, ToQueue};
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;
@@ -60,6 +60,7 @@ pub use credit::{CreditEvent, CreditGrant};
 pub use deliver::{Delivered, Output};
 pub use outstanding::Outstanding;
 pub use publish::PublishOptions;
+pub use reporting::Owner;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
@@ -215,5 +216,5 @@ impl Session {
 }
 
 fn unexpected(reply: &QueueReply) -> BrokerError {
-    BrokerError::Internal(format!("the queue answered {reply:?}"))
+    BrokerError::from(Failure::UnexpectedSessionReply { reply: format!("{reply:?}") })
 }

@@ -8,15 +8,22 @@ use warren_proto::ids::GroupId;
 use warren_proto::table::FieldTable;
 
 use super::{ConsumerSpec, Session};
-use crate::connections::Connection;
 use crate::events::{ACTOR, EventKind, Events, Trace, table, texts};
 use crate::metadata::Metadata;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::{Route, Traced};
 
+/// The connection that a session belongs to, as events and traces name it.
+pub trait Owner: Send + Sync {
+    /// The connection's name.
+    fn name(&self) -> String;
+    /// Who has logged in on it.
+    fn user(&self) -> &str;
+}
+
 #[derive(Default)]
 pub(super) struct Reporting {
-    channel: Option<(Arc<Connection>, u16)>,
+    channel: Option<(Arc<dyn Owner>, u16)>,
     consumers: Vec<ReportedConsumer>,
     /// The session's number of consumers when they were last compared.
     compared: usize,
@@ -41,10 +48,7 @@ impl Reporting {
     fn fields(&self, vhost: &str) -> FieldTable {
         let fields = FieldTable::new().with("vhost", vhost);
         let Some((connection, number)) = &self.channel else { return fields };
-        fields
-            .with("connection", connection.name())
-            .with("channel", i64::from(*number))
-            .with("user", &*connection.info.user)
+        fields.with("connection", connection.name()).with("channel", i64::from(*number)).with("user", connection.user())
     }
 
     pub fn trace_delivery(&self, metadata: &Metadata, queue: &QueueTarget, container: &[u8], redelivered: bool) {
@@ -64,8 +68,8 @@ pub(super) fn is_traced(metadata: &Metadata, queue: &QueueTarget) -> bool {
 
 impl Session {
     /// Names the session's connection and channel in events and traces.
-    pub fn report_as(&mut self, connection: &Arc<Connection>, channel: u16) {
-        self.reporting.channel = Some((Arc::clone(connection), channel));
+    pub fn report_as(&mut self, connection: &Arc<impl Owner + 'static>, channel: u16) {
+        self.reporting.channel = Some((Arc::clone(connection) as Arc<dyn Owner>, channel));
     }
 
     /// Traces deliveries that bypass the session, if the queue's virtual host is traced.

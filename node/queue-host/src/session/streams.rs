@@ -11,7 +11,7 @@ use warren_queues::stream::Operation;
 
 use super::feed::{Demand, Feed, Feeder, Report};
 use super::{ConsumerSpec, CreditEvent, Output, Session};
-use crate::error::{BrokerError, not_for_streams};
+use crate::error::{BrokerError, Precondition, not_for_streams};
 use crate::queue_rpc::protocol::QueueRequest;
 use crate::stream::ReadOptions;
 
@@ -25,10 +25,9 @@ impl Session {
             return Err(not_for_streams("automatic acknowledgement", &target.vhost, &target.name));
         }
         if spec.prefetch == 0 {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "consumer prefetch count is not set for stream queue '{}' in vhost '{}'",
-                target.name, target.vhost
-            )));
+            return Err(
+                Precondition::NoPrefetch { queue: target.name.to_string(), vhost: target.vhost.to_string() }.into()
+            );
         }
         let options = ReadOptions::from_arguments(&spec.arguments)?;
         let reader = self.broker.read_stream(target, options.offset).await?;

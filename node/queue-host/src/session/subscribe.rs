@@ -15,7 +15,7 @@ use super::deliver::Output;
 use super::queue_client::ConsumerHandle;
 use super::{Session, unexpected};
 use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, no_queue};
+use crate::error::{BrokerError, Refusal, Unsupported, no_queue};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest};
 
 impl Session {
@@ -41,10 +41,9 @@ impl Session {
     pub async fn consume(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let shares_window = Capabilities::of(target.kind).global_qos;
         if self.window.limit() > 0 && !shares_window {
-            return Err(BrokerError::NotImplemented(format!(
-                "queue '{}' in vhost '{}' does not support global qos",
-                target.name, target.vhost
-            )));
+            return Err(
+                Unsupported::GlobalQos { queue: target.name.to_string(), vhost: target.vhost.to_string() }.into()
+            );
         }
         if target.kind == QueueKind::Stream {
             return Box::pin(self.consume_stream(target, spec)).await;
@@ -62,10 +61,10 @@ impl Session {
                 self.consumers[number as usize].handle.key = key;
                 return Ok(());
             }
-            Ok((_, QueueReply::ExclusiveUse)) => BrokerError::AccessRefused(format!(
-                "queue '{}' in vhost '{}' in exclusive use",
-                target.name, target.vhost
-            )),
+            Ok((_, QueueReply::ExclusiveUse)) => BrokerError::from(Refusal::ExclusiveUse {
+                queue: target.name.to_string(),
+                vhost: target.vhost.to_string(),
+            }),
             Ok((_, QueueReply::NotFound)) => no_queue(&target.vhost, &target.name),
             Ok((_, other)) => unexpected(&other),
             Err(error) => error,

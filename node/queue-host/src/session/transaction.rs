@@ -14,7 +14,7 @@ use super::publish::PublishOptions;
 use super::queue_client::QueueClient;
 use super::settle::settle_one;
 use super::unacked::Unacked;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Precondition};
 use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;
 
@@ -54,14 +54,10 @@ impl Transaction {
         let route_bytes = size_of_val(&route.queues[..]) + size_of_val(&route.replies[..]);
         let bytes = size_of::<BufferedPublish>() + route_bytes + message.len();
         if !self.publishes.is_empty() && self.bytes + bytes > self.max_bytes {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "transaction is larger than max_transaction_size ({} bytes)",
-                self.max_bytes
-            )));
+            return Err(Precondition::TransactionTooLarge { limit: self.max_bytes }.into());
         }
         if self.publishes.len() >= self.max_messages {
-            let text = format!("transaction has more messages than channel_tx_message_max ({})", self.max_messages);
-            return Err(BrokerError::PreconditionFailed(text));
+            return Err(Precondition::TransactionTooLong { limit: self.max_messages }.into());
         }
         // Copied, because slices would pin socket buffers that the bound does not count.
         let mut head = Bytes::from([&message.head[..], &message.body].concat());
@@ -83,7 +79,7 @@ impl Session {
     /// Makes the session transactional, with a buffer of `max_bytes` for publishes. Repeatable. Fails in confirm mode.
     pub fn select_transactions(&mut self, max_bytes: usize, max_messages: usize) -> Result<(), BrokerError> {
         if self.confirms_selected() {
-            return Err(BrokerError::PreconditionFailed("cannot switch from confirm to tx mode".into()));
+            return Err(Precondition::ConfirmMode.into());
         }
         self.transaction.get_or_insert_with(|| {
             Box::new(Transaction {
@@ -186,9 +182,9 @@ impl Session {
 }
 
 fn not_transactional() -> BrokerError {
-    BrokerError::PreconditionFailed("channel is not transactional".into())
+    BrokerError::from(Precondition::NotTransactional)
 }
 
 fn partial_completion() -> BrokerError {
-    BrokerError::PreconditionFailed("partial tx completion".into())
+    BrokerError::from(Precondition::PartialCommit)
 }

@@ -87,6 +87,7 @@ impl Default for Stats {
 }
 
 impl Stats {
+    /// All counters at zero.
     pub fn new(settings: StatsSettings) -> Self {
         let node = Arc::new(Meter::of_node());
         let meters = Mutex::new(FxHashMap::from_iter([(Subject::Node, Arc::clone(&node))]));
@@ -104,6 +105,7 @@ impl Stats {
         }
     }
 
+    /// Sets whether logins are also counted by their source.
     pub fn with_login_sources(self, tracked: bool) -> Self {
         Stats { login_sources: tracked.then(Mutex::default), ..self }
     }
@@ -200,6 +202,7 @@ impl Stats {
         self.meters().iter().for_each(|(_, meter)| meter.reset_history());
     }
 
+    /// The counters of one subject.
     pub fn meter(&self, subject: Subject) -> Arc<Meter> {
         Arc::clone(self.meters.lock().entry(subject).or_default())
     }

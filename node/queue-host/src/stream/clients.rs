@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use slab::Slab;
-use tokio::sync::watch;
 
-use crate::plugins::{Plugin, Plugins};
+/// Says whether the frontend is enabled now, which an operator can change.
+type IsListening = Box<dyn Fn() -> bool + Send>;
 
 /// An advertised address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,20 +63,20 @@ type Table = Arc<Mutex<Slab<Arc<Mutex<ClientInfo>>>>>;
 /// This node's endpoints, publishers and subscriptions.
 #[derive(Default)]
 pub struct Clients {
-    endpoints: Mutex<Option<(Vec<Endpoint>, watch::Receiver<Plugins>)>>,
+    endpoints: Mutex<Option<(Vec<Endpoint>, IsListening)>>,
     table: Table,
 }
 
 impl Clients {
     /// Sets the endpoints, which count while the plugin is enabled.
-    pub fn advertise(&self, endpoints: Vec<Endpoint>, plugins: watch::Receiver<Plugins>) {
-        *self.endpoints.lock() = Some((endpoints, plugins));
+    pub fn advertise(&self, endpoints: Vec<Endpoint>, is_listening: IsListening) {
+        *self.endpoints.lock() = Some((endpoints, is_listening));
     }
 
     /// The endpoints.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         match &*self.endpoints.lock() {
-            Some((endpoints, plugins)) if plugins.borrow().is_enabled(Plugin::Stream) => endpoints.clone(),
+            Some((endpoints, is_listening)) if is_listening() => endpoints.clone(),
             _ => Vec::new(),
         }
     }

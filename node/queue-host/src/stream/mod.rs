@@ -15,6 +15,5 @@ pub use clients::{ClientInfo, ClientRole, Clients, Endpoint, ListedClient};
 pub use loss::Hole;
 pub use options::ReadOptions;
 pub use reader::{ReadError, Reader};
-pub(crate) use replica::Replica;
-pub use replica::Streams;
+pub use replica::{Replica, Streams};
 pub use warren_queues::stream::Operation;

@@ -4,7 +4,7 @@ use warren_proto::amqp10::filter::Filter;
 use warren_proto::stream::{ChunkFilter, OffsetSpec};
 use warren_proto::table::{FieldTable, FieldValue};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Precondition};
 use crate::metadata::now_ms;
 
 /// Where a consumer starts, and which messages it wants.
@@ -23,8 +23,12 @@ impl ReadOptions {
     pub fn from_arguments(arguments: &[u8]) -> Result<Self, BrokerError> {
         let mut options = ReadOptions::default();
         for (name, value) in FieldTable::decode_bare(arguments).unwrap_or_default().iter() {
-            let expected =
-                |what: &str| BrokerError::PreconditionFailed(format!("invalid arg '{name}': expected {what}"));
+            let expected = |what: &str| {
+                BrokerError::from(Precondition::InvalidConsumerArgument {
+                    argument: name.to_string(),
+                    expected: what.to_string(),
+                })
+            };
             match name {
                 "x-stream-offset" => {
                     options.offset = offset(value)

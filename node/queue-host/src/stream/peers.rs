@@ -26,6 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Streams {
+    /// Registers the calls by which peers read this node's replicas.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(READ, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
             reply(streams.serve_read(payload).await, &replies).await;

@@ -32,8 +32,10 @@ const MAX_LONG_POLLS: usize = 64;
 const STOPPED: u64 = u64::MAX;
 
 /// One replica, shared by its Raft member, its readers and its repair.
-pub(crate) struct Replica {
+pub struct Replica {
+    /// The stream's Raft group.
     pub group: GroupId,
+    /// Its segment files.
     pub store: Store,
     /// The offset after the last readable message.
     pub end: watch::Sender<u64>,
@@ -74,7 +76,9 @@ pub struct Streams {
     pub(super) incomplete_at_boot: Mutex<FxHashMap<GroupId, usize>>,
     pub(super) transport: Transport,
     pub(super) runtime: Handle,
+    /// Holds the streams' records.
     pub metadata: Metadata,
+    /// Say which formats may be written.
     pub flags: Arc<FeatureFlags>,
     /// Ends the process.
     pub(crate) write_failed: fn(io::Error) -> !,
@@ -83,6 +87,7 @@ pub struct Streams {
 }
 
 impl Streams {
+    /// No replica is open yet.
     pub fn new(
         directory: PathBuf,
         metadata: Metadata,
@@ -116,7 +121,7 @@ impl Streams {
     }
 
     /// Registers an empty replica.
-    pub fn open(&self, group: GroupId) -> Arc<Replica> {
+    pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
         let store = Store::new(self.directory_of(group));
         let replica = Arc::new(Replica {
             group,
@@ -136,12 +141,13 @@ impl Streams {
         replica.end.send_replace(STOPPED);
     }
 
+    /// This node's replica of a stream, if it is open.
     pub fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.replicas.lock().get(&group).cloned()
     }
 
     /// Applies retention.
-    pub fn trim(&self, replica: &Arc<Replica>, offset: u64) {
+    pub(crate) fn trim(&self, replica: &Arc<Replica>, offset: u64) {
         replica.store.trim(offset);
         let replica = Arc::clone(replica);
         warren_env::blocking::spawn_on(&self.runtime, move || {

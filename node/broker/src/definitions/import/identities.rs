@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
-use super::{Made, Run, is_nothing, lines, name};
+use super::{Made, Rejection, Run, is_nothing, name};
 use crate::definitions::document::{self, tags};
 use crate::operations::admin::AdminError;
 use crate::operations::policy::limits;
@@ -18,21 +18,19 @@ impl Run<'_> {
         name(&of.name)?;
         let mut user =
             records::User { name: of.name.as_str().into(), tags: tags(&of.tags)?, ..records::User::default() };
-        rules::user_tags(&user.tags).map_err(|error| error.to_string())?;
+        rules::user_tags(&user.tags)?;
         match (of.password_hash.as_ref().filter(|hash| !hash.is_empty() || of.password.is_none()), &of.password) {
             (Some(hash), _) => {
-                let hash = STANDARD
-                    .decode(hash.trim())
-                    .map_err(|error| format!("its password_hash is not base64: {error}"))?;
+                let hash = STANDARD.decode(hash.trim()).map_err(Rejection::PasswordHash)?;
                 let algorithm = match &of.hashing_algorithm {
                     Some(name) => HashingAlgorithm::from_name(name)
-                        .ok_or_else(|| format!("the hashing algorithm '{name}' is not available"))?,
+                        .ok_or_else(|| Rejection::HashingAlgorithm { name: name.to_owned() })?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
                 (user.password_hash, user.hashing_algorithm) = (hash, algorithm);
             }
             (None, Some(password)) if !password.is_empty() => {
-                self.broker.config.passwords.set(&mut user, password).map_err(|error| error.to_string())?;
+                self.broker.config.passwords.set(&mut user, password)?;
             }
             (None, _) => {}
         }
@@ -40,7 +38,7 @@ impl Run<'_> {
             && self.actor.is_barred_from(&known)
             && !restates(of, &user, &known)
         {
-            return Err(AdminError::UserProtected.to_string());
+            return Err(AdminError::UserProtected.into());
         }
         if let Some(why) = login_obstacle(&user) {
             self.notice(format!("user '{}' cannot log in with a password: {why}", of.name));
@@ -51,7 +49,8 @@ impl Run<'_> {
                 (user.max_connections, user.max_channels) = (known.max_connections, known.max_channels);
             }
         } else if !is_nothing(&of.limits) {
-            let limits = limits("limits", &of.limits, &["max-connections", "max-channels"]).map_err(|e| lines(&e))?;
+            let limits =
+                limits("limits", &of.limits, &["max-connections", "max-channels"]).map_err(Rejection::Setting)?;
             let limit = |key: &str| limits.get(key).and_then(Value::as_i64);
             (user.max_connections, user.max_channels) = (limit("max-connections"), limit("max-channels"));
         }
@@ -106,6 +105,6 @@ fn login_obstacle(user: &records::User) -> Option<String> {
     }
 }
 
-fn expressions(all: &[&str]) -> Result<(), String> {
-    rules::patterns(all).map_err(|error| error.to_string())
+fn expressions(all: &[&str]) -> Result<(), Rejection> {
+    Ok(rules::patterns(all)?)
 }

@@ -4,6 +4,7 @@
 //! an import that stopped half way is repeated as a whole.
 
 mod identities;
+mod rejection;
 mod settings;
 mod topology;
 
@@ -23,6 +24,7 @@ use crate::metadata::batch::{Item, MANY, Refused, write_all};
 use crate::node::Broker;
 use crate::operations::policy::{SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
+use rejection::Rejection;
 
 /// Who is said to have declared what was imported.
 const USER: &str = "definitions";
@@ -85,7 +87,7 @@ struct Run<'a> {
 }
 
 /// The write of an object and its octets; `None` where nothing is to be done.
-type Made = Result<Option<(Write, usize)>, String>;
+type Made = Result<Option<(Write, usize)>, Rejection>;
 
 impl Broker {
     /// [`import_definitions_as`](Self::import_definitions_as) for operators.
@@ -265,7 +267,7 @@ impl<'a> Run<'a> {
                 Some(None)
             }
             Err(why) => {
-                *self.fault.lock() = Some(ImportError { what: what(object), why, timed_out: false });
+                *self.fault.lock() = Some(ImportError { what: what(object), why: why.to_string(), timed_out: false });
                 None
             }
         });
@@ -335,9 +337,9 @@ impl Why {
     }
 }
 
-impl From<String> for Why {
-    fn from(why: String) -> Self {
-        Why { why, timed_out: false }
+impl From<Rejection> for Why {
+    fn from(rejection: Rejection) -> Self {
+        Why { why: rejection.to_string(), timed_out: false }
     }
 }
 
@@ -363,7 +365,7 @@ impl From<SetError> for Why {
     fn from(error: SetError) -> Self {
         match error {
             SetError::Write(error) => error.into(),
-            other => lines(&other).into(),
+            other => Rejection::Setting(other).into(),
         }
     }
 }
@@ -376,8 +378,8 @@ fn lines(error: &SetError) -> String {
     }
 }
 
-fn name(name: &str) -> Result<(), String> {
-    rules::name(name).map_err(|error| error.to_string())
+fn name(name: &str) -> Result<(), Rejection> {
+    Ok(rules::name(name)?)
 }
 
 /// Some versions write an empty list where they mean an empty object.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use warren_metastore::records::{self, GlobalParameter, OperatorPolicy, Unknown};
 use warren_metastore::tree::MetaError;
 
-use super::{Made, Run, Why, is_nothing, lines, name};
+use super::{Made, Rejection, Run, Why, is_nothing, name};
 use crate::definitions::document::{self, tags};
 use crate::definitions::unsupported::{KEPT_POLICY_KEYS, queue_type, take_mirroring};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
@@ -36,13 +36,13 @@ impl Run<'_> {
             }
             let given = if of.tags.is_null() { of.metadata.get("tags").unwrap_or(&Value::Null) } else { &of.tags };
             if !given.is_null() && *given != "undefined" {
-                vhost.tags = tags(given)?;
+                vhost.tags = tags(given).map_err(Rejection::from)?;
             }
             let kind = of.default_queue_type.clone().or_else(|| text("default_queue_type"));
             match kind.as_deref().map(queue_type) {
                 None | Some("" | "undefined" | "null") => {}
                 Some(name) => {
-                    let kind = rules::default_queue_type(name).map_err(|error| error.to_string())?;
+                    let kind = rules::default_queue_type(name).map_err(Rejection::from)?;
                     vhost.default_queue_type = Some(kind.name().to_owned());
                 }
             }
@@ -56,7 +56,7 @@ impl Run<'_> {
                 Some(stored) if stored.record == vhost => break,
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
-                    self.broker.check_vhost_limit(&of.name).map_err(|error| error.to_string())?;
+                    self.broker.check_vhost_limit(&of.name).map_err(Rejection::from)?;
                     let create = self.broker.new_vhost(vhost);
                     match self.actor {
                         // As in RabbitMQ, the creator may use it at once. The document's permissions come later and win.
@@ -85,10 +85,10 @@ impl Run<'_> {
             return Ok(None);
         }
         if of.name == "cluster_name" && !of.value.is_string() {
-            return Err("its value is not a text".to_owned());
+            return Err(Rejection::ValueNotText);
         }
         self.broker.check_global_parameter_size(&of.value)?;
-        let value = self.broker.value_to_store(of.value.clone()).map_err(|error| error.to_string())?;
+        let value = self.broker.value_to_store(of.value.clone())?;
         let bytes = of.name.len() + value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
@@ -97,7 +97,7 @@ impl Run<'_> {
         let what = format!("policy '{}' in virtual host '{}'", of.name, of.vhost);
         let mut definition = match &of.definition {
             Value::Object(definition) => definition.clone(),
-            other => return Err(format!("its definition {other} is not an object")),
+            other => return Err(Rejection::Definition(other.clone())),
         };
         if !self.without_mirroring(&what, &mut definition) {
             return Ok(None);
@@ -115,7 +115,7 @@ impl Run<'_> {
             priority: priority(&of.priority)?,
             definition: Value::Object(definition),
         };
-        let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(|error| lines(&error))?;
+        let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
         self.broker.check_deprecated_keys(&policy)?;
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
         Ok(Some((policy.set(), bytes)))
@@ -150,12 +150,12 @@ impl Run<'_> {
                 {
                     return Ok(None);
                 }
-                let spec = operator_policy(&of.vhost, &of.name, &value).map_err(|error| lines(&error))?;
-                let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(|error| lines(&error))?;
+                let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
+                let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
                 self.broker.check_deprecated_keys(&policy)?;
                 Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
-            POLICY => Err("policies have a place of their own in definitions".to_owned()),
+            POLICY => Err(Rejection::PolicyAsParameter),
             component => {
                 let value = self.broker.uri_cipher.decrypt(of.value.clone());
                 let problems = match component {
@@ -164,7 +164,7 @@ impl Run<'_> {
                         .parameter_problems(&Actor::Operator, &of.vhost, component, &value)
                         .unwrap_or_default(),
                     "federation" => vec!["the component is obsolete".to_owned()],
-                    _ => return Err(format!("component {component} not found")),
+                    _ => return Err(Rejection::UnknownComponent { component: component.to_string() }),
                 };
                 if !problems.is_empty() {
                     self.notice(format!("parameter '{}' of component '{component}' in virtual host '{}' is imported, but cannot run: {}", of.name, of.vhost, problems.join("; ")));
@@ -173,7 +173,7 @@ impl Run<'_> {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),
                     name: of.name.as_str().into(),
-                    value: self.broker.value_to_store(value).map_err(|error| error.to_string())?,
+                    value: self.broker.value_to_store(value)?,
                     unknown: Unknown::default(),
                 };
                 Ok(Some((parameter.set(), bytes(&parameter.value))))
@@ -182,9 +182,9 @@ impl Run<'_> {
     }
 }
 
-fn priority(value: &Value) -> Result<i64, String> {
+fn priority(value: &Value) -> Result<i64, Rejection> {
     match value {
         Value::Null => Ok(0),
-        other => other.as_i64().ok_or_else(|| format!("its priority {other} is not an integer")),
+        other => other.as_i64().ok_or_else(|| Rejection::Priority(other.clone())),
     }
 }

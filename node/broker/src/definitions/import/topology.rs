@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-use super::{Made, Run, name, named_binding, vhost_of};
+use super::{Made, Rejection, Run, name, named_binding, vhost_of};
 use crate::capabilities::Capabilities;
 use crate::definitions::document;
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
@@ -46,9 +46,9 @@ impl Run<'_> {
             return Ok(None);
         }
         let arguments = field_json::table(&of.arguments)?;
-        check_type(&kind, &arguments).map_err(|error| error.to_string())?;
+        check_type(&kind, &arguments)?;
         if arguments.get("alternate-exchange").is_some_and(|value| value.as_str().is_none()) {
-            return Err("its alternate-exchange is not a text".to_owned());
+            return Err(Rejection::AlternateExchange);
         }
         let exchange = records::Exchange {
             durable: of.durable.unwrap_or(true),
@@ -97,7 +97,7 @@ impl Run<'_> {
             nowait: true,
             arguments,
         };
-        let kind = match arguments::queue_kind(&spec.arguments, named).map_err(|error| error.to_string())? {
+        let kind = match arguments::queue_kind(&spec.arguments, named)? {
             Some(kind) => kind,
             None if asked.is_some() => QueueKind::Classic,
             None => self.broker.default_kind(vhost, &spec),
@@ -113,17 +113,17 @@ impl Run<'_> {
         if let Err(error) = arguments::check_flags(kind, &spec.arguments, &self.broker.flags) {
             return left_out(error.to_string());
         }
-        arguments::check(kind, &spec.arguments, named).map_err(|error| error.to_string())?;
+        arguments::check(kind, &spec.arguments, named)?;
         for reason in arguments::unusable(kind, &spec.arguments, named) {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {reason}", of.name));
         }
         if !Capabilities::of(kind).temporary {
-            check_quorum_flags(&spec, named).map_err(|error| error.to_string())?;
+            check_quorum_flags(&spec, named)?;
         }
-        self.broker.check_deprecated(&spec).map_err(|error| error.to_string())?;
-        self.broker.check_type_enabled(kind).map_err(|error| error.to_string())?;
+        self.broker.check_deprecated(&spec)?;
+        self.broker.check_type_enabled(kind)?;
         let queue = self.broker.new_queue(&vhost.into(), &self.user, kind, &spec, None);
-        arguments::check_version(&spec.arguments, queue.machine_version, named).map_err(|error| error.to_string())?;
+        arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))
     }
@@ -133,7 +133,7 @@ impl Run<'_> {
         let kind = match of.destination_type.as_str() {
             "queue" => DestinationKind::Queue,
             "exchange" => DestinationKind::Exchange,
-            other => return Err(format!("'{other}' is neither 'queue' nor 'exchange'")),
+            other => return Err(Rejection::DestinationType { found: other.to_owned() }),
         };
         let left_out = |why: &str| {
             self.notice(format!("{} is left out: {why}", named_binding(of)));
@@ -155,7 +155,7 @@ impl Run<'_> {
             return left_out("what it leads to does not exist");
         }
         if of.routing_key.len() > MAX_NAME {
-            return Err(format!("its routing key is longer than {MAX_NAME} bytes"));
+            return Err(Rejection::RoutingKey);
         }
         let arguments: FieldTable = field_json::table(&of.arguments)?;
         let spec = BindingSpec {
@@ -165,7 +165,7 @@ impl Run<'_> {
             key: of.routing_key.clone().into_bytes(),
             arguments,
         };
-        fits(metadata, &source, &spec).map_err(|error| error.to_string())?;
+        fits(metadata, &source, &spec)?;
         let binding = binding(&source.vhost, &spec);
         if binding.exists(metadata.projections().peek().tree()).unwrap_or(false) {
             return Ok(None);

@@ -12,7 +12,7 @@ use warren_proto::table::FieldTable;
 
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
 use crate::access::Resource;
-use crate::error::{BrokerError, no_queue};
+use crate::error::{BrokerError, Precondition, no_queue};
 use crate::node::Broker;
 use crate::operations::Context;
 use crate::operations::arguments::{self, Named};
@@ -105,21 +105,27 @@ impl Broker {
             [("durable", spec.durable, existing.durable), ("auto_delete", spec.auto_delete, existing.auto_delete)];
         for (field, received, current) in flags {
             if received != current {
-                return Err(BrokerError::PreconditionFailed(format!(
-                    "inequivalent arg '{field}' for queue '{}' in vhost '{}': received '{received}' but current is \
-                     '{current}'",
-                    existing.name, existing.vhost
-                )));
+                return Err(Precondition::InequivalentProperty {
+                    argument: field.to_string(),
+                    kind: "queue",
+                    name: existing.name.to_string(),
+                    vhost: existing.vhost.to_string(),
+                    received: received.to_string(),
+                    current: current.to_string(),
+                }
+                .into());
             }
         }
         if kind != existing.kind {
-            return Err(BrokerError::PreconditionFailed(format!(
-                "inequivalent arg 'x-queue-type' for queue '{}' in vhost '{}': received '{}' but current is '{}'",
-                existing.name,
-                existing.vhost,
-                kind.name(),
-                existing.kind.name()
-            )));
+            return Err(Precondition::InequivalentProperty {
+                argument: "x-queue-type".to_string(),
+                kind: "queue",
+                name: existing.name.to_string(),
+                vhost: existing.vhost.to_string(),
+                received: kind.name().to_string(),
+                current: existing.kind.name().to_string(),
+            }
+            .into());
         }
         let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
         arguments::equivalent(existing.kind, &current, &spec.arguments, named)?;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
 use warren_broker::access::{Client, IMPERSONATOR, Principal};
+use warren_broker::error::Refusal;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_net::Socket;
@@ -70,7 +71,7 @@ async fn login(
     socket: &Socket,
     broker: &Broker,
 ) -> Result<Login, BrokerError> {
-    let refused = |text: &str| BrokerError::AccessRefused(text.to_owned());
+    let refused = |text| BrokerError::from(Refusal::Sasl { reason: text });
     let mechanism = offered.iter().find(|mechanism| mechanism.name() == init.mechanism.0);
     let mechanism = mechanism.ok_or_else(|| refused("the mechanism is not offered"))?;
     let user = match mechanism {

@@ -12,13 +12,21 @@ use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
 use crate::queue::links::Links;
 
+/// What the classic queues of this node share.
 pub struct Context {
+    /// This node.
     pub me: NodeId,
+    /// Holds the messages of all of them.
     pub store: Store,
+    /// The way to sessions.
     pub links: Arc<Links>,
+    /// Holds their records and policies.
     pub metadata: Metadata,
+    /// Say which formats may be written.
     pub flags: Arc<FeatureFlags>,
+    /// Publishes what dies in them.
     pub dead_letters: Arc<DeadLetters>,
+    /// Runs their timers and reads, also for calls from the store's thread.
     pub runtime: Handle,
     /// Takes the queues whose records are to be deleted: they expired, or lost their last consumer.
     pub abandoned: mpsc::UnboundedSender<GroupId>,

@@ -64,6 +64,7 @@ pub struct ClassicHost {
 }
 
 impl ClassicHost {
+    /// Takes over the queues that the store has recovered.
     pub fn new(cx: Context, recovered: Machines) -> Self {
         let queues = RwLock::new(Queues { recovered, ..Queues::default() });
         ClassicHost { cx: Arc::new(cx), queues, unreachable: Mutex::default() }
@@ -145,6 +146,7 @@ impl ClassicHost {
         }
     }
 
+    /// Where the store keeps files that it could not read.
     pub fn quarantine_path(&self) -> std::path::PathBuf {
         self.cx.store.quarantine_path()
     }

@@ -7,6 +7,7 @@ use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
 
 impl QuorumMachine {
+    /// Up to `count` ready messages from `offset` on.
     pub fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
         let mut room = Room::new(PEEK_BYTES);
         let messages = self.queue.peek().skip(offset).take(count).take_while(|message| room.take(message.size));
@@ -25,6 +26,7 @@ impl QuorumMachine {
         (overview.bytes + overview.bytes_dead, self.queue.reclaimable_bytes())
     }
 
+    /// The queue's depths and consumers.
     pub fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
         QueueStats {

@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
 use warren_broker::alarms::Resources;
+use warren_broker::error::Refusal;
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
@@ -43,7 +44,7 @@ pub async fn login(worker: &Worker, uri: &Uri) -> Result<Arc<Principal>> {
     if !uri.password.is_empty() {
         return Ok(worker.broker.authenticate(&uri.user, uri.password.as_bytes(), Client::local()).await?);
     }
-    let missing = || BrokerError::AccessRefused(format!("user '{}' does not exist", uri.user));
+    let missing = || BrokerError::from(Refusal::NoSuchUser { user: uri.user.to_string() });
     let user = worker.broker.metadata().user(&uri.user).ok_or_else(missing)?;
     Ok(Principal::internal(&user))
 }

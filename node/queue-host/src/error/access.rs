@@ -1,0 +1,78 @@
+//! Why a client may not do something.
+
+#![allow(missing_docs, reason = "each variant's text says what it and its fields are")]
+
+use thiserror::Error;
+
+/// Why a login or an access is refused.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Refusal {
+    #[error("the certificate lacks the name for ssl_cert_login_from")]
+    NoNameInCertificate,
+    #[error("user '{user}' - {}", reasons.join("; "))]
+    Login { user: String, reasons: Vec<String> },
+    #[error("user '{user}' does not exist: {}", reasons.join("; "))]
+    UnknownUser { user: String, reasons: Vec<String> },
+    #[error("user '{user}' can only connect via localhost")]
+    LoopbackOnly { user: String },
+    #[error("{permission} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'")]
+    Resource { permission: &'static str, kind: &'static str, name: String, vhost: String, user: String },
+    #[error(
+        "{permission} access to topic '{topic}' in exchange '{exchange}' in vhost '{vhost}' refused for user \
+         '{user}'"
+    )]
+    Topic { permission: &'static str, topic: String, exchange: String, vhost: String, user: String },
+    #[error("operation not permitted on the default exchange")]
+    DefaultExchange,
+    #[error("a direct reply-to name cannot be bound")]
+    BindingReplyAddress,
+    #[error("{kind} name '{name}' contains reserved prefix 'amq.*'")]
+    ReservedPrefix { kind: &'static str, name: String },
+    #[error("deletion of system exchange '{exchange}' in vhost '{vhost}' not allowed")]
+    SystemExchange { exchange: String, vhost: String },
+    #[error("cannot publish to internal exchange '{exchange}' in vhost '{vhost}'")]
+    InternalExchange { exchange: String, vhost: String },
+    #[error("user '{user}' needs the tag {tag} to put messages")]
+    PutWithoutTag { user: String, tag: &'static str },
+    #[error("queue '{queue}' in vhost '{vhost}' in exclusive use")]
+    ExclusiveUse { queue: String, vhost: String },
+    #[error("{reason}")]
+    Sasl { reason: &'static str },
+    #[error("user '{user}' does not exist")]
+    NoSuchUser { user: String },
+}
+
+/// The limit or rule that ends a connection.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Restriction {
+    #[error("New secret was refused by one of the backends")]
+    SecretRefused,
+    #[error("vhost {vhost} not found")]
+    NoVhost { vhost: String },
+    #[error("access to vhost '{vhost}' refused for user '{user}'")]
+    VhostRefused { vhost: String, user: String },
+    #[error("access to vhost '{vhost}' refused for user '{user}': connection limit ({limit}) is reached")]
+    VhostConnectionLimit { vhost: String, user: String, limit: u64 },
+    #[error("connection refused for user '{user}': user connection limit ({limit}) is reached")]
+    UserConnectionLimit { user: String, limit: u64 },
+    #[error("number of channels opened for user '{user}' has reached the maximum allowed user limit of ({limit})")]
+    UserChannelLimit { user: String, limit: u64 },
+    #[error("{key} is reached")]
+    ConnectionLimit { key: &'static str },
+}
+
+/// What keeps a client from a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Lock {
+    #[error(
+        "cannot obtain exclusive access to locked queue '{queue}' in vhost '{vhost}'. It could be originally \
+         declared on another connection or the exclusive property value does not match that of the original \
+         declaration."
+    )]
+    Exclusive { queue: String, vhost: String },
+    #[error(
+        "cannot obtain access to locked queue '{queue}' in vhost '{vhost}'. basic.get operations are not supported \
+         by quorum queues with single active consumer"
+    )]
+    SingleActiveConsumer { queue: String, vhost: String },
+}

@@ -1,0 +1,63 @@
+//! What is missing, late or broken.
+
+#![allow(missing_docs, reason = "each variant's text says what it and its fields are")]
+
+use thiserror::Error;
+
+/// What does not exist, or cannot be reached.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Missing {
+    #[error("no vhost '{vhost}'")]
+    Vhost { vhost: String },
+    #[error("no stream '{name}' in vhost '{vhost}'")]
+    Stream { name: String, vhost: String },
+    #[error("home node of durable queue '{queue}' in vhost '{vhost}' is down or inaccessible")]
+    HomeNode { queue: String, vhost: String },
+    #[error("stream '{stream}' in vhost '{vhost}' has no running replica")]
+    RunningReplica { stream: String, vhost: String },
+    #[error("no queue '{name}' in vhost '{vhost}'")]
+    Queue { name: String, vhost: String },
+    #[error("no exchange '{name}' in vhost '{vhost}'")]
+    Exchange { name: String, vhost: String },
+}
+
+/// What did not reply in time.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Unavailable {
+    #[error("the node is paused because it cannot reach a majority of the cluster")]
+    Paused,
+    #[error(
+        "{operation} '{object}' timed out: the metadata store may have lost its majority, and it is not known \
+         whether it was done"
+    )]
+    WriteTimedOut { operation: &'static str, object: String },
+    #[error("{operation} '{object}' failed: {cause}")]
+    WriteFailed { operation: &'static str, object: String, cause: String },
+    #[error("the metadata store has lost its majority")]
+    NoMajority,
+    #[error("queue '{queue}' in vhost '{vhost}' has no leader: the operation timed out")]
+    NoLeader { queue: String, vhost: String },
+}
+
+/// What went wrong inside the broker.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Failure {
+    #[error("no random numbers: {cause}")]
+    NoRandomNumbers { cause: String },
+    #[error("failed to delete the legacy store: {cause}")]
+    LegacyStorePurge { cause: String },
+    #[error("{operation} '{object}' was refused: {cause}")]
+    WriteRefused { operation: &'static str, object: String, cause: String },
+    #[error("{cause}")]
+    UnreadableRecord { cause: String },
+    #[error("unexpected reply from {from}: {reply}")]
+    UnexpectedReply { from: &'static str, reply: String },
+    #[error("{cause}")]
+    TaskFailed { cause: String },
+    #[error("queue '{queue}' in vhost '{vhost}' has a member that does not support this yet")]
+    OutdatedMember { queue: String, vhost: String },
+    #[error("the message could not be read")]
+    UnreadableMessage,
+    #[error("the queue answered {reply}")]
+    UnexpectedSessionReply { reply: String },
+}
