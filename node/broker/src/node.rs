@@ -1,17 +1,17 @@
 //! The broker of one node: what all frontends share.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::User;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::log_store::{LogStore, StoreFigures};
 use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
 
+use crate::access::Access;
 use crate::alarms::Alarms;
 use crate::clock::ClusterClock;
 use crate::cluster::LocalMember;
@@ -24,15 +24,21 @@ use crate::error::BrokerError;
 use crate::feature_flags::FeatureFlags;
 use crate::limits::{Admission, ConnectionLimits};
 use crate::metadata::Metadata;
+use crate::operations::Topology;
+use crate::operations::admin::Accounts;
+use crate::operations::forget::NodeRemoval;
+use crate::operations::legacy::Legacy;
+use crate::operations::maintenance::Maintenance;
+use crate::operations::members::Replicas;
+use crate::operations::policy::Parameters;
+use crate::operations::reply_address::ReplyAddresses;
 use crate::plugins::Plugins;
 pub use crate::policy::LeaderLocator;
 use crate::queue::classic::ClassicHost;
-use crate::queue::exclusive::OwnQueues;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::links::Links;
 use crate::queue::machine::GroupMachine;
 use crate::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
-use crate::queue::quarantine::Quarantine;
 pub use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::registry::Sessions;
@@ -41,7 +47,7 @@ use crate::tasks::Tasks;
 
 /// The components of a running node. Frontends and management reach them through it; they do not know it.
 pub struct Broker {
-    pub(crate) config: NodeConfig,
+    pub(crate) config: Arc<NodeConfig>,
     pub(crate) plugins: tokio::sync::watch::Sender<Plugins>,
     pub(crate) me: NodeId,
     pub(crate) incarnation: u64,
@@ -50,8 +56,6 @@ pub struct Broker {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) links: Arc<Links>,
     pub(crate) metadata: Metadata,
-    /// Set during boot if the cluster is on the legacy store.
-    pub(crate) legacy: std::sync::OnceLock<Arc<crate::legacy_store::LegacyService>>,
     pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) hosts: Arc<QueueHosts>,
@@ -60,25 +64,72 @@ pub struct Broker {
     pub(crate) classic: Arc<ClassicHost>,
     pub(crate) transport: warren_raft::transport::Transport,
     pub(crate) router: Arc<QueueRouter>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: Arc<Tasks>,
     /// Of the metadata and of the queues.
     pub(crate) stores: [Arc<dyn LogStore>; 2],
-    pub(crate) quarantine: Arc<Quarantine>,
-    pub(crate) extension: std::sync::OnceLock<std::sync::Weak<dyn crate::extension::Extension>>,
-    pub(crate) uri_cipher: Arc<crate::uri_cipher::UriCipher>,
     pub(crate) started: Instant,
-    pub(crate) stranger: User,
     /// Something happened that may let a queue have a member that it lacks.
     pub(crate) may_grow: Arc<tokio::sync::Notify>,
-    pub(crate) drained: tokio::sync::Mutex<bool>,
     pub(crate) limits: Arc<ConnectionLimits>,
     /// Definitions that wait until the cluster has its nodes.
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,
-    /// Exclusive queues by the connection of this node that owns them.
-    pub(crate) exclusive: parking_lot::Mutex<HashMap<u64, OwnQueues>>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) parameters: Arc<Parameters>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) legacy: Arc<Legacy>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) node_removal: Arc<NodeRemoval>,
+    pub(crate) reply_addresses: Arc<ReplyAddresses>,
 }
 
 impl Broker {
+    /// Logs users in, and checks what they may do.
+    pub fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
+    /// Changes users, virtual hosts and permissions.
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        &self.accounts
+    }
+
+    /// Sets and clears policies, limits and runtime parameters.
+    pub fn parameters(&self) -> &Arc<Parameters> {
+        &self.parameters
+    }
+
+    /// Takes this node out of service, and back.
+    pub fn maintenance(&self) -> &Arc<Maintenance> {
+        &self.maintenance
+    }
+
+    /// Runs the legacy metadata store, until the cluster has migrated.
+    pub fn legacy(&self) -> &Arc<Legacy> {
+        &self.legacy
+    }
+
+    /// Starts, adds, removes and repairs the members of replicated queues.
+    pub fn replicas(&self) -> &Arc<Replicas> {
+        &self.replicas
+    }
+
+    /// Declares, binds and deletes queues, streams and exchanges.
+    pub fn topology(&self) -> &Arc<Topology> {
+        &self.topology
+    }
+
+    /// Removes other nodes from the cluster.
+    pub fn node_removal(&self) -> &Arc<NodeRemoval> {
+        &self.node_removal
+    }
+
+    /// Checks the addresses of direct replies.
+    pub fn reply_addresses(&self) -> &Arc<ReplyAddresses> {
+        &self.reply_addresses
+    }
+
     /// This node.
     pub fn me(&self) -> NodeId {
         self.me
@@ -252,19 +303,6 @@ impl Broker {
         &self.router.stats
     }
 
-    /// The leader that answers for a queue.
-    pub(crate) async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
-        self.router.answering_leader(target, timeout).await
-    }
-
-    /// The leader of a queue that this node knows, or else the one that answers in time.
-    pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
-        match self.leader_of(target) {
-            None => self.answering_leader(target, timeout).await,
-            known => known,
-        }
-    }
-
     /// Reaches queues anywhere in the cluster.
     pub fn router(&self) -> &Arc<QueueRouter> {
         &self.router
@@ -272,7 +310,7 @@ impl Broker {
 
     /// Whether the user may open one more connection to the virtual host.
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
-        self.check_not_paused()?;
+        self.legacy.check_not_paused()?;
         self.limits.admit_connection(user, vhost).await
     }
 

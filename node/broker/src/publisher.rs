@@ -54,7 +54,7 @@ impl Publisher {
         let missing = || no_exchange(&self.vhost, exchange);
         let vhost = view.vhost(&self.vhost).ok_or_else(missing)?;
         if exchange.is_empty() {
-            for address in keys.iter().filter_map(|key| self.broker.reply_address(&self.vhost, key)) {
+            for address in keys.iter().filter_map(|key| self.broker.reply_addresses.reply_address(&self.vhost, key)) {
                 if !route.replies.contains(&address) {
                     route.replies.push(address);
                 }
@@ -121,7 +121,7 @@ impl Publisher {
         if let Some(name) = self.writable.iter().find(|name| ***name == *exchange) {
             return Ok(Arc::clone(name));
         }
-        self.broker.check(&self.user, &self.vhost, Permission::Write, Resource::Exchange(exchange))?;
+        self.broker.access.check(&self.user, &self.vhost, Permission::Write, Resource::Exchange(exchange))?;
         if self.writable.len() == CACHED_EXCHANGES {
             self.writable.remove(0);
         }

@@ -7,9 +7,9 @@ use warren_net::{Certificate, LoginFrom};
 use warren_proto::table::FieldTable;
 
 use super::{Principal, vhost_refused};
+use crate::access::Access;
 use crate::error::{BrokerError, Refusal, Restriction};
 use crate::events::EventKind;
-use crate::node::Broker;
 use crate::stats::Protocol;
 
 /// Bounds text that an unauthenticated client chose, so that an event's headers fit the smallest frame.
@@ -17,7 +17,7 @@ fn clipped(text: &str) -> &str {
     &text[..text.floor_char_boundary(1024)]
 }
 
-impl Broker {
+impl Access {
     /// Checks a password or a token. The error is for the log, not for the client.
     pub async fn authenticate(
         &self,
@@ -38,7 +38,7 @@ impl Broker {
         let chain = self.config.http_auth_backends.as_ref().unwrap_or(&self.config.auth_backends);
         let address = client.ip;
         let login = self.login(chain, name, Some(password), client).await;
-        self.stats().login(Protocol::Http, address, login.as_ref().map_or(name, |user| &*user.name), login.is_ok());
+        self.stats.login(Protocol::Http, address, login.as_ref().map_or(name, |user| &*user.name), login.is_ok());
         login
     }
 

@@ -4,18 +4,31 @@ mod login;
 mod principal;
 mod watch;
 
+use std::sync::Arc;
 pub use warren_auth::{Client, Resource};
+
 use warren_auth::{Question, permission_name};
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, User};
 
+use crate::config::NodeConfig;
 use crate::error::{BrokerError, Refusal, Restriction};
-use crate::node::Broker;
+use crate::metadata::Metadata;
+use crate::stats::Stats;
 pub use principal::Principal;
 pub use watch::{Revoked, Watch};
 
-impl Broker {
+/// Logs users in, and checks what they may do.
+pub struct Access {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) metadata: Metadata,
+    pub(crate) stats: Arc<Stats>,
+    /// Nobody's account, so that checking a password takes as long for unknown names.
+    pub(crate) stranger: User,
+}
+
+impl Access {
     /// Whether the user may open connections to the vhost.
     pub fn check_vhost_access(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
         if self.metadata.vhost(vhost).is_none() {

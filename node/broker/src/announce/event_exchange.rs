@@ -44,7 +44,9 @@ pub async fn apply_plugin(broker: &Broker) -> bool {
     if !enabled || broker.metadata.exchange(vhost, EXCHANGE).is_some() {
         return enabled;
     }
-    if !was_enabled && let Err(error) = broker.add_vhost(&Actor::Operator, vhost, &VhostChange::default()).await {
+    if !was_enabled
+        && let Err(error) = broker.accounts.add_vhost(&Actor::Operator, vhost, &VhostChange::default()).await
+    {
         tracing::warn!(vhost, %error, "failed to create the event exchange's vhost");
     }
     let topic = Exchange::named(vhost, EXCHANGE, ExchangeKind::Topic);

@@ -15,7 +15,7 @@ use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use crate::events::Attributed;
 use crate::metadata::{Metadata, WriteError};
-use crate::node::Broker;
+use crate::operations::Topology;
 
 /// A binding to be made or removed.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub struct BindingSpec {
     pub arguments: FieldTable,
 }
 
-impl Broker {
+impl Topology {
     /// Makes a binding. Making one that is there is fine.
     pub async fn bind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
@@ -86,8 +86,8 @@ impl Broker {
         if spec.source.is_empty() {
             return Err(default());
         }
-        self.check(&cx.user, &cx.vhost, Permission::Write, destination)?;
-        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Write, destination)?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source))?;
         if let Some(vhost) = self.metadata.projections().peek().vhost(&cx.vhost)
             && let Some(source) = vhost.exchange(&spec.source)
         {

@@ -12,7 +12,7 @@ use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, Precondition, Refusal, no_exchange};
 use crate::events::Attributed;
 use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::operations::Topology;
 
 /// An exchange to be.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub struct ExchangeSpec {
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
-impl Broker {
+impl Topology {
     fn check_exchange_limit(&self, name: &str) -> Result<(), BrokerError> {
         let Some(limit) = self.config.limits.exchanges else { return Ok(()) };
         let view = self.metadata.projections().load();
@@ -53,7 +53,7 @@ impl Broker {
             return Err(Refusal::DefaultExchange.into());
         }
         if spec.passive {
-            self.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name))?;
+            self.access.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name))?;
             if self.metadata.has_majority() {
                 self.finish_deletes_behind(&cx.vhost, &name).await?;
             }
@@ -65,7 +65,7 @@ impl Broker {
         if kind.balancing().is_some() || kind.is_federation_upstream() {
             self.flags.require_warren_0_2(&format!("exchange type '{}'", spec.kind))?;
         }
-        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
             self.check_arguments(&spec.arguments)?;
@@ -89,8 +89,8 @@ impl Broker {
             return Err(Refusal::ReservedPrefix { kind: "exchange", name: name.to_string() }.into());
         }
         if let Some(alternate) = alternate {
-            self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
-            self.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
+            self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
+            self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
         }
         self.check_exchange_limit(&name)?;
         let reply = match self.metadata.write(wanted.create_or_get()).by(&cx.user.name).await {
@@ -114,7 +114,7 @@ impl Broker {
         if name.starts_with("amq.") {
             return Err(Refusal::SystemExchange { exchange: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
-        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
         match self.metadata.write(Exchange::delete(&cx.vhost, &name, mode)).by(&cx.user.name).await {
             Ok(_) => Ok(()),

@@ -7,21 +7,21 @@ use tokio::sync::mpsc;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
-use crate::node::Broker;
+use crate::operations::Topology;
 
 /// Age at which a report of an unused queue is stale.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 
 /// Deletes the queues that their leaders report as unused. Runs until the broker is dropped.
-pub(crate) async fn run(broker: Weak<Broker>, unused: &mut mpsc::UnboundedReceiver<(GroupId, Instant)>) {
+pub(crate) async fn run(topology: Weak<Topology>, unused: &mut mpsc::UnboundedReceiver<(GroupId, Instant)>) {
     while let Some((group, noted)) = unused.recv().await {
-        let Some(broker) = broker.upgrade() else { return };
+        let Some(topology) = topology.upgrade() else { return };
         if noted.elapsed() > MAX_REPORT_AGE {
             // Somebody may use it by now. If not, its leader says so again.
             continue;
         }
-        let Some(queue) = broker.metadata.queue_of_group(group) else { continue };
-        match broker.delete_queue(&queue).await {
+        let Some(queue) = topology.metadata.queue_of_group(group) else { continue };
+        match topology.delete_queue(&queue).await {
             Ok(()) => {
                 tracing::info!(queue = %queue.name, vhost = %queue.vhost, "expired queue deleted");
             }

@@ -18,12 +18,17 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::driver::{ChangeError, MemberChange};
+use warren_raft::runtime::Host;
+use warren_raft::transport::Transport;
 
 use crate::capabilities::Capabilities;
 use crate::cluster::formation::{self, NoHello, Peer};
-use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::config::NodeConfig;
+use crate::metadata::{Metadata, WriteError};
+use crate::operations::Topology;
 use crate::queue::group::GroupRequest;
+use crate::queue::links::Links;
+use crate::queue::machine::GroupMachine;
 
 /// Pause before the metadata group is asked again to change its members, and between two looks at a node.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -60,7 +65,29 @@ pub enum ForgetError {
     Unfinished(String),
 }
 
-impl Broker {
+/// The changes that take a node out of the metadata group.
+fn metadata_removals(metadata: &Metadata, node: NodeId) -> Vec<MemberChange> {
+    let status = metadata.host().and_then(|host| host.status(GroupId::METADATA));
+    let members = status.map(|status| status.membership.members).unwrap_or_default();
+    members.iter().filter(|member| member.node == node).map(|member| MemberChange::Remove(member.uid)).collect()
+}
+
+/// Whether a node is neither part of the cluster nor there, as far as this node knows.
+pub(crate) fn has_left(metadata: &Metadata, links: &Links, node: NodeId) -> bool {
+    !metadata.has_node(node) && metadata_removals(metadata, node).is_empty() && !links.is_up(node)
+}
+
+/// Removes other nodes from the cluster.
+pub struct NodeRemoval {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) metadata: Metadata,
+    pub(crate) transport: Transport,
+    pub(crate) links: Arc<Links>,
+    pub(crate) queues: Host<GroupMachine>,
+    pub(crate) topology: Arc<Topology>,
+}
+
+impl NodeRemoval {
     /// Quorum queues with a member on a node.
     pub fn queues_with_member(&self, node: NodeId) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
@@ -81,18 +108,6 @@ impl Broker {
 
     fn record_of(&self, node: NodeId) -> Option<Arc<Stored<Node>>> {
         self.metadata.nodes().into_iter().find(|known| known.id == node)
-    }
-
-    /// The changes that take a node out of the metadata group.
-    fn metadata_removals(&self, node: NodeId) -> Vec<MemberChange> {
-        let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
-        let members = status.map(|status| status.membership.members).unwrap_or_default();
-        members.iter().filter(|member| member.node == node).map(|member| MemberChange::Remove(member.uid)).collect()
-    }
-
-    /// Whether a node is neither part of the cluster nor there, as far as this node knows.
-    pub(crate) fn has_left(&self, node: NodeId) -> bool {
-        !self.metadata.has_node(node) && self.metadata_removals(node).is_empty() && !self.links.is_up(node)
     }
 
     /// Whether the node's process answers, even where it is still starting, or gives signs of life.
@@ -134,7 +149,7 @@ impl Broker {
             .map_err(|_| ForgetError::NoMajority)?;
         let node = NodeId::of_name(name);
         let known = self.metadata.has_node(node)
-            || !self.metadata_removals(node).is_empty()
+            || !metadata_removals(&self.metadata, node).is_empty()
             || !self.queues_with_member(node).is_empty()
             || !self.queues_alone_on(node).is_empty();
         if !known {
@@ -172,7 +187,7 @@ impl Broker {
 
     async fn delete_queues_alone_on(&self, node: NodeId) -> Result<usize, ForgetError> {
         let queues = self.queues_alone_on(node);
-        self.delete_queues(&queues).await.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
+        self.topology.delete_queues(&queues).await.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
         Ok(queues.len())
     }
 
@@ -180,7 +195,7 @@ impl Broker {
         let deadline = Instant::now() + self.config.metadata_limits.timeout;
         let mut why = "the metadata store timed out".to_owned();
         loop {
-            let removals = self.metadata_removals(node);
+            let removals = metadata_removals(&self.metadata, node);
             let Some(host) = self.metadata.host().filter(|_| !removals.is_empty()) else { return Ok(()) };
             match tokio::time::timeout_at(deadline, host.change_members(GroupId::METADATA, removals)).await {
                 Ok(Ok(()) | Err(ChangeError::NoSuchMember)) => continue,
@@ -227,23 +242,23 @@ impl Unreachable {
 }
 
 /// Answers the leaders of quorum queues that ask about nodes. Runs until the broker is gone.
-pub(crate) async fn run(broker: Weak<Broker>, unreachable: Arc<Unreachable>) {
+pub(crate) async fn run(removal: Weak<NodeRemoval>, unreachable: Arc<Unreachable>) {
     loop {
         unreachable.waiting.notified().await;
         tokio::time::sleep(GATHER).await;
-        let Some(broker) = broker.upgrade() else { return };
-        broker.tell_of_left_nodes(unreachable.take()).await;
+        let Some(removal) = removal.upgrade() else { return };
+        removal.tell_of_left_nodes(unreachable.take()).await;
     }
 }
 
-impl Broker {
+impl NodeRemoval {
     /// A node that has just joined may be missing from what this node knows: whoever cannot be sure says nothing, and is
     /// asked again.
     async fn tell_of_left_nodes(&self, questions: BTreeMap<NodeId, Vec<GroupId>>) {
         if self.metadata.fence_membership(SURE).await.is_err() {
             return;
         }
-        for (node, groups) in questions.into_iter().filter(|(node, _)| self.has_left(*node)) {
+        for (node, groups) in questions.into_iter().filter(|(node, _)| has_left(&self.metadata, &self.links, *node)) {
             tracing::info!(%node, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
                 // A member that is busy asks again.

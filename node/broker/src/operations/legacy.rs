@@ -1,31 +1,52 @@
 //! The broker's side of the legacy store and its migration.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use warren_raft::log_store::StoreError;
+use warren_raft::transport::Transport;
 
 use crate::CloseReason;
+use crate::alarms::Alarms;
+use crate::cluster::LocalMember;
+use crate::config::NodeConfig;
 use crate::error::{BrokerError, Failure, Precondition, Unavailable};
+use crate::feature_flags::FeatureFlags;
 use crate::feature_flags::catalogue::KHEPRI_DB;
 use crate::legacy_store::{self, LegacyContext, LegacyService, MigrationStatus};
-use crate::node::Broker;
+use crate::metadata::Metadata;
 use crate::peer_calls::PeerCalls;
+use crate::session::registry::Sessions;
+use crate::tasks::Tasks;
 
 /// Timeout of the round in which a stopping node records who is still running.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Broker {
+/// Runs the legacy metadata store, until the cluster has migrated.
+pub struct Legacy {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) transport: Transport,
+    pub(crate) member: Arc<LocalMember>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) tasks: Arc<Tasks>,
+    pub(crate) sessions: Arc<Sessions>,
+    /// Set during boot if the cluster is on the legacy store.
+    pub(crate) service: OnceLock<Arc<LegacyService>>,
+}
+
+impl Legacy {
     /// Starts the legacy store, unless the cluster never had one or this node has left it.
     pub(crate) async fn start_legacy_store(&self, calls: &PeerCalls) -> Result<(), StoreError> {
         let has_left = self.flags.enabled().contains(KHEPRI_DB) && !legacy_store::exists(&self.config.data);
-        if !self.cluster().formed_on_legacy_store || has_left {
+        if !self.member.cluster.formed_on_legacy_store || has_left {
             return Ok(());
         }
         let sessions = Arc::clone(&self.sessions);
         let context = LegacyContext {
             name: self.config.name.clone(),
-            cluster: self.cluster().id,
+            cluster: self.member.cluster.id,
             data: self.config.data.clone(),
             partition_handling: self.config.legacy.partition_handling.unwrap_or_default(),
             transport: self.transport.clone(),
@@ -35,7 +56,7 @@ impl Broker {
                 sessions.close_all(&CloseReason::Operator(Unavailable::Paused.to_string()));
             }),
         };
-        let _ = self.legacy.set(LegacyService::start(context, self.flags.member(), calls, &self.tasks).await?);
+        let _ = self.service.set(LegacyService::start(context, self.flags.member(), calls, &self.tasks).await?);
         Ok(())
     }
 
@@ -47,7 +68,7 @@ impl Broker {
     }
 
     fn active_legacy(&self) -> Option<&LegacyService> {
-        self.legacy.get().map(Arc::as_ref).filter(|_| self.metadata.is_legacy())
+        self.service.get().map(Arc::as_ref).filter(|_| self.metadata.is_legacy())
     }
 
     /// Reachable nodes whose legacy tables have diverged from this node's. Always empty on the Raft store.
@@ -70,10 +91,10 @@ impl Broker {
 
     /// The state of the migration from the legacy store.
     pub async fn migration_status(&self) -> MigrationStatus {
-        if let Some(service) = self.legacy.get() {
+        if let Some(service) = self.service.get() {
             return service.status().await;
         }
-        let phase = if self.cluster().formed_on_legacy_store { "finished" } else { "not_needed" };
+        let phase = if self.member.cluster.formed_on_legacy_store { "finished" } else { "not_needed" };
         MigrationStatus { store: "raft", phase, ..MigrationStatus::default() }
     }
 
@@ -83,7 +104,7 @@ impl Broker {
             return Err(Precondition::LegacyStoreInUse { flag: KHEPRI_DB }.into());
         }
         let purged = async {
-            if let Some(service) = self.legacy.get() {
+            if let Some(service) = self.service.get() {
                 service.retire().await?;
             }
             let data = self.config.data.clone();

@@ -13,11 +13,14 @@ use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
+use warren_raft::runtime::Host;
 
 use super::members::TRANSFER_TIME;
 use crate::capabilities::Capabilities;
-use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::config::NodeConfig;
+use crate::metadata::{Metadata, WriteError};
+use crate::queue::links::Links;
+use crate::queue::machine::GroupMachine;
 
 /// Leaders on the move at once.
 const TRANSFERS_AT_ONCE: usize = 8;
@@ -33,7 +36,17 @@ pub struct HandedOver {
     pub kept: usize,
 }
 
-impl Broker {
+/// Takes this node out of service, and back.
+pub struct Maintenance {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) me: NodeId,
+    pub(crate) metadata: Metadata,
+    pub(crate) links: Arc<Links>,
+    pub(crate) queues: Host<GroupMachine>,
+    pub(crate) drained: tokio::sync::Mutex<bool>,
+}
+
+impl Maintenance {
     /// Nodes that an operator has taken out of service, as far as this node knows.
     pub fn nodes_in_maintenance(&self) -> Vec<NodeId> {
         let marked = NodeMaintenance::list(&self.metadata.tree()).unwrap_or_default();
@@ -88,8 +101,8 @@ impl Broker {
         let led = self.led_queues();
         let outcomes: Vec<bool> = stream::iter(led)
             .map(|target| {
-                let broker = Arc::clone(self);
-                async move { broker.hand_over_queue(&target).await }
+                let maintenance = Arc::clone(self);
+                async move { maintenance.hand_over_queue(&target).await }
             })
             .buffer_unordered(TRANSFERS_AT_ONCE)
             .collect()
@@ -145,13 +158,13 @@ impl Broker {
 }
 
 /// Keeps a node in maintenance from leading. Runs until the broker is gone.
-pub(crate) async fn watch(broker: Weak<Broker>) {
+pub(crate) async fn watch(maintenance: Weak<Maintenance>) {
     loop {
         tokio::time::sleep(LOOK).await;
-        let Some(broker) = broker.upgrade() else { return };
-        if broker.is_in_maintenance() {
-            broker.leave_leading_to_others(true);
-            broker.hand_over().await;
+        let Some(maintenance) = maintenance.upgrade() else { return };
+        if maintenance.is_in_maintenance() {
+            maintenance.leave_leading_to_others(true);
+            maintenance.hand_over().await;
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
@@ -17,12 +18,22 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::machine::Role;
-use warren_raft::transport::{CallError, CallTarget};
+use warren_raft::runtime::Host;
+use warren_raft::transport::{CallError, CallTarget, Transport};
 
+use crate::alarms::Alarms;
 use crate::capabilities::Capabilities;
-use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::config::NodeConfig;
+use crate::metadata::{Metadata, WriteError};
+use crate::operations::legacy::Legacy;
+use crate::operations::maintenance::Maintenance;
 use crate::peer_calls::{Callers, PeerCalls};
+use crate::queue::classic::ClassicHost;
+use crate::queue::hosts::QueueHosts;
+use crate::queue::links::Links;
+use crate::queue::machine::GroupMachine;
+use crate::queue::quarantine::Quarantine;
+use crate::queue_rpc::router::QueueRouter;
 
 /// The call by which a node has a queue's leader do something.
 pub(crate) const ORDER: &str = "queues/order";
@@ -119,13 +130,13 @@ pub(crate) enum Order {
 
 impl Order {
     /// The name of the node that it is about.
-    fn node_name(self, broker: &Broker) -> String {
+    fn node_name(self, replicas: &Replicas) -> String {
         let node = match self {
             Order::Add { node, .. } => node,
             Order::Transfer { to } => to,
             Order::Remove { .. } | Order::Settled => return String::new(),
         };
-        let known = broker.metadata.nodes().into_iter().find(|n| n.id == NodeId(node));
+        let known = replicas.metadata.nodes().into_iter().find(|n| n.id == NodeId(node));
         known.map_or_else(|| NodeId(node).to_string(), |n| n.name.to_string())
     }
 }
@@ -218,11 +229,31 @@ impl From<WriteError> for MemberError {
     }
 }
 
-impl Broker {
+/// Starts, adds, removes and repairs the members of replicated queues.
+pub struct Replicas {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) me: NodeId,
+    pub(crate) incarnation: u64,
+    pub(crate) metadata: Metadata,
+    pub(crate) transport: Transport,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) router: Arc<QueueRouter>,
+    pub(crate) hosts: Arc<QueueHosts>,
+    pub(crate) queues: Host<GroupMachine>,
+    pub(crate) classic: Arc<ClassicHost>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    /// Something happened that may let a queue have a member that it lacks.
+    pub(crate) may_grow: Arc<Notify>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) legacy: Arc<Legacy>,
+}
+
+impl Replicas {
     /// Registers [`ORDER`].
     pub(crate) fn register_member_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(ORDER, Callers::Any, Arc::downgrade(self), |broker, payload, replies| async move {
-            match broker.take_order(&payload).await {
+        calls.register(ORDER, Callers::Any, Arc::downgrade(self), |replicas, payload, replies| async move {
+            match replicas.take_order(&payload).await {
                 Ok(()) => drop(replies.send("{}").await),
                 Err(refused) => replies.fail(refused.word(), "membership change failed").await,
             }
@@ -285,7 +316,7 @@ impl Broker {
         let mut member = 0;
         let mut known = None;
         loop {
-            let leader = known.take().or_else(|| self.find_leader(target, &mut member));
+            let leader = known.take().or_else(|| self.router.find_leader(target, &mut member));
             let outcome = match leader {
                 Some(leader) if leader == self.me => self.carry_out(target.group, order).await,
                 Some(leader) => self.send_order(leader, target.group, order).await,
@@ -326,7 +357,7 @@ impl Broker {
 
     /// The leader of a quorum queue, wherever it is: `None` if it does not say so within a second.
     pub async fn queue_leader(&self, target: &QueueTarget) -> Option<NodeId> {
-        self.locate_leader(target, Duration::from_secs(1)).await
+        self.router.locate_leader(target, Duration::from_secs(1)).await
     }
 
     pub(super) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {
@@ -469,7 +500,7 @@ impl Broker {
         }
         // Cut off from the others, this node cannot know that they are lost, nor write down that they are.
         self.metadata.fence(ANSWER).await?;
-        if status.leader.is_some() || self.answering_leader(target, LEADERLESS).await.is_some() {
+        if status.leader.is_some() || self.router.answering_leader(target, LEADERLESS).await.is_some() {
             return Err(MemberError::HasLeader);
         }
         self.queues.make_alone(target.group).await.map_err(|error| match error {

@@ -8,32 +8,45 @@ pub(crate) mod binding;
 pub(crate) mod exchange;
 pub(crate) mod expiry;
 pub mod forget;
-mod legacy;
+pub mod legacy;
 pub mod maintenance;
 pub mod members;
-mod mqtt;
 pub(crate) mod orphans;
 mod parameter;
 pub(crate) mod parameter_limits;
 pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
-mod reply_address;
+pub mod reply_address;
 pub mod rules;
 pub mod stream;
 mod stream_history;
 pub(crate) mod uri_encryption;
 pub mod vhost;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use warren_metastore::tree::MetaError;
+use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, TableRef};
 
-use crate::access::Principal;
+use crate::access::{Access, Principal};
+use crate::config::NodeConfig;
+use crate::connections::Connections;
 use crate::error::{BrokerError, Failure, Unavailable};
-use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::feature_flags::FeatureFlags;
+use crate::metadata::{Metadata, WriteError};
+use crate::operations::admin::Accounts;
+use crate::operations::maintenance::Maintenance;
+use crate::operations::members::Replicas;
+use crate::queue::classic::ClassicHost;
+use crate::queue::exclusive::OwnQueues;
+use crate::queue::hosts::QueueHosts;
+use crate::queue::links::Links;
+use crate::queue_rpc::router::QueueRouter;
+use crate::session::registry::Sessions;
+use crate::stats::Stats;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
@@ -70,7 +83,28 @@ fn refused(error: &MetaError, what: &'static str, object: &str) -> BrokerError {
     BrokerError::from(Failure::WriteRefused { operation: what, object: object.to_string(), cause: error.to_string() })
 }
 
-impl Broker {
+/// Declares, binds and deletes queues, streams and exchanges.
+pub struct Topology {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) me: NodeId,
+    pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) router: Arc<QueueRouter>,
+    pub(crate) hosts: Arc<QueueHosts>,
+    pub(crate) classic: Arc<ClassicHost>,
+    pub(crate) stats: Arc<Stats>,
+    /// Exclusive queues by the connection of this node that owns them.
+    pub(crate) exclusive: parking_lot::Mutex<HashMap<u64, OwnQueues>>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) replicas: Arc<Replicas>,
+}
+
+impl Topology {
     /// Refuses the arguments of a new queue, exchange or binding if they could not be listed, or not be read by every node.
     fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {
         crate::field_json::check_depth(arguments)?;

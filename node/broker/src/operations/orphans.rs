@@ -18,7 +18,7 @@ use warren_proto::ids::GroupId;
 use super::members::AT_ONCE;
 use crate::capabilities::Capabilities;
 use crate::error::BrokerError;
-use crate::node::Broker;
+use crate::operations::Topology;
 
 /// Time between two looks at what is stored.
 const LOOK: Duration = Duration::from_secs(5);
@@ -29,7 +29,11 @@ const FENCE: Duration = Duration::from_secs(5);
 
 /// Works until the broker is gone. `left`: queues that have decided to be deleted. `dead`: those that the last process left
 /// behind and that could not be deleted yet.
-pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver<GroupId>, mut dead: HashSet<GroupId>) {
+pub(crate) async fn run(
+    topology: Weak<Topology>,
+    left: &mut mpsc::UnboundedReceiver<GroupId>,
+    mut dead: HashSet<GroupId>,
+) {
     let mut pause = if dead.is_empty() { LOOK } else { PAUSE };
     let mut look_at = Instant::now() + pause;
     loop {
@@ -42,15 +46,15 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
                 return;
             },
         }
-        let Some(broker) = broker.upgrade() else { return };
+        let Some(topology) = topology.upgrade() else { return };
         if new.is_empty() {
-            broker.classic.end_those_that(|node| broker.has_left(node));
-            let orphans = broker.orphans(&dead);
+            topology.classic.end_those_that(|node| super::forget::has_left(&topology.metadata, &topology.links, node));
+            let orphans = topology.orphans(&dead);
             let failed = match orphans.is_empty() {
                 true => HashSet::new(),
                 // One that waits for its majority does not take the whole time of a write for each queue.
-                false => match broker.metadata.fence(FENCE).await {
-                    Ok(()) => broker.delete_orphans(orphans).await,
+                false => match topology.metadata.fence(FENCE).await {
+                    Ok(()) => topology.delete_orphans(orphans).await,
                     Err(_) => orphans.iter().map(|queue| queue.group).collect(),
                 },
             };
@@ -58,8 +62,8 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
             pause = if failed.is_empty() { LOOK } else { (pause * 2).min(LOOK) };
             look_at = Instant::now() + pause;
         } else {
-            let queues = new.into_iter().filter_map(|group| broker.metadata.queue_of_group(group)).collect();
-            let failed = broker.delete_orphans(queues).await;
+            let queues = new.into_iter().filter_map(|group| topology.metadata.queue_of_group(group)).collect();
+            let failed = topology.delete_orphans(queues).await;
             if !failed.is_empty() {
                 dead.extend(failed);
                 pause = PAUSE;
@@ -69,7 +73,7 @@ pub(crate) async fn run(broker: Weak<Broker>, left: &mut mpsc::UnboundedReceiver
     }
 }
 
-impl Broker {
+impl Topology {
     /// Completes the pending queue deletes that would take an auto-delete exchange along, so that none of them removes it
     /// after a declare has found it. Stops at the first bound queue that stays.
     pub(super) async fn finish_deletes_behind(&self, vhost: &str, exchange: &str) -> Result<(), BrokerError> {

@@ -8,9 +8,9 @@ use warren_metastore::records::Parameter;
 use super::Actor;
 use super::policy::{SetError, name_fault, value_fault};
 use crate::extension::{Author, Extension};
-use crate::node::Broker;
+use crate::operations::policy::Parameters;
 
-impl Broker {
+impl Parameters {
     /// Registers the service that runs shovels and federation.
     pub fn set_extension(&self, extension: Weak<dyn Extension>) {
         let _ = self.extension.set(extension);

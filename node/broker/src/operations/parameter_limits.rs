@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use warren_metastore::records::Parameter;
 
 use super::policy::SetError;
-use crate::node::Broker;
+use crate::operations::policy::Parameters;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the value exceeds runtime_parameters.global.max_value_size ({limit} bytes)")]
@@ -13,7 +13,7 @@ pub(crate) struct ValueTooLarge {
     limit: u64,
 }
 
-impl Broker {
+impl Parameters {
     /// Fails if the value is too large for a global parameter.
     pub(crate) fn check_global_parameter_size(&self, value: &serde_json::Value) -> Result<(), ValueTooLarge> {
         match self.config.max_global_parameter_size {

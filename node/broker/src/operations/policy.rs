@@ -1,5 +1,7 @@
 //! Setting and clearing policies and runtime parameters (spec: broker-model.md, section 5).
 
+use std::sync::{Arc, OnceLock, Weak};
+
 use serde_json::{Map, Value};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{
@@ -9,13 +11,14 @@ use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
+use crate::config::NodeConfig;
 use crate::events::Attributed;
-use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
-use crate::feature_flags::{Feature, FeatureDenied};
+use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
+use crate::feature_flags::{Feature, FeatureDenied, FeatureFlags};
 use crate::field_json;
-use crate::metadata::WriteError;
-use crate::node::Broker;
+use crate::metadata::{Metadata, WriteError};
 use crate::policy::{Kind, problems, term};
+use crate::uri_cipher::UriCipher;
 
 /// Octets of a definition or value as JSON, at most.
 const MAX_VALUE: usize = 64 * 1024;
@@ -90,7 +93,16 @@ impl SetError {
     }
 }
 
-impl Broker {
+/// Sets and clears policies, limits and runtime parameters.
+pub struct Parameters {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) uri_cipher: Arc<UriCipher>,
+    pub(crate) extension: OnceLock<Weak<dyn Extension>>,
+}
+
+impl Parameters {
     /// Sets a policy or an operator policy, whatever was there under its name.
     pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, &spec.vhost)?;
@@ -268,14 +280,14 @@ impl Broker {
 
     fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
         match kind {
-            Kind::Policy => actor.require_policymaker(self.metadata(), vhost),
+            Kind::Policy => actor.require_policymaker(&self.metadata, vhost),
             Kind::Operator => actor.require_administrator(),
         }
     }
 
     fn authorise_parameter(&self, actor: &Actor, vhost: &str, component: &str) -> Result<(), Denied> {
         match component {
-            SHOVEL | UPSTREAM | UPSTREAM_SET => actor.require_policymaker(self.metadata(), vhost),
+            SHOVEL | UPSTREAM | UPSTREAM_SET => actor.require_policymaker(&self.metadata, vhost),
             _ => actor.require_administrator(),
         }
     }

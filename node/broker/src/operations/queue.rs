@@ -10,7 +10,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Member, Queue, QueueKind, Record, SessionOwner, Stored};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::amqp091::{FieldTable, FieldValue};
-use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId, SessionRef};
+use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
 use warren_queues::quorum::{Config, SUPPORTED};
 
 use super::arguments::{self, Named};
@@ -23,7 +23,8 @@ use crate::events::Attributed;
 use crate::feature_flags::Feature;
 use crate::metadata::batch::{FEW, Item, write_all};
 use crate::metadata::{WriteError, now_ms};
-use crate::node::{Broker, LeaderLocator, QUEUE_TIMEOUT};
+use crate::node::{LeaderLocator, QUEUE_TIMEOUT};
+use crate::operations::Topology;
 use crate::policy;
 use crate::queue::protocol::QueueStats;
 
@@ -79,7 +80,7 @@ pub struct QueueDeclared {
     pub created: bool,
 }
 
-impl Broker {
+impl Topology {
     /// Declares a queue, or checks that it exists.
     pub async fn queue_declare(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
         self.queue_declare_on(cx, spec, None).await
@@ -108,7 +109,7 @@ impl Broker {
         if spec.passive {
             return self.declare_passive(cx, &spec).await;
         }
-        self.stats().node().add(crate::stats::Metric::QueueDeclared, 1);
+        self.stats.node().add(crate::stats::Metric::QueueDeclared, 1);
         arguments::drop_undefined_type(&mut spec.arguments);
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
         let kind = asked.unwrap_or_else(|| self.default_kind(&cx.vhost, &spec));
@@ -125,7 +126,7 @@ impl Broker {
         } else if spec.name.starts_with("amq.") {
             return Err(Refusal::ReservedPrefix { kind: "queue", name: spec.name.to_string() }.into());
         }
-        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
         for _ in 0..DECLARE_ATTEMPTS {
             let declared = match self.metadata.queue_target(&cx.vhost, &spec.name) {
                 Some(existing) => self.redeclare(cx, &existing, kind, &spec).await?,
@@ -186,7 +187,7 @@ impl Broker {
             }
             Err(error) => return Err(super::refused(&error, "declaring queue", &spec.name)),
         }
-        self.start_here(&queue).await;
+        self.replicas.start_here(&queue).await;
         let declared = QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0, created: true };
         // The queue was created, even if a delete has followed already.
         let Ok(target) = self.target(cx, &spec.name) else { return Ok(Some(declared)) };
@@ -261,8 +262,8 @@ impl Broker {
         let Some(exchange) = spec.arguments.get("x-dead-letter-exchange").and_then(FieldValue::as_str) else {
             return Ok(());
         };
-        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name))?;
-        self.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange))
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange))
     }
 
     /// The record of a new queue, with the nodes that it is to live on.
@@ -278,7 +279,7 @@ impl Broker {
         let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.leader_locator);
         let home = match locator {
             LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(kind),
-            LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.is_in_maintenance() => {
+            LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.maintenance.is_in_maintenance() => {
                 self.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
@@ -330,7 +331,7 @@ impl Broker {
     /// The running node in service that leads the fewest queues of that type, this one where it is no worse than the others;
     /// any of them where there are many queues.
     fn node_to_lead(&self, kind: QueueKind) -> NodeId {
-        let (nodes, away) = (self.metadata.nodes(), self.nodes_in_maintenance());
+        let (nodes, away) = (self.metadata.nodes(), self.maintenance.nodes_in_maintenance());
         let serves = |id: &NodeId| self.links.is_up(*id) && !away.contains(id);
         let running: Vec<NodeId> = nodes.iter().map(|n| n.id).filter(serves).collect();
         if self.has_many_queues() {
@@ -341,7 +342,7 @@ impl Broker {
         }
         let mut leaders: HashMap<NodeId, usize> = HashMap::new();
         for target in self.metadata.projections().load().queues().filter(|target| target.kind == kind) {
-            if let Some(leader) = self.leader_of(target).or_else(|| target.record().leader) {
+            if let Some(leader) = self.hosts.leader_of(target).or_else(|| target.record().leader) {
                 *leaders.entry(leader).or_default() += 1;
             }
         }
@@ -356,8 +357,8 @@ impl Broker {
         let mut nodes = self.metadata.nodes();
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
         nodes.rotate_left(turn);
-        let loads = if self.has_many_queues() { HashMap::new() } else { self.members_by_node() };
-        let away = self.nodes_in_maintenance();
+        let loads = if self.has_many_queues() { HashMap::new() } else { self.replicas.members_by_node() };
+        let away = self.maintenance.nodes_in_maintenance();
         nodes.sort_by_key(|n| {
             let load = loads.get(&n.id).copied().unwrap_or_default();
             (n.id != home, away.contains(&n.id), n.id != self.me, !self.links.is_up(n.id), load)
@@ -389,7 +390,7 @@ impl Broker {
 
     /// Finds a queue for `basic.consume`, `basic.get` and the like; checks existence, permission and exclusivity.
     pub async fn queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
-        self.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name))?;
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
         let queue = queue.ok_or_else(|| no_queue(&cx.vhost, name))?;
         self.check_exclusive(cx, &queue)?;
@@ -416,7 +417,7 @@ impl Broker {
         if_empty: bool,
     ) -> Result<u64, BrokerError> {
         let name = clean_name(name);
-        self.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {
@@ -424,13 +425,16 @@ impl Broker {
         }
         let Ok(target) = self.target(cx, &name) else { return Ok(0) };
         let conditional = if_unused || if_empty;
-        let stats =
-            match self.queue_stats(&target, if conditional { STATS_TIMEOUT } else { Duration::from_secs(1) }).await {
-                Ok(stats) => stats,
-                // A queue without a leader can be deleted all the same.
-                Err(_) if !conditional => QueueStats::default(),
-                Err(error) => return Err(error),
-            };
+        let stats = match self
+            .router
+            .queue_stats(&target, if conditional { STATS_TIMEOUT } else { Duration::from_secs(1) })
+            .await
+        {
+            Ok(stats) => stats,
+            // A queue without a leader can be deleted all the same.
+            Err(_) if !conditional => QueueStats::default(),
+            Err(error) => return Err(error),
+        };
         if if_unused && !stats.consumers.is_empty() {
             return Err(
                 Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
@@ -494,9 +498,10 @@ impl Broker {
         }
     }
 
-    /// The session of requests that no client session makes.
-    pub fn nobody(&self) -> SessionRef {
-        SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
+    /// Places a new queue and returns its record. The caller checks permissions and limits, and writes it.
+    pub fn plan_queue(&self, cx: &Context, kind: QueueKind, spec: &QueueSpec) -> Queue {
+        let owner = SessionOwner { node: self.me, incarnation: self.sessions.incarnation(), connection: cx.connection };
+        self.new_queue(&cx.vhost, &cx.user.name, kind, spec, spec.exclusive.then_some(owner))
     }
 }
 

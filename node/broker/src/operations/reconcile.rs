@@ -19,7 +19,7 @@ use warren_raft::machine::Role;
 use super::members::{AT_ONCE, MemberError, Order, Part, REMOVE_TIME};
 use crate::capabilities::Capabilities;
 pub use crate::config::Reconciliation;
-use crate::node::Broker;
+use crate::operations::members::Replicas;
 use crate::policy;
 
 /// A member that the group has and the record has not is removed when it was seen so many times in a row.
@@ -75,9 +75,9 @@ fn differences(record: &Queue, membership: &Membership, is_away: impl Fn(NodeId)
 }
 
 /// Runs until the broker is gone.
-pub(crate) async fn run(broker: Weak<Broker>) {
+pub(crate) async fn run(replicas: Weak<Replicas>) {
     let Some((settings, may_grow)) =
-        broker.upgrade().map(|b| (b.config.reconciliation.clone(), Arc::clone(&b.may_grow)))
+        replicas.upgrade().map(|b| (b.config.reconciliation.clone(), Arc::clone(&b.may_grow)))
     else {
         return;
     };
@@ -90,12 +90,12 @@ pub(crate) async fn run(broker: Weak<Broker>) {
             () = tokio::time::sleep(pause) => {}
             () = may_grow.notified() => tokio::time::sleep(settings.trigger_interval).await,
         }
-        let Some(broker) = broker.upgrade() else { return };
-        pause = if broker.reconcile_members(&settings).await { settings.trigger_interval } else { settings.interval };
+        let Some(replicas) = replicas.upgrade() else { return };
+        pause = if replicas.reconcile_members(&settings).await { settings.trigger_interval } else { settings.interval };
     }
 }
 
-impl Broker {
+impl Replicas {
     fn is_away(&self, node: NodeId) -> bool {
         !self.links.is_up(node) && self.metadata.nodes().iter().any(|n| n.id == node)
     }
@@ -111,7 +111,7 @@ impl Broker {
     /// Compares the records of queues that are led here with their groups; answers what is left to be seen again.
     pub(crate) async fn repair_records(&self, before: Doubts) -> Doubts {
         let mut now = Doubts::default();
-        if !self.nodes_out_of_sync().is_empty() {
+        if !self.legacy.nodes_out_of_sync().is_empty() {
             return now;
         }
         let mut work = Vec::new();
@@ -167,7 +167,7 @@ impl Broker {
     /// One round: every queue that is led here and has too few members gets one more, where there is a node for it.
     /// Answers whether another round may find more to do.
     async fn reconcile_members(&self, settings: &Reconciliation) -> bool {
-        if !self.nodes_out_of_sync().is_empty() {
+        if !self.legacy.nodes_out_of_sync().is_empty() {
             return true;
         }
         let nodes = self.metadata.nodes();
@@ -236,7 +236,7 @@ impl Broker {
             return None;
         }
         let has = |node: NodeId| queue.members.iter().any(|m| m.node == node);
-        let (nodes, away) = (self.metadata.nodes(), self.nodes_in_maintenance());
+        let (nodes, away) = (self.metadata.nodes(), self.maintenance.nodes_in_maintenance());
         let free: Vec<_> = nodes
             .iter()
             .filter(|n| {
@@ -250,7 +250,7 @@ impl Broker {
     }
 
     /// How many members of quorum queues each node has.
-    pub(super) fn members_by_node(&self) -> HashMap<NodeId, usize> {
+    pub(crate) fn members_by_node(&self) -> HashMap<NodeId, usize> {
         let mut loads: HashMap<NodeId, usize> = HashMap::new();
         for target in self.metadata.projections().load().queues() {
             target.with_members(|member| *loads.entry(member.node).or_default() += 1);

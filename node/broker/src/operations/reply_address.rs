@@ -3,42 +3,51 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_raft::transport::CallTarget;
+use warren_raft::transport::{CallTarget, Transport};
 
 use crate::direct_reply::ReplyAddress;
-use crate::node::Broker;
+use crate::feature_flags::FeatureFlags;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
+use crate::queue_rpc::router::QueueRouter;
+use crate::session::registry::Sessions;
 
-const IS_ALIVE: &str = "broker/reply-address";
+const IS_ALIVE: &str = "addresses/reply-address";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Broker {
+/// Checks the addresses of direct replies.
+pub struct ReplyAddresses {
+    pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) transport: Transport,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) router: Arc<QueueRouter>,
+}
+
+impl ReplyAddresses {
     /// The direct reply-to address that a name stands for in a virtual host. That of another virtual host is none.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
         // The addresses of nodes before 0.3.0 do not tell their virtual host.
-        let may_be_older = |address: &ReplyAddress| {
-            address.session.node != self.router().me() && !self.feature_flags().has_warren_0_3()
-        };
+        let may_be_older =
+            |address: &ReplyAddress| address.session.node != self.router.me() && !self.flags.has_warren_0_3();
         ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || may_be_older(address))
     }
 
     /// Whether the session of an address exists. It is taken to if its node is up and cannot tell.
     pub async fn has_requester(&self, address: &ReplyAddress) -> bool {
-        address.may_be_alive(self.router()) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
+        address.may_be_alive(&self.router) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
     }
 
     async fn ask_for_requester(&self, address: &ReplyAddress) -> Option<bool> {
         let node = address.session.node;
-        if node == self.router().me() || !self.feature_flags().has_warren_0_2() {
+        if node == self.router.me() || !self.flags.has_warren_0_2() {
             return None;
         }
-        let call = self.transport().call(CallTarget::Node(node), IS_ALIVE, address.encode(), CALL_TIMEOUT).await;
+        let call = self.transport.call(CallTarget::Node(node), IS_ALIVE, address.encode(), CALL_TIMEOUT).await;
         serde_json::from_slice(&call.ok()?.one().await.ok()?).ok()
     }
 
     pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), |broker, name, replies| async move {
-            let alive = ReplyAddress::decode(&name).is_some_and(|address| broker.sessions().contains(address.session));
+        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), |addresses, name, replies| async move {
+            let alive = ReplyAddress::decode(&name).is_some_and(|address| addresses.sessions.contains(address.session));
             reply_json(&alive, &replies).await;
         });
     }

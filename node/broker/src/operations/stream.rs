@@ -10,7 +10,7 @@ use warren_proto::table::{FieldTable, FieldValue, TableRef, ValueRef};
 use super::{BindingSpec, Context, ExchangeSpec, QueueSpec, clean_name, rules};
 use crate::access::{Permission, Resource};
 use crate::error::{BrokerError, Failure, Missing, Precondition, no_exchange};
-use crate::node::Broker;
+use crate::operations::Topology;
 
 /// The default limit on a super stream's partitions.
 pub const MAX_PARTITIONS: usize = 1000;
@@ -46,7 +46,7 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
     Err(Precondition::InvalidStreamName { name: name.to_string() }.into())
 }
 
-impl Broker {
+impl Topology {
     /// Finds a stream. Fails with `NotFound` also for a queue of another type.
     pub async fn stream(&self, vhost: &str, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
         let found = self.metadata.find(|| self.metadata.queue_target(vhost, name)).await;
@@ -114,7 +114,7 @@ impl Broker {
     fn check_configure(&self, cx: &Context, name: &str, partitions: &[Partition]) -> Result<(), BrokerError> {
         let mut resources =
             partitions.iter().map(|partition| Resource::Queue(&partition.stream)).chain([Resource::Exchange(name)]);
-        resources.try_for_each(|resource| self.check(&cx.user, &cx.vhost, Permission::Configure, resource))
+        resources.try_for_each(|resource| self.access.check(&cx.user, &cx.vhost, Permission::Configure, resource))
     }
 
     async fn create_partitions(

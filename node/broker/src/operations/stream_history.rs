@@ -13,11 +13,11 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
 use super::members::{MemberError, REMOVE_TIME, Refused};
-use crate::node::Broker;
+use crate::operations::members::Replicas;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
-impl Broker {
+impl Replicas {
     /// Waits until a majority of the other replicas have all that the leaving one has. If it does not reply, one is enough.
     pub(crate) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
         let (streams, deadline) = (self.router.streams(), Instant::now() + REMOVE_TIME);

@@ -8,7 +8,7 @@ use warren_metastore::projections::View;
 use warren_metastore::records::{GlobalParameter, Parameter};
 
 use super::policy::SetError;
-use crate::node::Broker;
+use crate::operations::policy::Parameters;
 use crate::uri_cipher::{EncryptError, UriCipher};
 
 /// Interval between searches for outdated values, while the metadata changes.
@@ -20,7 +20,7 @@ impl From<EncryptError> for SetError {
     }
 }
 
-impl Broker {
+impl Parameters {
     /// Decrypts the values of stored parameters.
     pub fn uri_cipher(&self) -> &Arc<UriCipher> {
         &self.uri_cipher
@@ -55,18 +55,18 @@ impl Broker {
 }
 
 /// Encrypts what was stored before the feature flag was enabled, or under the previous cluster secret.
-pub(crate) async fn run(broker: Weak<Broker>) {
+pub(crate) async fn run(parameters: Weak<Parameters>) {
     let mut searched = None;
-    while let Some(broker) = broker.upgrade() {
-        let view = broker.metadata.projections().load();
-        if searched != Some(view.applied()) && broker.flags.has_warren_0_2() && broker.metadata.has_majority() {
-            match broker.encrypt_outdated(&view).await {
+    while let Some(parameters) = parameters.upgrade() {
+        let view = parameters.metadata.projections().load();
+        if searched != Some(view.applied()) && parameters.flags.has_warren_0_2() && parameters.metadata.has_majority() {
+            match parameters.encrypt_outdated(&view).await {
                 Ok(0) => searched = Some(view.applied()),
                 Ok(parameters) => tracing::info!(parameters, "encrypted stored URIs"),
                 Err(error) => tracing::warn!(%error, "failed to encrypt stored URIs"),
             }
         }
-        drop((broker, view));
+        drop((parameters, view));
         tokio::time::sleep(INTERVAL).await;
     }
 }

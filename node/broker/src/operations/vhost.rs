@@ -8,7 +8,7 @@ use warren_metastore::records::{OperatorPolicy, Parameter, Permission, Policy, U
 use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, VHOST_LIMITS, checked_except};
 use crate::access;
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
-use crate::node::Broker;
+use crate::operations::admin::Accounts;
 use crate::policy::Kind;
 
 impl DefaultPolicy {
@@ -87,7 +87,7 @@ impl DefaultUser {
     }
 }
 
-impl Broker {
+impl Accounts {
     /// Creates a virtual host; see [`VhostDefaults::create`].
     pub fn new_vhost(&self, vhost: Vhost) -> Write {
         self.config.vhost_defaults.create(vhost)

@@ -16,7 +16,7 @@ use warren_proto::ids::GroupId;
 
 use crate::capabilities::Capabilities;
 use crate::metadata::Observer;
-use crate::node::Broker;
+use crate::operations::members::Replicas;
 use crate::operations::reconcile::Doubts;
 
 /// How often everything is compared.
@@ -57,7 +57,7 @@ impl Observer for Changes {
 }
 
 /// Runs until the broker is gone.
-pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
+pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     let mut tending: Option<tokio::task::JoinHandle<Doubts>> = None;
     compare.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -69,27 +69,27 @@ pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedR
             },
             _ = compare.tick() => QueueChange::Compare,
         };
-        let Some(broker) = broker.upgrade() else { return };
+        let Some(replicas) = replicas.upgrade() else { return };
         let mut complete = None;
         match change {
             // A replayed log names queues and members that came and went long ago: only what is still so counts.
             QueueChange::Created(group) => {
-                broker.follow_members(group).await;
-                broker.may_grow.notify_one();
+                replicas.follow_members(group).await;
+                replicas.may_grow.notify_one();
             }
-            QueueChange::Changed(group) => broker.follow_members(group).await,
-            QueueChange::Deleted(group) if !broker.exists(group) => broker.hosts.remove_member(group).await,
+            QueueChange::Changed(group) => replicas.follow_members(group).await,
+            QueueChange::Deleted(group) if !replicas.exists(group) => replicas.hosts.remove_member(group).await,
             QueueChange::Deleted(_) => {}
             QueueChange::Damaged(group) => {
-                broker.stop_corrupt_replica(group);
+                replicas.stop_corrupt_replica(group);
                 complete = Some(NEXT_LEADER);
             }
             QueueChange::Compare => {
-                broker.compare_queues(changes.is_empty()).await;
+                replicas.compare_queues(changes.is_empty()).await;
                 complete = Some(Duration::ZERO);
             }
         }
-        if broker.quarantine.has_foreign() {
+        if replicas.quarantine.has_foreign() {
             complete = complete.or(Some(Duration::from_millis(1)));
         }
         if let Some(pause) = complete
@@ -99,19 +99,19 @@ pub async fn run(broker: std::sync::Weak<Broker>, changes: &mut mpsc::UnboundedR
                 Some(ended) => ended.await.unwrap_or_default(),
                 None => Doubts::default(),
             };
-            let broker = Arc::clone(&broker);
+            let replicas = Arc::clone(&replicas);
             tending = Some(tokio::spawn(async move {
                 tokio::time::sleep(pause).await;
-                broker.complete_members().await;
-                broker.set_foreign_aside().await;
-                broker.set_unknown_aside().await;
-                if pause.is_zero() { broker.repair_records(doubts).await } else { doubts }
+                replicas.complete_members().await;
+                replicas.set_foreign_aside().await;
+                replicas.set_unknown_aside().await;
+                if pause.is_zero() { replicas.repair_records(doubts).await } else { doubts }
             }));
         }
     }
 }
 
-impl Broker {
+impl Replicas {
     /// Starts this node's part of a queue, unless it is running.
     pub async fn start_here(&self, queue: &Queue) {
         self.hosts.start(queue).await;

@@ -11,8 +11,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
 use crate::alarms::disk;
-use crate::node::Broker;
-use crate::operations::members::MemberError;
+use crate::operations::members::{MemberError, Replicas};
 use crate::queue::quarantine::files_in;
 
 /// Free disk space beyond the limit of the disk alarm that a copy leaves.
@@ -21,7 +20,7 @@ const ROOM: u64 = 256 << 20;
 /// Pause after an attempt for which there was too little.
 const NO_ROOM: Duration = Duration::from_secs(600);
 
-impl Broker {
+impl Replicas {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
     pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
         let mut files = Vec::new();

@@ -52,32 +52,41 @@ pub(super) fn spawn(
     leftovers: HashSet<GroupId>,
 ) {
     let tasks = &broker.tasks;
-    let weak = || Arc::downgrade(broker);
     let replace_after = broker.config.voter_replacement;
-    tasks.spawn("queue supervisor", (weak(), inbox(changes)), |(broker, changes)| async move {
-        queue_supervisor::run(broker, &mut *changes.lock().await).await;
-    });
+    tasks.spawn(
+        "queue supervisor",
+        (Arc::downgrade(&broker.replicas), inbox(changes)),
+        |(replicas, changes)| async move {
+            queue_supervisor::run(replicas, &mut *changes.lock().await).await;
+        },
+    );
     tasks.spawn("pause detection", Arc::clone(&broker.hosts), |hosts| {
         Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
     });
-    tasks.spawn("membership reconciliation", weak(), reconcile::run);
+    tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), reconcile::run);
     let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
-    tasks.spawn("removed nodes", (weak(), reports.unreachable), |(broker, nodes)| forget::run(broker, nodes));
+    tasks.spawn("removed nodes", (Arc::downgrade(&broker.node_removal), reports.unreachable), |(removal, nodes)| {
+        forget::run(removal, nodes)
+    });
     broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
-    tasks.spawn("URI encryption", weak(), crate::operations::uri_encryption::run);
-    tasks.spawn("statistics", weak(), sampler::run);
+    tasks.spawn("URI encryption", Arc::downgrade(&broker.parameters), crate::operations::uri_encryption::run);
+    tasks.spawn("statistics", Arc::downgrade(broker), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);
-    tasks.spawn("maintenance mode", weak(), maintenance::watch);
+    tasks.spawn("maintenance mode", Arc::downgrade(&broker.maintenance), maintenance::watch);
     tasks.spawn("metadata leader", broker.metadata.clone(), leader_watch::run);
     tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));
-    let state = (weak(), inbox(reports.abandoned), leftovers);
-    tasks.spawn("orphaned queues", state, |(broker, abandoned, leftovers)| async move {
-        orphans::run(broker, &mut *abandoned.lock().await, leftovers).await;
+    let state = (Arc::downgrade(&broker.topology), inbox(reports.abandoned), leftovers);
+    tasks.spawn("orphaned queues", state, |(topology, abandoned, leftovers)| async move {
+        orphans::run(topology, &mut *abandoned.lock().await, leftovers).await;
     });
-    tasks.spawn("queue expiry", (weak(), inbox(reports.expired)), |(broker, expired)| async move {
-        expiry::run(broker, &mut *expired.lock().await).await;
-    });
+    tasks.spawn(
+        "queue expiry",
+        (Arc::downgrade(&broker.topology), inbox(reports.expired)),
+        |(topology, expired)| async move {
+            expiry::run(topology, &mut *expired.lock().await).await;
+        },
+    );
     tasks.spawn("log maintenance", broker.stores.clone(), stores::maintain);
 }

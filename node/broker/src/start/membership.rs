@@ -161,7 +161,7 @@ pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError>
             return Err(FlagsError::Incompatible(why).into());
         }
         if member.metadata.is_legacy() {
-            let missing = Some(broker.nodes_out_of_sync()).filter(|nodes| !nodes.is_empty());
+            let missing = Some(broker.legacy.nodes_out_of_sync()).filter(|nodes| !nodes.is_empty());
             let missing = missing.unwrap_or_else(|| member.missing_members());
             let within = config.legacy.load_timeout.saturating_mul(config.legacy.load_attempts);
             if started.elapsed() >= within {

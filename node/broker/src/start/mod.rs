@@ -8,6 +8,7 @@ mod queues;
 mod raft;
 mod seed;
 mod stores;
+mod wiring;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,35 +18,28 @@ use warren_env::random;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_queues::quorum::Config;
-use warren_raft::log_store::LogStore;
 use warren_raft::transport::{CallHandler, CallTarget, Introduction, Suspicion, Transport, TransportConfig};
 
 pub use error::StartError;
 
-use crate::access;
-use crate::alarms::{self, Alarms};
+use crate::alarms;
 use crate::budget::Budget;
 use crate::clock::ClusterClock;
 use crate::cluster::callers::Callers;
 use crate::cluster::formation::Peer;
 use crate::cluster::hello::HelloService;
 use crate::cluster::identity_file::NodeIdentity;
-use crate::cluster::{LocalMember, contacts, formation, removal};
+use crate::cluster::{contacts, formation, removal};
 use crate::config::NodeConfig;
-use crate::connections::Connections;
 use crate::feature_flags::{FeatureFlags, FlagsError};
-use crate::limits::{self, ConnectionLimits};
+use crate::limits;
 use crate::metadata::{Metadata, visibility};
 use crate::node::Broker;
 use crate::operations::members;
 use crate::peer_calls::PeerCalls;
 use crate::queue::classic;
-use crate::queue::hosts::QueueHosts;
 use crate::queue::quarantine::Quarantine;
-use crate::queue_rpc::router::QueueRouter;
 use crate::session::registry::{CloseReason, Sessions};
-use crate::tasks::Tasks;
-use crate::uri_cipher::UriCipher;
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,7 +89,7 @@ impl Broker {
         let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine);
         background::follow_peers(&broker);
         background::keep_time(&broker);
-        broker.start_legacy_store(&calls).await?;
+        broker.legacy.start_legacy_store(&calls).await?;
 
         progress(if broker.metadata.is_legacy() {
             "waiting for the legacy tables"
@@ -112,19 +106,19 @@ impl Broker {
         }
         broker.seed_metadata().await?;
         // A node that starts is in service.
-        if broker.is_in_maintenance() {
-            broker.end_maintenance().await?;
+        if broker.maintenance.is_in_maintenance() {
+            broker.maintenance.end_maintenance().await?;
         }
         background::save_peer_addresses(&broker);
         broker.flags.end_join();
         progress("starting queues");
-        let leftovers = broker.delete_own_dead_queues().await;
+        let leftovers = broker.topology.delete_own_dead_queues().await;
         progress("comparing feature flags");
         broker.flags.agree().await?;
         broker.tasks.spawn("feature flags", Arc::clone(&broker.flags), FeatureFlags::look_after);
         progress("starting queues");
         broker.classic.serve(leftovers.iter().copied());
-        broker.compare_queues(false).await;
+        broker.replicas.compare_queues(false).await;
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
         crate::announce::start(&broker).await;
@@ -146,7 +140,7 @@ impl Broker {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         self.dead_letters().drain().await;
-        self.leave_legacy_store().await;
+        self.legacy.leave_legacy_store().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
         let stores = self.stores.clone();
         let ended = warren_env::blocking::spawn(move || {
@@ -219,63 +213,6 @@ impl Boot {
         let others = contacts::contacts(&self.config.data).into_iter().filter(|peer| peer.name != self.config.name);
         let others: Vec<CallTarget> = others.map(|peer| CallTarget::Address(peer.address)).collect();
         self.clock.compare(others).await;
-    }
-
-    /// Builds the broker and registers the remaining peer calls.
-    fn assemble(
-        self,
-        member: Arc<LocalMember>,
-        hosts: Arc<QueueHosts>,
-        router: Arc<QueueRouter>,
-        stores: [Arc<dyn LogStore>; 2],
-        quarantine: Arc<Quarantine>,
-    ) -> Arc<Broker> {
-        let Boot { config, identity, flags, transport, calls, clock, sessions, metadata, .. } = self;
-        let me = sessions.node();
-        let directories = vec![config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
-        let connections = Arc::new(Connections::new(Arc::clone(&router.stats), Arc::clone(metadata.events())));
-        let broker = Arc::new(Broker {
-            plugins: tokio::sync::watch::Sender::new(config.plugins),
-            me,
-            incarnation: identity.incarnation,
-            sessions,
-            limits: Arc::new(ConnectionLimits::new(me, metadata.clone(), transport.clone(), Arc::clone(&connections))),
-            connections,
-            alarms: Arc::new(Alarms::new(transport.clone(), &config.name, config.alarms.clone(), directories)),
-            links: Arc::clone(&hosts.links),
-            queues: hosts.quorum.clone(),
-            classic: Arc::clone(&hosts.classic),
-            hosts,
-            router,
-            metadata,
-            flags,
-            member,
-            clock,
-            transport,
-            stores,
-            quarantine,
-            legacy: std::sync::OnceLock::new(),
-            tasks: Tasks::default(),
-            started: Instant::now(),
-            stranger: access::stranger(),
-            may_grow: Arc::default(),
-            drained: tokio::sync::Mutex::default(),
-            waiting_definitions: parking_lot::Mutex::default(),
-            uri_cipher: Arc::new(UriCipher::new(&config.secret, config.previous_secret.as_deref())),
-            extension: std::sync::OnceLock::new(),
-            exclusive: parking_lot::Mutex::default(),
-            config,
-        });
-        broker.dead_letters().connect(Arc::downgrade(&broker.router));
-        broker.flags.connect(broker.metadata.clone(), broker.hosts.clone());
-        broker.member.register_calls(&calls);
-        broker.metadata.register_calls(&calls);
-        broker.limits.register_calls(&calls);
-        broker.register_member_calls(&calls);
-        broker.register_reply_calls(&calls);
-        #[cfg(feature = "test-service")]
-        broker.transport.on_test(Arc::new(crate::test_service::TestService::new(&broker)));
-        broker
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
             }
             Some(Ok(node)) = left.join_next() => {
                 let Some(broker) = broker.upgrade() else { return };
-                if let Some(node) = node && broker.has_left(node) {
+                if let Some(node) = node && crate::operations::forget::has_left(&broker.metadata, &broker.links, node) {
                     broker.transport.remove_peer(node);
                 }
             }

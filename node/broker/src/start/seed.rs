@@ -53,7 +53,7 @@ impl Broker {
             read,
             ..records::Permission::default()
         };
-        let vhost = self.new_vhost(Vhost::named(&self.config.default_vhost));
+        let vhost = self.accounts.new_vhost(Vhost::named(&self.config.default_vhost));
         // All or nothing, and only once: several nodes of a new cluster come here at the same time.
         let defaults = founded.and(user.create()).and(vhost).and(permission.set());
         match self.metadata.write(defaults).await {

@@ -77,6 +77,6 @@ mod tests {
     #[tokio::test]
     async fn a_name_that_is_none_is_an_error_and_not_an_empty_list() {
         let error = discover("no-such-host.invalid", "w1@localhost", 25672).await.unwrap_err();
-        assert!(error.contains("no-such-host.invalid"), "{error}");
+        assert!(error.to_string().contains("no-such-host.invalid"), "{error}");
     }
 }

@@ -17,6 +17,7 @@ use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
 use super::links::Links;
+use super::router::QueueRouter;
 use crate::clock::now_ms;
 
 /// How long a new connection waits for older ones to end.
@@ -97,9 +98,23 @@ impl Drop for Claim {
     }
 }
 
+impl QueueRouter {
+    /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
+    pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
+        let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
+        self.links.claim(nodes, (vhost, client_id), order).await
+    }
+
+    /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
+    /// returns whether any is left. Later claims get a higher epoch.
+    pub fn end_older_claims(&self, vhost: &str, client_id: &str, epoch: u64) -> bool {
+        self.links.end_older_claims(&(vhost.into(), client_id.into()), epoch)
+    }
+}
+
 impl Links {
     /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
-    pub async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
+    async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
         let ((sender, takeover), (done, mut granted)) = (oneshot::channel(), oneshot::channel());
         let (nodes, mut missed_by): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.is_up(*node));
         let epoch = {
@@ -138,7 +153,7 @@ impl Links {
     }
 
     /// Applies a claim that this node has missed. Returns whether it still has an older connection.
-    pub fn end_older_claims(&self, key: &Key, epoch: u64) -> bool {
+    fn end_older_claims(&self, key: &Key, epoch: u64) -> bool {
         let mut ids = self.client_ids.lock();
         ids.clock = ids.clock.max(epoch);
         let mut found = false;

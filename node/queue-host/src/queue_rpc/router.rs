@@ -242,4 +242,17 @@ impl QueueRouter {
     pub(super) fn anonymous(&self) -> SessionRef {
         SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
     }
+
+    /// The session of requests that no client session makes.
+    pub fn nobody(&self) -> SessionRef {
+        SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
+    }
+
+    /// The leader of a queue that this node knows, or else the one that answers in time.
+    pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
+        match self.locator.known_leader(target) {
+            None => self.answering_leader(target, timeout).await,
+            known => known,
+        }
+    }
 }

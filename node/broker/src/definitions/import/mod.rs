@@ -231,14 +231,14 @@ impl<'a> Run<'a> {
             document.parameters.iter().partition(|parameter| parameter.component == VHOST_LIMITS);
         let names: Vec<_> =
             others.iter().map(|of| (of.vhost.as_str(), of.component.as_str(), of.name.as_str())).collect();
-        self.broker.check_parameter_limits(&names).map_err(|error| ImportError {
+        self.broker.parameters.check_parameter_limits(&names).map_err(|error| ImportError {
             what: "parameters".to_owned(),
             why: lines(&error),
             timed_out: false,
         })?;
         self.each(&others, |of| what(of), |parameter| self.parameter(parameter)).await?;
         for parameter in vhost_limits {
-            let set = self.broker.set_parameter(
+            let set = self.broker.parameters.set_parameter(
                 &Actor::Operator,
                 &parameter.vhost,
                 VHOST_LIMITS,

@@ -56,8 +56,8 @@ impl Run<'_> {
                 Some(stored) if stored.record == vhost => break,
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
-                    self.broker.check_vhost_limit(&of.name).map_err(Rejection::from)?;
-                    let create = self.broker.new_vhost(vhost);
+                    self.broker.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
+                    let create = self.broker.accounts.new_vhost(vhost);
                     match self.actor {
                         // As in RabbitMQ, the creator may use it at once. The document's permissions come later and win.
                         Actor::User(user) if user.is_internal() => {
@@ -74,7 +74,10 @@ impl Run<'_> {
             }
         }
         if !is_nothing(&of.limits) {
-            self.broker.set_parameter(&Actor::Operator, &of.name, VHOST_LIMITS, LIMITS, of.limits.clone()).await?;
+            self.broker
+                .parameters
+                .set_parameter(&Actor::Operator, &of.name, VHOST_LIMITS, LIMITS, of.limits.clone())
+                .await?;
         }
         Ok(())
     }
@@ -87,8 +90,8 @@ impl Run<'_> {
         if of.name == "cluster_name" && !of.value.is_string() {
             return Err(Rejection::ValueNotText);
         }
-        self.broker.check_global_parameter_size(&of.value)?;
-        let value = self.broker.value_to_store(of.value.clone())?;
+        self.broker.parameters.check_global_parameter_size(&of.value)?;
+        let value = self.broker.parameters.value_to_store(of.value.clone())?;
         let bytes = of.name.len() + value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
@@ -116,7 +119,7 @@ impl Run<'_> {
             definition: Value::Object(definition),
         };
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
-        self.broker.check_deprecated_keys(&policy)?;
+        self.broker.parameters.check_deprecated_keys(&policy)?;
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
         Ok(Some((policy.set(), bytes)))
     }
@@ -152,15 +155,16 @@ impl Run<'_> {
                 }
                 let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
                 let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
-                self.broker.check_deprecated_keys(&policy)?;
+                self.broker.parameters.check_deprecated_keys(&policy)?;
                 Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
             POLICY => Err(Rejection::PolicyAsParameter),
             component => {
-                let value = self.broker.uri_cipher.decrypt(of.value.clone());
+                let value = self.broker.parameters.uri_cipher.decrypt(of.value.clone());
                 let problems = match component {
                     SHOVEL | UPSTREAM | UPSTREAM_SET => self
                         .broker
+                        .parameters
                         .parameter_problems(&Actor::Operator, &of.vhost, component, &value)
                         .unwrap_or_default(),
                     "federation" => vec!["the component is obsolete".to_owned()],
@@ -173,7 +177,7 @@ impl Run<'_> {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),
                     name: of.name.as_str().into(),
-                    value: self.broker.value_to_store(value)?,
+                    value: self.broker.parameters.value_to_store(value)?,
                     unknown: Unknown::default(),
                 };
                 Ok(Some((parameter.set(), bytes(&parameter.value))))

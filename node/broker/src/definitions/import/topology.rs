@@ -100,7 +100,7 @@ impl Run<'_> {
         let kind = match arguments::queue_kind(&spec.arguments, named)? {
             Some(kind) => kind,
             None if asked.is_some() => QueueKind::Classic,
-            None => self.broker.default_kind(vhost, &spec),
+            None => self.broker.topology.default_kind(vhost, &spec),
         };
         if arguments::needs_type_argument(kind) && spec.arguments.get("x-queue-type").is_none() {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
@@ -120,9 +120,9 @@ impl Run<'_> {
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(&spec, named)?;
         }
-        self.broker.check_deprecated(&spec)?;
-        self.broker.check_type_enabled(kind)?;
-        let queue = self.broker.new_queue(&vhost.into(), &self.user, kind, &spec, None);
+        self.broker.topology.check_deprecated(&spec)?;
+        self.broker.topology.check_type_enabled(kind)?;
+        let queue = self.broker.topology.new_queue(&vhost.into(), &self.user, kind, &spec, None);
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))

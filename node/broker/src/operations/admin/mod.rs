@@ -7,12 +7,15 @@ mod queue;
 mod user;
 mod vhost;
 
+use std::sync::Arc;
+
 use warren_metastore::records;
 
 use super::Denied;
 use super::rules::Invalid;
+use crate::config::NodeConfig;
 use crate::error::BrokerError;
-use crate::metadata::WriteError;
+use crate::metadata::{Metadata, WriteError};
 
 pub use queue::DeleteConditions;
 pub use user::Password;
@@ -52,4 +55,10 @@ pub enum AdminError {
     Record(#[from] records::Invalid),
     #[error(transparent)]
     Write(#[from] WriteError),
+}
+
+/// Changes users, virtual hosts and permissions.
+pub struct Accounts {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) metadata: Metadata,
 }

@@ -4,16 +4,16 @@ use warren_metastore::records::{Permission, TopicPermission};
 
 use super::AdminError;
 use crate::events::Attributed;
-use crate::node::Broker;
+use crate::operations::admin::Accounts;
 use crate::operations::{Actor, rules};
 
-impl Broker {
+impl Accounts {
     /// Replaces a user's permissions in a virtual host.
     pub async fn set_permissions(&self, actor: &Actor, grant: Permission) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::patterns(&[&grant.configure, &grant.write, &grant.read])?;
         self.check_grantee(&grant.vhost, &grant.user)?;
-        self.metadata().write(grant.set()).by(actor.name()).await?;
+        self.metadata.write(grant.set()).by(actor.name()).await?;
         tracing::info!(%actor, user = &*grant.user, vhost = &*grant.vhost, "permissions set");
         Ok(())
     }
@@ -22,7 +22,7 @@ impl Broker {
     pub async fn clear_permissions(&self, actor: &Actor, vhost: &str, user: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.check_grantee(vhost, user)?;
-        self.metadata().write(Permission::clear(vhost, user)).by(actor.name()).await?;
+        self.metadata.write(Permission::clear(vhost, user)).by(actor.name()).await?;
         tracing::info!(%actor, user, vhost, "permissions cleared");
         Ok(())
     }
@@ -32,7 +32,7 @@ impl Broker {
         actor.require_administrator()?;
         rules::patterns(&[&grant.write, &grant.read])?;
         self.check_grantee(&grant.vhost, &grant.user)?;
-        self.metadata().write(grant.set()).by(actor.name()).await?;
+        self.metadata.write(grant.set()).by(actor.name()).await?;
         tracing::info!(%actor, user = &*grant.user, vhost = &*grant.vhost, "topic permissions set");
         Ok(())
     }
@@ -49,14 +49,14 @@ impl Broker {
         self.check_grantee(vhost, user)?;
         let write = match exchange {
             Some(exchange) => Some(TopicPermission::clear(vhost, exchange, user)),
-            None => TopicPermission::list_in(&self.metadata().tree(), vhost)?
+            None => TopicPermission::list_in(&self.metadata.tree(), vhost)?
                 .iter()
                 .filter(|grant| &*grant.user == user)
                 .map(|grant| TopicPermission::clear(vhost, &grant.exchange, user))
                 .reduce(|all, clear| all.and(clear)),
         };
         if let Some(write) = write {
-            self.metadata().write(write).by(actor.name()).await?;
+            self.metadata.write(write).by(actor.name()).await?;
             tracing::info!(%actor, user, vhost, exchange, "topic permissions cleared");
         }
         Ok(())

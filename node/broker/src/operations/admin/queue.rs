@@ -8,8 +8,7 @@ use warren_metastore::projections::QueueTarget;
 use super::AdminError;
 use crate::access::{Permission, Resource};
 use crate::events::Attributed;
-use crate::node::Broker;
-use crate::operations::Actor;
+use crate::operations::{Actor, Topology};
 use crate::queue::protocol::QueueStats;
 
 /// What must hold for a queue to be deleted.
@@ -21,12 +20,12 @@ pub struct DeleteConditions {
     pub if_unused: bool,
 }
 
-impl Broker {
+impl Topology {
     /// Looks up a queue that must exist.
     pub fn existing_queue(&self, vhost: &str, name: &str) -> Result<Arc<QueueTarget>, AdminError> {
-        self.existing_vhost(vhost)?;
+        self.accounts.existing_vhost(vhost)?;
         let missing = || AdminError::NoSuchQueue { vhost: vhost.to_owned(), name: name.to_owned() };
-        self.metadata().queue_target(vhost, name).ok_or_else(missing)
+        self.metadata.queue_target(vhost, name).ok_or_else(missing)
     }
 
     /// Drops a queue's ready messages and returns their number. A user needs read permission.
@@ -48,7 +47,7 @@ impl Broker {
         timeout: Duration,
     ) -> Result<u64, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Configure, vhost, name)?;
-        let stats = match self.queue_stats(&queue, timeout).await {
+        let stats = match self.router.queue_stats(&queue, timeout).await {
             Ok(stats) => stats,
             Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
             // A queue without a leader can still be deleted unconditionally.
@@ -74,7 +73,7 @@ impl Broker {
     ) -> Result<Arc<QueueTarget>, AdminError> {
         match actor {
             Actor::Operator => {}
-            Actor::User(user) => self.check(user, vhost, permission, Resource::Queue(name))?,
+            Actor::User(user) => self.access.check(user, vhost, permission, Resource::Queue(name))?,
         }
         let queue = self.existing_queue(vhost, name)?;
         if queue.record().exclusive_owner.is_some() {

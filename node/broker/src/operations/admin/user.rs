@@ -11,8 +11,8 @@ use super::AdminError;
 use crate::PasswordPolicy;
 use crate::events::Attributed;
 use crate::metadata::WriteError;
-use crate::node::Broker;
 use crate::operations::Actor;
+use crate::operations::admin::Accounts;
 use crate::operations::rules::{self, ATTEMPTS, Invalid};
 
 /// The password to give a user.
@@ -40,10 +40,10 @@ impl Password<'_> {
     }
 }
 
-impl Broker {
+impl Accounts {
     /// Looks up a user that must exist.
     pub fn existing_user(&self, name: &str) -> Result<Arc<Stored<User>>, AdminError> {
-        self.metadata().user(name).ok_or_else(|| AdminError::NoSuchUser(name.to_owned()))
+        self.metadata.user(name).ok_or_else(|| AdminError::NoSuchUser(name.to_owned()))
     }
 
     /// Looks up a user that must exist, and not be protected from the actor.
@@ -57,12 +57,12 @@ impl Broker {
         actor.require_administrator()?;
         rules::name(name)?;
         let exists = || AdminError::UserExists(name.to_owned());
-        if self.metadata().user(name).is_some() {
+        if self.metadata.user(name).is_some() {
             return Err(exists());
         }
         let mut user = User { name: name.into(), ..User::default() };
         password.apply(&mut user, &self.config.passwords)?;
-        match self.metadata().write(user.create()).by(actor.name()).await {
+        match self.metadata.write(user.create()).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, user = name, "user created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => return Err(exists()),
             Err(error) => return Err(error.into()),
@@ -85,10 +85,10 @@ impl Broker {
             user.tags = tags.to_vec();
             password.apply(user, &self.config.passwords)
         };
-        if self.metadata().user(name).is_none() {
+        if self.metadata.user(name).is_none() {
             let mut user = User { name: name.into(), ..User::default() };
             change(&mut user)?;
-            match self.metadata().write(user.create()).by(actor.name()).await {
+            match self.metadata.write(user.create()).by(actor.name()).await {
                 Ok(_) => {
                     tracing::info!(%actor, user = name, ?tags, "user created");
                     return Ok(false);
@@ -128,7 +128,7 @@ impl Broker {
     pub async fn delete_user(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.user_to_change(actor, name)?;
-        self.metadata().write(User::delete(name)).by(actor.name()).await?;
+        self.metadata.write(User::delete(name)).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "user deleted");
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Broker {
             let stored = self.user_to_change(actor, name)?;
             let mut user = stored.record.clone();
             change(&mut user)?;
-            match self.metadata().write(user.update(stored.mod_revision)).await {
+            match self.metadata.write(user.update(stored.mod_revision)).await {
                 Ok(_) => return Ok(()),
                 Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
                 Err(WriteError::Refused(MetaError::NodeNotFound { .. })) => {

@@ -8,8 +8,8 @@ use warren_metastore::tree::MetaError;
 use super::AdminError;
 use crate::events::Attributed;
 use crate::metadata::WriteError;
-use crate::node::Broker;
 use crate::operations::Actor;
+use crate::operations::admin::Accounts;
 use crate::operations::rules::{self, ATTEMPTS};
 
 /// Settings of a virtual host to change; `None` leaves one as it is.
@@ -40,21 +40,21 @@ impl VhostChange {
     }
 }
 
-impl Broker {
+impl Accounts {
     /// Looks up a virtual host that must exist.
     pub fn existing_vhost(&self, name: &str) -> Result<Arc<Stored<Vhost>>, AdminError> {
-        self.metadata().vhost(name).ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))
+        self.metadata.vhost(name).ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))
     }
 
     /// Creates a virtual host with the configured defaults. An existing one is left unchanged.
     pub async fn add_vhost(&self, actor: &Actor, name: &str, settings: &VhostChange) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::name(name)?;
-        if self.metadata().vhost(name).is_some() {
+        if self.metadata.vhost(name).is_some() {
             return Ok(());
         }
         self.check_vhost_limit(name)?;
-        match self.metadata().write(self.new_vhost(settings.applied_to(Vhost::named(name)))).by(actor.name()).await {
+        match self.metadata.write(self.new_vhost(settings.applied_to(Vhost::named(name)))).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, vhost = name, "vhost created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
             Err(error) => return Err(error.into()),
@@ -64,8 +64,8 @@ impl Broker {
 
     /// Fails if `vhost_max` allows no further virtual host.
     pub(crate) fn check_vhost_limit(&self, name: &str) -> Result<(), AdminError> {
-        match self.config().limits.vhosts {
-            Some(limit) if self.metadata().projections().load().vhosts().count() >= limit => {
+        match self.config.limits.vhosts {
+            Some(limit) if self.metadata.projections().load().vhosts().count() >= limit => {
                 Err(AdminError::VhostLimit { name: name.to_owned(), limit })
             }
             _ => Ok(()),
@@ -78,7 +78,7 @@ impl Broker {
         for _ in 0..ATTEMPTS {
             let stored = self.existing_vhost(name)?;
             match self
-                .metadata()
+                .metadata
                 .write(change.applied_to(stored.record.clone()).update(stored.mod_revision))
                 .by(actor.name())
                 .await
@@ -106,7 +106,7 @@ impl Broker {
             if stored.protected_from_deletion {
                 return Err(AdminError::VhostProtected(name.to_owned()));
             }
-            if self.metadata().write(Vhost::delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
+            if self.metadata.write(Vhost::delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
                 tracing::info!(%actor, vhost = name, "vhost deleted");
                 return Ok(());
             }

@@ -13,9 +13,8 @@ use warren_proto::table::FieldTable;
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
 use crate::access::Resource;
 use crate::error::{BrokerError, Precondition, no_queue};
-use crate::node::Broker;
-use crate::operations::Context;
 use crate::operations::arguments::{self, Named};
+use crate::operations::{Context, Topology};
 
 /// How long a declare with `nowait` waits for an unavailable queue.
 const NOWAIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,7 +23,7 @@ const NOWAIT_TIMEOUT: Duration = Duration::from_secs(1);
 const OWNER_GRACE: Duration = Duration::from_millis(500);
 const OWNER_POLL: Duration = Duration::from_millis(20);
 
-impl Broker {
+impl Topology {
     /// [`queue_declare`](Self::queue_declare) that waits up to a minute for a classic queue whose node has crashed, if
     /// the caller has a connection. A request over HTTP has none.
     pub async fn queue_declare_waiting(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
@@ -39,7 +38,7 @@ impl Broker {
     }
 
     pub(super) async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        self.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name))?;
+        self.access.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name))?;
         let missing = || no_queue(&cx.vhost, &spec.name);
         let target =
             self.metadata.find(|| self.metadata.queue_target(&cx.vhost, &spec.name)).await.ok_or_else(missing)?;
