@@ -35,7 +35,7 @@ impl Session {
             let tag = Bytes::from(format!("\0get-{}", self.next_correlation));
             let default_timeout_ms = self.broker.settings.consumer_timeout_ms;
             let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
-            match self.broker.call_queue_waiting(self.me, target, request, self.waits_for_homes).await?.1 {
+            match self.dequeue(target, request).await? {
                 // It was corrupt, and the queue has dropped it.
                 QueueReply::Got { message: Delivery { body: Body::Gone, .. }, .. } => continue,
                 QueueReply::Got { key, message, ready } => break (tag, key, message, ready),
@@ -100,6 +100,20 @@ impl Session {
             container,
         };
         Ok(Some((delivered, ready)))
+    }
+
+    /// Asks a queue for a message. If this future is dropped, the queue may still hand one out. The session keeps a
+    /// client for it then, so that the queue hears of the session's end and takes the message back.
+    async fn dequeue(&mut self, target: &Arc<QueueTarget>, request: QueueRequest) -> Result<QueueReply, BrokerError> {
+        let is_new = !self.clients.contains_key(&target.group);
+        if is_new {
+            let _ = Self::client(&self.broker, &mut self.clients, &mut Vec::new(), self.me, target);
+        }
+        let outcome = self.broker.call_queue_waiting(self.me, target, request, self.waits_for_homes).await;
+        if is_new {
+            self.clients.remove(&target.group);
+        }
+        outcome.map(|(_, reply)| reply)
     }
 
     /// An answer to `basic.get` that came late or twice: unless the client has its message, that goes back.
