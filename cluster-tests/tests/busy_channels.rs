@@ -154,13 +154,36 @@ fn a_connection_ends_while_a_channel_of_it_waits_and_leaves_no_consumer() {
 }
 
 #[test]
+fn the_get_of_a_client_that_left_is_given_up_and_its_message_stays() {
+    let cluster = Cluster::start(3);
+    let await_one_ready = async |channel: &Channel, queue: &str| {
+        let deadline = Instant::now() + SOON;
+        while amqp::ready(channel, queue).await.unwrap() != 1 {
+            assert!(Instant::now() < deadline, "{queue} lacks its message");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    runtime().block_on(async {
+        let (_connection, channel) = connect(&cluster).await;
+        assert_eq!(amqp::publish(&channel, "stuck", b"kept", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        cut_off(&cluster);
+        let leaves = Program::python("leave_while_waiting.py").arg("--ports", cluster.ports());
+        leaves.arg("--method", "get").arg("--waits-for", "stuck").arg("--queue", "local").pass();
+        await_one_ready(&channel, "local").await;
+        reconnect(&cluster);
+        // The request may be in the queue's log, and check the message out once it has a majority.
+        await_one_ready(&channel, "stuck").await;
+    });
+}
+
+#[test]
 fn what_a_client_sent_before_it_left_counts_although_its_channel_waits() {
     let cluster = Cluster::start(3);
     runtime().block_on(async {
         let (_connection, channel) = connect(&cluster).await;
         cut_off(&cluster);
         let leaves = Program::python("leave_while_waiting.py").arg("--ports", cluster.ports());
-        leaves.arg("--waits-for", "stuck").arg("--queue", "local").pass();
+        leaves.arg("--method", "purge").arg("--waits-for", "stuck").arg("--queue", "local").pass();
         assert_eq!(amqp::ready(&channel, "local").await.unwrap(), 0, "it waits behind the other method");
         reconnect(&cluster);
         let deadline = Instant::now() + SOON;

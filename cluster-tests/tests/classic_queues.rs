@@ -9,7 +9,7 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Consumer};
-use warren_cluster_tests::{Cluster, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Program, Stop, amqp, runtime, wait_for};
 
 /// Longer than it takes to judge a silent node down.
 const A_WHILE: Duration = Duration::from_secs(3);
@@ -103,6 +103,27 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(amqp::drain(&home, "q").await.unwrap(), [b"old", b"new"]);
+    });
+}
+
+#[test]
+fn a_client_that_leaves_while_it_waits_for_a_crashed_node_takes_no_messages() {
+    let mut cluster = Cluster::start(3);
+    runtime().block_on(async {
+        let (_home, home) = amqp::confirm_channel(&cluster[2]).await.unwrap();
+        home.queue_declare("far".into(), QueueDeclareOptions::durable(), FieldTable::default()).await.unwrap();
+        publish(&home, "far", "kept").await;
+    });
+    cluster[2].stop(Stop::Kill);
+    wait_for("the queue to be down", SOON, || {
+        cluster[0].ctl_rows(&["list_queues", "state"])?.iter().any(|queue| queue["state"] == "down").then_some(())
+    });
+    Program::python("leave_during_outage.py").arg("--ports", cluster[0].amqp_port()).arg("--queue", "far").pass();
+
+    cluster.restart(2);
+    wait_for("its message and no consumer", SOON, || {
+        let queues = cluster[2].ctl_rows(&["list_queues", "name", "messages_ready", "consumers"])?;
+        queues.iter().any(|q| q["name"] == "far" && q["messages_ready"] == 1 && q["consumers"] == 0).then_some(())
     });
 }
 

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use tracing::error;
 use warren_broker::direct_reply::NO_QUEUE;
-use warren_broker::queue::protocol::{Body, ToSession};
+use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::{
@@ -25,6 +25,10 @@ impl Channel {
         egress: &mut Egress,
         outputs: &mut Vec<Output>,
     ) -> Result<(), ProtocolError> {
+        // The session would settle it for a consumer without acknowledgements. Unseen, it is requeued when the session ends.
+        if context.departure.has_happened() && matches!(to.event, QueueEvent::Deliver { .. }) {
+            return Ok(());
+        }
         if to.group == NO_QUEUE {
             self.replied(to, context, egress);
             return Ok(());

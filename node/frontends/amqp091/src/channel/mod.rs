@@ -4,6 +4,7 @@ mod basic;
 mod confirms;
 mod consume;
 mod deliver;
+mod departure;
 mod publish;
 mod publish_cache;
 mod put;
@@ -24,6 +25,7 @@ use warren_proto::ids::SessionRef;
 use crate::errors::from_broker;
 use crate::settings::Settings;
 
+pub use departure::Departure;
 use publish::Pending;
 use publish_cache::PublishCache;
 use reply_to::ReplyConsumer;
@@ -42,6 +44,8 @@ pub struct Context {
     pub frame_max: u32,
     /// Whether the client understands a `basic.cancel` from the server.
     pub cancel_notify: bool,
+    /// Whether the client has left.
+    pub departure: Departure,
 }
 
 /// What a frame leads to.
@@ -249,10 +253,17 @@ impl Channel {
     /// Runs a method that waits for the metadata or for a queue.
     pub async fn carry_out(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
         let ids = method.ids();
+        let (departure, given_up) = (&context.departure, Ok(Answer::Silence));
         let answer = match method {
             Method::ChannelOpen(_) => admit(context).await,
-            Method::BasicConsume(consume) => self.consume(consume, context).await,
-            Method::BasicGet(get) => self.get(get, context).await,
+            Method::BasicConsume(consume) => {
+                departure.unless_overdue(self.consume(consume, context)).await.unwrap_or(given_up)
+            }
+            // It would settle a message that nobody receives.
+            Method::BasicGet(get) if get.no_ack => {
+                departure.unless_left(self.get(get, context)).await.unwrap_or(given_up)
+            }
+            Method::BasicGet(get) => departure.unless_overdue(self.get(get, context)).await.unwrap_or(given_up),
             method => self.topology(method, context).await,
         };
         answer.map_err(|e| e.in_method(ids))

@@ -3,7 +3,7 @@
 use warren_broker::BrokerError;
 use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::error::no_queue;
-use warren_broker::operations::{BindingSpec, ExchangeSpec, QueueSpec};
+use warren_broker::operations::{BindingSpec, ExchangeSpec, QueueDeclared, QueueSpec};
 use warren_metastore::records::DestinationKind;
 use warren_proto::amqp091::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk, ExchangeUnbind,
@@ -68,7 +68,7 @@ impl Channel {
             nowait: declare.nowait,
             arguments: declare.arguments,
         };
-        let declared = context.broker.queue_declare_waiting(&context.caller, spec).await.map_err(from_broker)?;
+        let declared = declare_queue(spec, context).await.map_err(from_broker)?;
         let queue = ShortStr::truncated(&declared.name);
         self.last_queue = Some(queue.clone());
         let ok = QueueDeclareOk {
@@ -118,6 +118,20 @@ impl Channel {
         };
         Ok(answer(delete.nowait, QueueDeleteOk { message_count: count(deleted) }))
     }
+}
+
+/// Declares a queue. For a client that has left it does not wait for an existing one that is unavailable.
+async fn declare_queue(mut spec: QueueSpec, context: &Context) -> Result<QueueDeclared, BrokerError> {
+    let Context { broker, caller, departure, .. } = context;
+    // Creating a queue is not interrupted: an exclusive one would outlive its connection.
+    if !spec.nowait && !spec.exclusive && broker.metadata().queue_target(&caller.vhost, &spec.name).is_some() {
+        if let Some(outcome) = departure.unless_overdue(broker.queue_declare_waiting(caller, spec.clone())).await {
+            return outcome;
+        }
+        // Only its counts are of no use. Later methods depend on its checks, and may name the queue by an empty name.
+        spec.nowait = true;
+    }
+    broker.queue_declare_waiting(caller, spec).await
 }
 
 /// Declaring a name of direct replies creates nothing: it tells whether somebody is there. Clients ask for the

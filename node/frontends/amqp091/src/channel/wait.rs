@@ -98,6 +98,7 @@ impl Channel {
         let ready = match self.wait.as_ref().map(|wait| &wait.reason) {
             None => return Ok(Step::Done),
             Some(Reason::Commit) => self.session.poll_commit().map_err(|e| from_broker(e).in_method(TxCommit::IDS))?,
+            Some(Reason::Order { method, .. }) if only_reads(method) && context.departure.is_overdue() => true,
             Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
         };
         let Some(wait) = self.wait.take_if(|wait| ready || Instant::now() >= wait.deadline) else {
@@ -121,6 +122,11 @@ impl Channel {
             Reason::Cancel { cancel, .. } => Ok(self.finish_cancel(cancel, context, egress)),
         }
     }
+}
+
+/// Whether the method's order among earlier publishes matters only to a client that gets its reply.
+fn only_reads(method: &Method) -> bool {
+    matches!(method, Method::QueueDeclare(_) | Method::BasicConsume(_) | Method::BasicGet(_))
 }
 
 /// Whether the method has the same effect if earlier publishes never arrive.

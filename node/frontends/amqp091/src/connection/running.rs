@@ -165,6 +165,7 @@ impl Running {
                 settings,
                 frame_max: tuning.frame_max,
                 cancel_notify: client.consumer_cancel_notify,
+                departure: Default::default(),
             }),
             registered,
             access: Watch::default(),
@@ -235,6 +236,7 @@ impl Running {
                     Err(error) if self.has_unfinished_methods() => {
                         self.link.end();
                         self.left = Some(error);
+                        self.context.departure.announce();
                     }
                     Err(error) => return Err(error.into()),
                 },

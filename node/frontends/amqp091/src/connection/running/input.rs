@@ -1,7 +1,9 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
 use warren_broker::Hold;
-use warren_proto::amqp091::{BasicPublish, ConnectionUnblocked, Frame, Frames, ProtocolError, ReplyCode};
+use warren_proto::amqp091::{
+    BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, ProtocolError, ReplyCode,
+};
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
 use crate::connection::blocked::{self, Blocked};
@@ -84,6 +86,9 @@ impl Running {
     }
 
     fn keep(&mut self, first: Frame, rest: Frames) {
+        if first.channel == 0 && method_of(&first) == Some(ConnectionClose::IDS) {
+            self.context.departure.announce();
+        }
         self.note_blocked(&first);
         self.held = Some((first, rest));
     }
