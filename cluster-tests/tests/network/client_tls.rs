@@ -217,8 +217,10 @@ fn certificates_that_openssl_accepts_are_accepted_and_others_get_a_cure() {
     issue("sha512", "app", "P-521", "-CA ca.pem -CAkey ca.key -sha512");
     issue("sha1", "app", "P-256", "-CA ca.pem -CAkey ca.key -sha1");
     issue("by-plain", "app", "P-256", "-CA plain.pem -CAkey plain.key");
-    pki.issue("sub", "ca", 9, "basicConstraints=CA:TRUE\ncertificatePolicies=critical,1.2.3.4");
+    pki.issue("sub", "ca", 9, "basicConstraints=CA:TRUE\nkeyUsage=keyCertSign\ncertificatePolicies=critical,1.2.3.4");
     pki.issue("policy", "sub", 9, "certificatePolicies=critical,1.2.3.4");
+    pki.issue("no-signer", "ca", 9, "basicConstraints=CA:TRUE\nkeyUsage=critical,digitalSignature");
+    pki.issue("by-no-signer", "no-signer", 9, LOCALHOST);
     pki.issue("critical", "ca", 9, "1.2.3.4=critical,ASN1:NULL");
     pki.openssl("req -x509 -key other-ca.key -subj /CN=ca -out false-ca.pem");
     issue("forged", "app", "P-256", "-CA false-ca.pem -CAkey other-ca.key");
@@ -229,7 +231,10 @@ fn certificates_that_openssl_accepts_are_accepted_and_others_get_a_cure() {
     for (name, options) in [("plain", "-tls1_2"), ("plain", ""), ("sha512", ""), ("policy", "-cert_chain sub.pem")] {
         assert_exit(&connect(name, options), 0, "AMQP");
     }
+    // An intermediate that the path does not need is no obstacle.
+    assert_exit(&connect("plain", "-cert_chain no-signer.pem"), 0, "AMQP");
     for (name, options, logged) in [
+        ("by-no-signer", "-cert_chain no-signer.pem", "again with `keyUsage=keyCertSign,cRLSign`"),
         ("forged", "", "not signed by the authority of that name"),
         ("by-plain", "-cert_chain plain.pem", "one of its issuers is not an authority"),
         ("sha1", "-cipher DEFAULT:@SECLEVEL=0 -tls1_2", "issue it again with `-sha256`"),

@@ -62,6 +62,15 @@ fn the_peer_port_refuses_plaintext_and_wrong_certificates() {
     await_log(node, "TLS handshake failed on the peer port");
     assert_exit(&list_users(node, &[]), 69, "requires TLS");
 
+    // Without an alternative name, the common name says which host a peer may be. Its issuer's constraints bind it.
+    pki.issue("limited", "ca", 9, "basicConstraints=CA:TRUE\nnameConstraints=critical,permitted;DNS:example.com");
+    for (host, status, printed) in [("node.example.com", 0, "guest"), ("node.example.org", 69, "")] {
+        let certfile = format!("{host}.pem");
+        pki.issue(host, "limited", 9, "basicConstraints=CA:FALSE");
+        pki.join(&certfile, &[&certfile, "limited.pem"]);
+        assert_exit(&list_users(node, &pki.files(host)), status, printed);
+    }
+
     let mut outsider = Setup::new().lay_out(1);
     outsider.start_all();
     assert_exit(&list_users(&outsider[0], &pki.files("client")), 69, "TLS");

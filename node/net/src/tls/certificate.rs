@@ -9,8 +9,8 @@ use rustls::server::ParsedCertificate;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::certificate::{CertificateInner, Profile, TbsCertificateInner};
 use x509_cert::der::{self, Any, Decode, Encode, Tag, Tagged};
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{KeyUsage, SubjectAltName};
 use x509_cert::name::Name;
 use x509_cert::serial_number::SerialNumber;
 
@@ -143,6 +143,11 @@ impl Certificate {
     /// Compares names only.
     pub(super) fn is_issued_by(&self, other: &Certificate) -> bool {
         self.fields.issuer == other.fields.subject
+    }
+
+    /// False if it has a `keyUsage` that lacks `keyCertSign` or cannot be read (RFC 5280, 6.1.4).
+    pub(super) fn may_sign_certificates(&self) -> bool {
+        self.fields.get::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
     }
 
     pub(super) fn has_public_key(&self, spki: &[u8]) -> bool {

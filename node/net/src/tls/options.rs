@@ -35,6 +35,8 @@ pub struct TlsOptions {
     pub(super) depth: Option<u8>,
     pub(super) honor_cipher_order: bool,
     pub(super) crl_check: bool,
+    /// Clients' certificates are matched against host names, as on the peer port. No key sets it.
+    pub(super) clients_are_hosts: bool,
     versions: List<ProtocolVersion>,
     ciphers: List<Option<SupportedCipherSuite>>,
     /// A key that is an error once the options are used.

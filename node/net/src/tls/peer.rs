@@ -24,6 +24,7 @@ impl PeerTls {
         }
         let mut options = options.clone();
         options.verify_peer = Some(true);
+        options.clients_are_hosts = true;
         let host = host.to_owned();
         let loaded = reload::watch(options, move |options| {
             let mut loaded = Loaded::new(options)?;

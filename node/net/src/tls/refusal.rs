@@ -36,6 +36,13 @@ pub(super) fn explained(error: Error) -> Error {
     Error::Other(OtherError(Arc::new(Refusal(sentence))))
 }
 
+/// For a chain that needs an intermediate whose `keyUsage` forbids signing certificates.
+pub(super) fn issuer_may_not_sign() -> Error {
+    let sentence = "one of its issuers may not sign certificates, or cannot be parsed; issue that one again with \
+                    `keyUsage=keyCertSign,cRLSign`";
+    Error::Other(OtherError(Arc::new(Refusal(sentence.to_owned()))))
+}
+
 fn sentence(reason: &webpki::Error) -> String {
     let sentence = match reason {
         webpki::Error::CaUsedAsEndEntity => {

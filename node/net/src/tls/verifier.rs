@@ -12,7 +12,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use super::anchors::Anchors;
 use super::files::Material;
 use super::normalize::{Role, normalized};
-use super::refusal::explained;
+use super::refusal::{explained, issuer_may_not_sign};
 use super::{Certificate, TlsError, TlsOptions};
 
 /// Verifies clients as `verify`, `fail_if_no_peer_cert`, `depth` and `crlfile` say.
@@ -30,7 +30,8 @@ pub(super) fn of_clients(options: &TlsOptions, material: &Material) -> Result<Ar
         if optional { builder.allow_unauthenticated().build() } else { builder.build() }
     };
     let anchors = Anchors::<dyn ClientCertVerifier>::new(material, Box::new(build));
-    Ok(Arc::new(Verifier { anchors: anchors.map_err(|error| unusable(options, error))?, depth: options.depth }))
+    let role = if options.clients_are_hosts { Role::Host } else { Role::Other };
+    Ok(Arc::new(Verifier { anchors: anchors.map_err(|error| unusable(options, error))?, depth: options.depth, role }))
 }
 
 /// Verifies a server's chain and name.
@@ -40,7 +41,11 @@ pub(super) fn of_servers(options: &TlsOptions, material: &Material) -> Result<Ar
         WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(crls.clone()).build()
     };
     let anchors = Anchors::<WebPkiServerVerifier>::new(material, Box::new(build));
-    Ok(Arc::new(Verifier { anchors: anchors.map_err(|error| unusable(options, error))?, depth: options.depth }))
+    Ok(Arc::new(Verifier {
+        anchors: anchors.map_err(|error| unusable(options, error))?,
+        depth: options.depth,
+        role: Role::Host,
+    }))
 }
 
 fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
@@ -55,9 +60,31 @@ fn unusable(options: &TlsOptions, error: VerifierBuilderError) -> TlsError {
 struct Verifier<V: ?Sized> {
     anchors: Anchors<V>,
     depth: Option<u8>,
+    /// Of the other end. A common name that is later trusted as a host name must pass the name constraints as one.
+    role: Role,
 }
 
 impl<V: ?Sized> Verifier<V> {
+    /// Runs `verify` on the normalized leaf and the intermediates that may be part of its path.
+    fn verify_chain<T>(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        verify: impl Fn(&V, &CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let (leaf, sent) = (normalized(leaf, self.role)?, self.allowed(intermediates)?);
+        // rustls ignores `keyUsage`. One that cannot be parsed here may hide it. They are left out and not refused,
+        // because a chain may carry certificates that its path does not need.
+        let may_sign = |der: &&CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.may_sign_certificates());
+        let signers: Vec<_> = sent.iter().filter(may_sign).cloned().collect();
+        self.anchors.verify(now, |verifier| verify(verifier, &leaf, &signers)).map_err(|error| {
+            let needs_another = signers.len() < sent.len() && verify(&self.anchors.all, &leaf, &sent).is_ok();
+            let is_unknown = matches!(error, Error::InvalidCertificate(CertificateError::UnknownIssuer));
+            if needs_another && is_unknown { issuer_may_not_sign() } else { explained(error) }
+        })
+    }
+
     fn allowed<'a>(&self, intermediates: &'a [CertificateDer<'_>]) -> Result<Vec<CertificateDer<'a>>, Error> {
         // Many peers send the root too, which does not count.
         let is_root = |der: &CertificateDer<'_>| Certificate::parse(der).is_ok_and(|ca| ca.is_issued_by(&ca));
@@ -104,10 +131,9 @@ impl ServerCertVerifier for Verifier<WebPkiServerVerifier> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let (leaf, intermediates) = (normalized(leaf, Role::Host)?, self.allowed(intermediates)?);
-        self.anchors
-            .verify(now, |verifier| verifier.verify_server_cert(&leaf, &intermediates, name, ocsp_response, now))
-            .map_err(explained)
+        self.verify_chain(leaf, intermediates, now, |verifier, leaf, intermediates| {
+            verifier.verify_server_cert(leaf, intermediates, name, ocsp_response, now)
+        })
     }
 
     delegate_signatures!();
@@ -120,11 +146,9 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let (own, intermediates) = (normalized(leaf, Role::Other)?, self.allowed(intermediates)?);
-        let verified = self
-            .anchors
-            .verify(now, |verifier| verifier.verify_client_cert(&own, &intermediates, now))
-            .map_err(explained)?;
+        let verified = self.verify_chain(leaf, intermediates, now, |verifier, leaf, intermediates| {
+            verifier.verify_client_cert(leaf, intermediates, now)
+        })?;
         // Logins and client identifiers come from the parsed certificate. One without it would count as absent, and
         // escape the rules that bind a client to its certificate.
         Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
