@@ -38,6 +38,21 @@ def test_queues(case: Case) -> None:
     case.expect(404, f"DELETE {path}")
 
 
+def test_only_the_command_line_purges_and_deletes_an_exclusive_queue(case: Case) -> None:
+    channel = case.channel()
+    channel.confirm_delivery()
+    channel.queue_declare("own", exclusive=True)
+    channel.basic_publish("", "own", b"m")
+    for api in (case, case.user("manager", "management")):
+        for path in ("queues/$/own/contents", "queues/$/own"):
+            assert "exclusive access" in api.expect(400, f"DELETE {path}")["reason"]
+    equal(channel.queue_declare("own", passive=True).method.message_count, 1)
+    case.ctl(0, "purge_queue", "-p", case.vhost, "own")
+    equal(channel.queue_declare("own", passive=True).method.message_count, 0)
+    case.ctl(0, "delete_queue", "-p", case.vhost, "own")
+    case.expect(404, "GET queues/$/own")
+
+
 def test_exchanges(case: Case) -> None:
     for status, kind in [(201, "topic"), (204, "topic"), (400, "fanout")]:
         case.expect(status, "PUT exchanges/$/x", {"type": kind})

@@ -506,7 +506,7 @@ impl Broker {
     }
 }
 
-fn locked(queue: &Queue) -> BrokerError {
+pub(super) fn locked(queue: &Queue) -> BrokerError {
     BrokerError::ResourceLocked(format!(
         "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on another \
          connection or the exclusive property value does not match that of the original declaration.",

@@ -10,6 +10,7 @@ use crate::access::{Permission, Resource};
 use crate::events::Attributed;
 use crate::node::Broker;
 use crate::operations::Actor;
+use crate::operations::queue::locked;
 use crate::queue::protocol::QueueStats;
 
 /// What must hold for a queue to be deleted.
@@ -77,8 +78,10 @@ impl Broker {
             Actor::User(user) => self.check(user, vhost, permission, Resource::Queue(name))?,
         }
         let queue = self.existing_queue(vhost, name)?;
-        if queue.record().exclusive_owner.is_some() {
-            actor.require_administrator()?;
+        let record = queue.record();
+        // As in RabbitMQ, only the command line overrides a connection's exclusive use.
+        if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) {
+            return Err(locked(&record).into());
         }
         Ok(queue)
     }
