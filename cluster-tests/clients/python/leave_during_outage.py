@@ -4,11 +4,10 @@ import itertools
 import time
 
 import pika
-import wire
-from wire import Wire, consume, content, method, publish, queue_declare, short_string
-
 import scenario
+import wire
 from scenario import QUORUM
+from wire import Wire, consume, content, method, publish, queue_declare, short_string
 
 PASSIVE, DURABLE = 0b01, 0b10
 GOODBYE = method(0, wire.CONNECTION_CLOSE, b"\x00\xc8" + short_string("") + b"\x00\x00\x00\x00")
