@@ -27,6 +27,13 @@ class Differential(unittest.TestCase):
         self.assertIsNone(allowed.explain(Difference([declare], "reply", Reply(200, {}), refusal)))
         self.assertIsNone(allowed.explain(Difference([declare], "reply", refusal, Reply(200, {}))))
 
+    def test_a_delivery_count_may_differ_only_by_one_and_after_a_connection_ended(self):
+        declare = Step("queue.declare", {"queue": "q0", "arguments": {"x-queue-type": ("S", "quorum")}})
+        steps = [declare, Step("basic.get", {"queue": "q0"}, 2), Step("basic.consume", {"queue": "q0"}, 1)]
+        for count, ended, is_allowed in [(2, True, True), (3, True, False), (2, False, False)]:
+            rabbitmq, warren = ([{"x-delivery-count": ("l", n)}] for n in (1, count))
+            self.assertEqual(bool(allowed.explain(Difference(steps, "consumer c", rabbitmq, warren, ended))), is_allowed)
+
     def test_a_seed_decides_its_program_whose_methods_survive_encoding(self):
         for seed in range(50):
             steps = Generator(seed).program()

@@ -88,6 +88,17 @@ def count_of_a_dead_letter(difference: Difference) -> bool:
     return only_counts and "x-death" in str(difference.rabbitmq) and mentions(difference.steps, "quorum")
 
 
+@rule("Requeues when a connection ends")
+def requeued_twice(difference: Difference) -> bool:
+    """The queue gave the message of one closing channel to a consumer on another."""
+    if not differs_only_in(difference, ".x-delivery-count"):
+        return False
+    pairs = [counts for _, *counts in unequal_parts("", difference.rabbitmq, difference.warren)]
+    one_apart = all(isinstance(left, tuple) and isinstance(right, tuple) and abs(left[1] - right[1]) == 1 for left, right in pairs)
+    readers = {step.channel for step in difference.steps if step.method in ("basic.get", "basic.consume")}
+    return one_apart and difference.connection_ended and len(readers) > 1 and mentions(difference.steps, "quorum", "basic.consume")
+
+
 @rule("Priorities in quorum queues")
 def priorities(difference: Difference) -> bool:
     return about_messages(difference) and mentions(difference.steps, "quorum", "'properties': .*'priority'")
@@ -202,11 +213,6 @@ def expired_successor(difference: Difference) -> bool:
     return counted and about_messages(difference) and mentions(difference.steps, r"'expiration': '0'|message-ttl': (\('.', )?0")
 
 
-@rule("Deleting an exclusive queue over HTTP")
-def administrator_deletes(difference: Difference) -> bool:
-    return difference.steps[-1].method == "DELETE" and answered(difference, "400 .*exclusive access", "204")
-
-
 @rule("Fields in JSON")
 def beyond_signed_64_bits(difference: Difference) -> bool:
     return answered(difference, "200", "400 .*is no 64-bit number")
@@ -236,6 +242,12 @@ def line_break(difference: Difference) -> bool:
 @rule("Unknown default queue type")
 def default_queue_type(difference: Difference) -> bool:
     return answered(difference, "20", "400 .*(unsupported default queue type|default_queue_type must be)")
+
+
+@rule("Password hash of no algorithm")
+def impossible_hash(difference: Difference) -> bool:
+    """The shortest hash, MD5 with its salt, has 28 characters."""
+    return answered(difference, "20", "400 .*invalid password hash") and 0 < len(difference.steps[-1].values["body"]["password_hash"]) < 28
 
 
 @rule("Unset default queue type")

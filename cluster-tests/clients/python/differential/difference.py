@@ -15,6 +15,7 @@ class Difference:
     aspect: str
     rabbitmq: Any
     warren: Any
+    connection_ended: bool = False
 
     def __str__(self) -> str:
         lines = [str(step) for step in self.steps]

@@ -69,19 +69,21 @@ class Lockstep:
 
     def run(self, steps: list[Step], pace: Pace) -> Difference | None:
         """The first difference that is not allowed. An allowed one ends the program if the states may have diverged."""
+        ended = False
         try:
             for count, step in enumerate(steps, 1):
                 self.steps_run += 1
                 replies = self._reimport(steps) if step.method == "reimport" else [client.run(step) for client in self.clients]
                 rabbitmq, warren = (comparable(step, reply) for reply in replies)
+                ended = ended or step.method == "connection.close" or rabbitmq.value == "connection"
                 if rabbitmq != warren:
-                    unexplained = self._judge(Difference(steps[:count], "reply", rabbitmq, warren))
+                    unexplained = self._judge(Difference(steps[:count], "reply", rabbitmq, warren, ended))
                     both_refused = min(rabbitmq.code, warren.code) >= 400 and rabbitmq.value == warren.value
                     if unexplained or not (both_refused or step.method == "GET"):
                         return unexplained
                 time.sleep(pace.pause)
                 if step.method != "GET" and (differing := self._await_agreement(pace.timeout)):
-                    return self._judge(Difference(steps[:count], *differing))
+                    return self._judge(Difference(steps[:count], *differing, ended))
             return None
         finally:
             self._clean(steps)
