@@ -505,7 +505,7 @@ impl Topology {
     }
 }
 
-fn locked(queue: &Queue) -> BrokerError {
+pub(super) fn locked(queue: &Queue) -> BrokerError {
     BrokerError::from(Lock::Exclusive { queue: queue.name.to_string(), vhost: queue.vhost.to_string() })
 }
 

@@ -9,6 +9,7 @@ use super::AdminError;
 use crate::access::{Permission, Resource};
 use crate::events::Attributed;
 use crate::operations::{Actor, Topology};
+use crate::operations::queue::{locked};
 use crate::queue::protocol::QueueStats;
 
 /// What must hold for a queue to be deleted.
@@ -76,8 +77,10 @@ impl Topology {
             Actor::User(user) => self.access.check(user, vhost, permission, Resource::Queue(name))?,
         }
         let queue = self.existing_queue(vhost, name)?;
-        if queue.record().exclusive_owner.is_some() {
-            actor.require_administrator()?;
+        let record = queue.record();
+        // As in RabbitMQ, only the command line overrides a connection's exclusive use.
+        if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) {
+            return Err(locked(&record).into());
         }
         Ok(queue)
     }
