@@ -40,6 +40,30 @@ pub fn thread<T: Send + 'static>(
     thread::Builder::new().name(name.into()).spawn(work)
 }
 
+/// Maps each item on a thread of its own, and waits for all. A simulation takes them in turn. Panics are passed on.
+pub fn map_in_parallel<T: Send, R: Send>(items: Vec<T>, map: impl Fn(T) -> R + Sync) -> Vec<R> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::is_active() {
+        return items.into_iter().map(map).collect();
+    }
+    thread::scope(|scope| {
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| map(item))).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
+/// How many threads can run at once. A simulated host has two cores, so that a seed replays on any machine.
+pub fn cores() -> usize {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::is_active() {
+        return 2;
+    }
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Pauses a thread that may block. In a simulation no time can pass within a step, so it returns at once.
 pub fn sleep(duration: Duration) {
     #[cfg(feature = "simulation")]

@@ -122,5 +122,6 @@ mod tests {
         let _entered = Host::new(1).enter();
         assert!(blocking::spawn(is_active).await.unwrap());
         assert!(blocking::thread("other", || ()).is_err());
+        assert_eq!(blocking::map_in_parallel(vec![1, 2], |n| (n, is_active())), [(1, true), (2, true)]);
     }
 }
