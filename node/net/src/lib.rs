@@ -5,6 +5,8 @@
 //!
 //! [`TlsOptions`] parses the keys under a prefix such as `ssl_options`. From them come a [`TlsAcceptor`] for listeners, a
 //! [`TlsConnector`] for outgoing connections, or [`PeerTls`] for both ends of connections between nodes.
+//!
+//! Beneath them, [`tcp`] is the one place that opens sockets and resolves names, for real or in a simulation.
 
 mod descriptors;
 mod dispatch;
@@ -13,6 +15,7 @@ mod proxy;
 mod socket;
 #[cfg(test)]
 mod socket_tests;
+pub mod tcp;
 mod tls;
 
 pub use descriptors::{ConnectionLimit, reserved_descriptors};

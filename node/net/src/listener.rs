@@ -5,14 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockRef, Type};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tracing::{debug, info, warn};
 use warren_env::time::Instant;
 
+use crate::tcp::{self, TcpListener};
 use crate::{ConnectionLimit, HandshakeError, Socket, TlsAcceptor, proxy};
 
 /// Pause after a failed accept, so that the loop does not spin.
@@ -40,24 +39,6 @@ pub struct TcpOptions {
 impl Default for TcpOptions {
     fn default() -> Self {
         TcpOptions { backlog: 128, nodelay: true, keepalive: false, reset_on_close: false, sndbuf: None, recbuf: None }
-    }
-}
-
-impl TcpOptions {
-    fn apply(&self, stream: &TcpStream) -> io::Result<()> {
-        stream.set_nodelay(self.nodelay)?;
-        let socket = SockRef::from(stream);
-        socket.set_keepalive(self.keepalive)?;
-        if self.reset_on_close {
-            stream.set_zero_linger()?;
-        }
-        if let Some(bytes) = self.sndbuf {
-            socket.set_send_buffer_size(bytes)?;
-        }
-        if let Some(bytes) = self.recbuf {
-            socket.set_recv_buffer_size(bytes)?;
-        }
-        Ok(())
     }
 }
 
@@ -132,16 +113,7 @@ pub struct Listener {
 impl Listener {
     /// Binds an address. Must be called inside a tokio runtime.
     pub fn bind(address: SocketAddr, options: ListenerOptions) -> io::Result<Self> {
-        let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        if address.is_ipv6() {
-            // `[::]` serves IPv4 clients too.
-            socket.set_only_v6(false)?;
-        }
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        socket.listen(i32::try_from(options.tcp.backlog).unwrap_or(i32::MAX))?;
-        Ok(Listener { listener: TcpListener::from_std(socket.into())?, options: Arc::new(options) })
+        Ok(Listener { listener: tcp::listen_dual_stack(address, options.tcp.backlog)?, options: Arc::new(options) })
     }
 
     /// The address it is bound to.
@@ -177,7 +149,7 @@ impl Listener {
                     continue;
                 }
             };
-            if let Err(error) = self.options.tcp.apply(&stream) {
+            if let Err(error) = tcp::configure(&stream, &self.options.tcp) {
                 info!(%peer, %error, "failed to set TCP option");
             }
             // Fails only if the client has reset the connection already.

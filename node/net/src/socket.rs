@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::listener::Permits;
 use crate::proxy;
+use crate::tcp::TcpStream;
 use crate::tls::{Certificate, HandshakeError, Session, TlsInfo};
 
 /// A TCP connection, with or without TLS.
@@ -31,7 +31,8 @@ pub struct Socket {
 
 impl Socket {
     /// Wraps a connected stream.
-    pub fn new(tcp: TcpStream) -> io::Result<Self> {
+    pub fn new(tcp: impl Into<TcpStream>) -> io::Result<Self> {
+        let tcp = tcp.into();
         let (peer, local) = (tcp.peer_addr()?, tcp.local_addr()?);
         Ok(Socket {
             tcp,

@@ -4,9 +4,8 @@ use std::io::ErrorKind::WouldBlock;
 use std::process::Command;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
-use crate::{Socket, TlsAcceptor, TlsConnector, TlsOptions};
+use crate::{Socket, TcpOptions, TlsAcceptor, TlsConnector, TlsOptions, tcp};
 
 async fn tls_pair() -> (Socket, Socket) {
     let directory = tempfile::tempdir().unwrap();
@@ -19,8 +18,8 @@ async fn tls_pair() -> (Socket, Socket) {
         options.set(key, directory.path().join(file).to_str().unwrap()).unwrap();
     }
     let (acceptor, connector) = (TlsAcceptor::new(&options).unwrap(), TlsConnector::new(&options).unwrap());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = Socket::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap()).unwrap();
+    let listener = tcp::listen(([127, 0, 0, 1], 0).into()).unwrap();
+    let client = Socket::new(tcp::connect(listener.local_addr().unwrap()).await.unwrap()).unwrap();
     let server = Socket::new(listener.accept().await.unwrap().0).unwrap();
     tokio::try_join!(acceptor.accept(server), connector.connect(client, "localhost")).unwrap()
 }
@@ -33,7 +32,8 @@ fn pattern() -> Vec<u8> {
 async fn bytes_reported_as_written_arrive_without_a_flush() {
     for piece in [1, 1000, 100_000] {
         let ((mut server, mut client), data) = (tls_pair().await, pattern());
-        socket2::SockRef::from(server.tcp()).set_send_buffer_size(64 << 10).unwrap();
+        tcp::configure(server.tcp(), &TcpOptions { nodelay: false, sndbuf: Some(64 << 10), ..TcpOptions::default() })
+            .unwrap();
         // The last piece is the one that fills the kernel's buffers.
         let (mut written, mut end) = (0, 0);
         loop {

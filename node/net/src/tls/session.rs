@@ -7,9 +7,9 @@ use std::io::{self, BufRead, IoSlice, Write};
 
 use bytes::{Buf, BufMut, BytesMut};
 use rustls::{Connection, ContentType, ProtocolVersion};
-use tokio::net::TcpStream;
 
 use super::{Certificate, HandshakeError, suites};
+use crate::tcp::TcpStream;
 
 /// The least and the most ciphertext that one system call reads.
 const MIN_READ: usize = 4 << 10;

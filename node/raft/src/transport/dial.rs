@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+use warren_net::tcp::{self, TcpStream};
 use warren_net::{Socket, TlsConnector};
 use warren_proto::peer::{ChallengeReply, ChallengeRequest, Hello, Nonce, challenge_reply, challenge_request};
 
@@ -132,8 +132,8 @@ pub(crate) async fn unix(path: &Path) -> Result<Dialed, DialError> {
 /// Gives each of the host's addresses its own timeout, so that a dead one does not hide the others.
 pub(super) async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
     let mut failure = DialError::Unreachable("the host has no address".into());
-    for resolved in tokio::net::lookup_host(address).await.map_err(|e| not_connected(&e))? {
-        failure = match timeout(CONNECT_TIME, TcpStream::connect(resolved)).await {
+    for resolved in tcp::resolve(address).await.map_err(|e| not_connected(&e))? {
+        failure = match timeout(CONNECT_TIME, tcp::connect(resolved)).await {
             Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| stream).map_err(|e| not_connected(&e)),
             Ok(Err(error)) => not_connected(&error),
             Err(_) => DialError::Unreachable("connecting timed out".into()),

@@ -100,6 +100,13 @@ enum Link {
 /// whose address changed has new lanes.
 fn next_attempt() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
+    // The number goes on the wire, so it must not depend on earlier simulations in this process.
+    #[cfg(feature = "simulation")]
+    if let Some(host) = warren_env::simulation::Host::current() {
+        #[derive(Default)]
+        struct Last(AtomicU64);
+        return host.device::<Last>().0.fetch_add(1, Ordering::Relaxed) + 1;
+    }
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 

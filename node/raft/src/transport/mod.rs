@@ -31,10 +31,12 @@ pub(crate) mod wire;
 
 #[cfg(test)]
 mod relay_tests;
+#[cfg(all(test, feature = "simulation"))]
+mod simulation_tests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -179,11 +181,12 @@ pub(crate) struct Inner {
     secret: Bytes,
     tls: Option<PeerTls>,
     suspicion: Suspicion,
-    links: RwLock<HashMap<NodeId, Arc<Link>>>,
+    /// Ordered, like `detectors`: beats and events go out in this order, which a simulation must be able to repeat.
+    links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
     removed: RwLock<HashSet<NodeId>>,
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
-    detectors: Mutex<HashMap<NodeId, Arc<Mutex<Detector>>>>,
+    detectors: Mutex<BTreeMap<NodeId, Arc<Mutex<Detector>>>>,
     handlers: RwLock<[Option<FrameHandler>; 4]>,
     /// Bytes that may wait in the lanes of all peers together.
     waiting_limit: AtomicUsize,
@@ -225,7 +228,7 @@ impl Transport {
         let mut start = [0; 8];
         warren_env::random::fill(&mut start).map_err(|_| TransportError::Config("the system gives no random bytes"))?;
         let threads = Threads::start().map_err(TransportError::Thread)?;
-        let listeners = serve::Listeners::bind(config.listen, config.unix_socket.as_deref())?;
+        let listeners = serve::Listeners::bind(config.listen, threads.first(), config.unix_socket.as_deref())?;
         let (events, _) = broadcast::channel(EVENTS);
         let inner = Arc::new(Inner {
             me: config.me,
@@ -450,7 +453,7 @@ impl Transport {
     /// Ends all connections and tasks, waiting a bounded time.
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
-        for link in self.inner.links.write().drain().map(|(_, link)| link) {
+        for link in std::mem::take(&mut *self.inner.links.write()).into_values() {
             link.close();
         }
         self.inner.tasks.close();

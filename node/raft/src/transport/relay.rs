@@ -16,15 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 use tracing::debug;
 use warren_env::time::Instant;
+use warren_net::tcp::TcpStream;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{RelayGrant, RelayRequest};
 
@@ -199,7 +198,7 @@ impl Inner {
     }
 }
 
-async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER];
     loop {
         match timeout(IDLE_TIMEOUT, from.read(&mut buffer)).await?? {

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::UnixListener;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tracing::{error, warn};
 use warren_net::HandshakeError;
+use warren_net::tcp::{self, Detached, TcpListener};
 
 use super::connection::{Accepted, Socket};
 use super::listener::Gate;
@@ -30,20 +32,21 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sockets that are bound and not yet served.
 pub(crate) struct Listeners {
-    tcp: std::net::TcpListener,
+    tcp: TcpListener,
     unix: Option<UnixListener>,
 }
 
 /// A TCP connection on its way to the thread that will serve it.
 struct Fresh {
-    socket: std::net::TcpStream,
+    socket: Detached,
     remote: SocketAddr,
     permit: OwnedSemaphorePermit,
 }
 
 impl Listeners {
-    pub(crate) fn bind(address: SocketAddr, admin: Option<&Path>) -> Result<Self, TransportError> {
-        let tcp = bind_tcp(address).map_err(|e| TransportError::Listen(address.to_string(), e))?;
+    /// `accepting` is the runtime that will accept on the peer port.
+    pub(crate) fn bind(address: SocketAddr, accepting: &Handle, admin: Option<&Path>) -> Result<Self, TransportError> {
+        let tcp = bind_tcp(address, accepting).map_err(|e| TransportError::Listen(address.to_string(), e))?;
         let unix = match admin {
             Some(path) => Some(bind_unix(path).map_err(|e| TransportError::Listen(path.display().to_string(), e))?),
             None => None,
@@ -94,7 +97,7 @@ impl Listeners {
 /// Runs the TLS handshake, if both ends have TLS. Where it is required, a plaintext dialer is told so by the challenge.
 /// A connection that is to be relayed is served here, and is none of this node's own.
 async fn establish(inner: Arc<Inner>, Fresh { socket, remote, permit }: Fresh) -> Option<Accepted> {
-    let stream = TcpStream::from_std(socket).ok()?;
+    let stream = tcp::attach(socket).ok()?;
     let mut first = [0];
     tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
     if first[0] == PREAMBLE[0] {
@@ -136,11 +139,10 @@ async fn serve(inner: Arc<Inner>, incoming: impl Stream<Item = io::Result<Accept
     }
 }
 
-fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    // The standard library sets SO_REUSEADDR, so that a restart need not wait for old connections to be forgotten.
-    let listener = std::net::TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
+fn bind_tcp(address: SocketAddr, accepting: &Handle) -> io::Result<TcpListener> {
+    // A listener belongs to the runtime that is current when it is opened.
+    let _entered = accepting.enter();
+    tcp::listen(address)
 }
 
 /// Binds under another name, so that the socket never exists under its own with a wider mode.
@@ -171,26 +173,14 @@ async fn permit(permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
     permits.clone().acquire_owned().await.ok()
 }
 
-async fn accept_tcp(
-    inner: &Inner,
-    listener: std::net::TcpListener,
-    threads: &[mpsc::Sender<Fresh>],
-    permits: Arc<Semaphore>,
-) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            error!(%error, "failed to start peer listener");
-            return;
-        }
-    };
+async fn accept_tcp(inner: &Inner, listener: TcpListener, threads: &[mpsc::Sender<Fresh>], permits: Arc<Semaphore>) {
     while let Some(permit) = permit(&permits).await {
         let accepted = match listener.accept().await {
             Ok((socket, remote)) => {
                 if let Err(error) = socket.set_nodelay(true) {
                     warn!(%error, "failed to set TCP_NODELAY");
                 }
-                socket.into_std().map(|socket| Fresh { socket, remote, permit })
+                tcp::detach(socket).map(|socket| Fresh { socket, remote, permit })
             }
             Err(error) => Err(error),
         };

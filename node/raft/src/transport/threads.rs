@@ -24,18 +24,20 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Starts a thread for two cores, at most four.
+    /// Starts a thread for two cores, at most four. A simulated host uses the current runtime instead.
     pub(crate) fn start() -> io::Result<Self> {
-        let count = (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, MOST);
         let end = CancellationToken::new();
+        #[cfg(feature = "simulation")]
+        if warren_env::simulation::is_active() {
+            return Ok(Threads { runtimes: vec![Handle::current()], next: AtomicUsize::new(0), end });
+        }
+        let count = (warren_env::blocking::cores() / 2).clamp(1, MOST);
         let mut runtimes = Vec::new();
         for number in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             runtimes.push(runtime.handle().clone());
             let ended = end.clone();
-            std::thread::Builder::new()
-                .name(format!("peer-{number}"))
-                .spawn(move || runtime.block_on(ended.cancelled()))?;
+            warren_env::blocking::thread(format!("peer-{number}"), move || runtime.block_on(ended.cancelled()))?;
         }
         Ok(Threads { runtimes, next: AtomicUsize::new(0), end })
     }
@@ -63,7 +65,7 @@ impl Threads {
         self.next.fetch_add(1, Ordering::Relaxed) % self.runtimes.len()
     }
 
-    /// Ends the threads and whatever still runs on them.
+    /// Ends the threads and whatever still runs on them. On a simulated host that is left to the end of its runtime.
     pub(crate) fn end(&self) {
         self.end.cancel();
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use percent_encoding::percent_decode_str;
-use tokio::net::TcpStream;
 use url::{ParseError, SyntaxViolation, Url};
 use warren_net::{Applied, Socket, TlsConnector, TlsOptions};
 
@@ -175,7 +174,7 @@ impl Uri {
             tls = Some(warren_env::blocking::spawn(move || Tls::load(&uri)).await?.map_err(io::Error::other)?);
         }
         let connect = async {
-            let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+            let stream = warren_net::tcp::connect((self.host.as_str(), self.port)).await?;
             stream.set_nodelay(true)?;
             let socket = Socket::new(stream)?;
             match tls {

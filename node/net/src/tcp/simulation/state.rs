@@ -1,0 +1,279 @@
+//! All connections of a network, and how segments move between their ends.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::task::Waker;
+use std::time::Duration;
+
+/// Bytes that one end may have sent and the other not yet read.
+pub(super) const WINDOW: usize = 256 << 10;
+/// Ports that nobody asked for are taken from here upwards.
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+/// Indexes of a connection's two ends.
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
+
+/// A host's address and a port.
+pub(super) type Port = (IpAddr, u16);
+
+/// The maps are ordered, so that a seed decides the order of deliveries.
+#[derive(Default)]
+pub(super) struct State {
+    pub now: Duration,
+    pub names: BTreeMap<String, IpAddr>,
+    /// By the sending and the receiving host.
+    pub paths: BTreeMap<(IpAddr, IpAddr), Path>,
+    pub listeners: BTreeMap<Port, Backlog>,
+    /// Tasks to wake once the lock is released.
+    pub woken: Vec<Waker>,
+    /// A connection stays until both its ends are closed.
+    connections: BTreeMap<u64, [End; 2]>,
+    connections_made: u64,
+    ports_taken: u16,
+}
+
+#[derive(Default, Clone, Copy)]
+pub(super) struct Path {
+    pub delay: Duration,
+    pub is_cut: bool,
+}
+
+/// Connections that wait for a listener to accept them.
+pub(super) struct Backlog {
+    bound_to: IpAddr,
+    limit: usize,
+    pub waiting: VecDeque<EndId>,
+    pub wakers: Vec<Waker>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct EndId {
+    connection: u64,
+    side: usize,
+}
+
+impl EndId {
+    pub fn peer(self) -> Self {
+        EndId { side: 1 - self.side, ..self }
+    }
+}
+
+pub(super) enum Segment {
+    Syn,
+    SynAck,
+    Data(Vec<u8>),
+    Fin,
+    Reset,
+}
+
+/// One end of a connection.
+pub(super) struct End {
+    host: IpAddr,
+    pub address: SocketAddr,
+    /// Sent and not yet delivered, each with the time when it is due.
+    in_flight: VecDeque<(Duration, Segment)>,
+    /// How much more it may send.
+    pub window: usize,
+    pub received: VecDeque<u8>,
+    pub established: bool,
+    pub fin_sent: bool,
+    pub fin_received: bool,
+    pub is_reset: bool,
+    pub reset_on_close: bool,
+    /// No socket refers to it any more.
+    closed: bool,
+    pub wakers: Vec<Waker>,
+}
+
+impl End {
+    fn new(host: IpAddr, address: SocketAddr) -> Self {
+        End {
+            host,
+            address,
+            in_flight: VecDeque::new(),
+            window: WINDOW,
+            received: VecDeque::new(),
+            established: false,
+            fin_sent: false,
+            fin_received: false,
+            is_reset: false,
+            reset_on_close: false,
+            closed: false,
+            wakers: Vec::new(),
+        }
+    }
+}
+
+impl State {
+    pub fn end(&mut self, id: EndId) -> &mut End {
+        &mut self.connections.get_mut(&id.connection).expect("kept while an end is open")[id.side]
+    }
+
+    pub fn wake(&mut self, id: EndId) {
+        let wakers = std::mem::take(&mut self.end(id).wakers);
+        self.woken.extend(wakers);
+    }
+
+    fn path(&mut self, from: EndId) -> Path {
+        let hosts = (self.end(from).host, self.end(from.peer()).host);
+        self.paths.get(&hosts).copied().unwrap_or_default()
+    }
+
+    fn ephemeral_port(&mut self, host: IpAddr) -> io::Result<u16> {
+        for _ in FIRST_EPHEMERAL_PORT..=u16::MAX {
+            let port = FIRST_EPHEMERAL_PORT | self.ports_taken;
+            self.ports_taken = self.ports_taken.wrapping_add(1);
+            if !self.listeners.contains_key(&(host, port)) {
+                return Ok(port);
+            }
+        }
+        Err(io::ErrorKind::AddrNotAvailable.into())
+    }
+
+    /// Returns the port, which is a free one if `address` has none.
+    pub fn listen(&mut self, host: IpAddr, address: SocketAddr, backlog: u32) -> io::Result<u16> {
+        let bound_to = address.ip();
+        if bound_to != host && !bound_to.is_loopback() && !bound_to.is_unspecified() {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
+        let port = if address.port() == 0 { self.ephemeral_port(host)? } else { address.port() };
+        if self.listeners.contains_key(&(host, port)) {
+            return Err(io::ErrorKind::AddrInUse.into());
+        }
+        let limit = backlog.max(1) as usize;
+        self.listeners.insert((host, port), Backlog { bound_to, limit, waiting: VecDeque::new(), wakers: Vec::new() });
+        Ok(port)
+    }
+
+    /// Closes a listener, and resets the connections that it has not accepted.
+    pub fn stop_listening(&mut self, port: Port) {
+        for id in self.listeners.remove(&port).into_iter().flat_map(|backlog| backlog.waiting) {
+            self.end(id).reset_on_close = true;
+            self.close(id);
+        }
+    }
+
+    /// Begins a connection, and returns the client's end.
+    pub fn connect(&mut self, host: IpAddr, to: SocketAddr) -> io::Result<EndId> {
+        let (source, target) = if to.ip().is_loopback() { (to.ip(), host) } else { (host, to.ip()) };
+        if target != host && !self.names.values().any(|ip| *ip == target) {
+            return Err(io::ErrorKind::HostUnreachable.into());
+        }
+        let from = SocketAddr::new(source, self.ephemeral_port(host)?);
+        self.connections_made += 1;
+        let id = EndId { connection: self.connections_made, side: CLIENT };
+        self.connections.insert(id.connection, [End::new(host, from), End::new(target, to)]);
+        self.send(id, Segment::Syn);
+        Ok(id)
+    }
+
+    pub fn send(&mut self, from: EndId, segment: Segment) {
+        self.enqueue(from, segment);
+        self.deliver(from.connection);
+    }
+
+    fn enqueue(&mut self, from: EndId, segment: Segment) {
+        let due = self.now + self.path(from).delay;
+        self.end(from).in_flight.push_back((due, segment));
+    }
+
+    /// Ends the output, once however often it is called.
+    pub fn shut_down(&mut self, id: EndId) {
+        let end = self.end(id);
+        if !std::mem::replace(&mut end.fin_sent, true) && !end.is_reset {
+            self.send(id, Segment::Fin);
+        }
+    }
+
+    /// The socket of an end is dropped.
+    pub fn close(&mut self, id: EndId) {
+        let peer = self.end(id.peer());
+        // A server's end that was never established has no socket.
+        if peer.closed || (id.side == CLIENT && !peer.established) {
+            self.connections.remove(&id.connection);
+            return;
+        }
+        let end = self.end(id);
+        end.closed = true;
+        // As in the kernel, input that will never be read makes it a reset, which discards unsent output.
+        if end.reset_on_close || !end.received.is_empty() {
+            self.abort(id);
+            self.deliver(id.connection);
+        } else {
+            self.shut_down(id);
+        }
+    }
+
+    fn abort(&mut self, id: EndId) {
+        let end = self.end(id);
+        if !std::mem::replace(&mut end.is_reset, true) {
+            end.in_flight.clear();
+            self.enqueue(id, Segment::Reset);
+        }
+    }
+
+    pub fn reset_between(&mut self, a: IpAddr, b: IpAddr) {
+        let is_between = |ends: &&mut [End; 2]| [(a, b), (b, a)].contains(&(ends[CLIENT].host, ends[SERVER].host));
+        for end in self.connections.values_mut().filter(is_between).flatten() {
+            end.is_reset = true;
+            end.in_flight.clear();
+            self.woken.append(&mut end.wakers);
+        }
+    }
+
+    pub fn deliver_all(&mut self) {
+        let busy = self.connections.iter().filter(|(_, ends)| ends.iter().any(|end| !end.in_flight.is_empty()));
+        for connection in busy.map(|(connection, _)| *connection).collect::<Vec<_>>() {
+            self.deliver(connection);
+        }
+    }
+
+    /// Delivers what is due in both directions, replies included.
+    fn deliver(&mut self, connection: u64) {
+        while [CLIENT, SERVER].into_iter().any(|side| self.deliver_one(EndId { connection, side })) {}
+    }
+
+    /// Only the oldest segment can arrive, so a shorter delay reorders nothing.
+    fn deliver_one(&mut self, from: EndId) -> bool {
+        let (now, to) = (self.now, from.peer());
+        if self.path(from).is_cut {
+            return false;
+        }
+        let Some((due, segment)) = self.end(from).in_flight.pop_front_if(|(due, _)| *due <= now) else { return false };
+        let end = self.end(to);
+        match segment {
+            Segment::Syn => {
+                if !self.admit(to) {
+                    self.end(from).in_flight.push_front((due, Segment::Syn));
+                    return false;
+                }
+            }
+            Segment::SynAck => end.established = true,
+            Segment::Data(_) if end.closed => self.abort(to),
+            Segment::Data(bytes) => end.received.extend(bytes),
+            Segment::Fin => end.fin_received = true,
+            Segment::Reset => end.is_reset = true,
+        }
+        self.wake(to);
+        true
+    }
+
+    /// Replies to a SYN. False if the backlog is full, and the SYN has to wait.
+    fn admit(&mut self, server: EndId) -> bool {
+        let (host, address) = (self.end(server).host, self.end(server).address);
+        let serves = |backlog: &&mut Backlog| backlog.bound_to.is_unspecified() || backlog.bound_to == address.ip();
+        match self.listeners.get_mut(&(host, address.port())).filter(serves) {
+            Some(backlog) if backlog.waiting.len() >= backlog.limit => return false,
+            Some(backlog) => {
+                backlog.waiting.push_back(server);
+                self.woken.append(&mut backlog.wakers);
+                self.end(server).established = true;
+                self.enqueue(server, Segment::SynAck);
+            }
+            None => self.abort(server),
+        }
+        true
+    }
+}

@@ -1,0 +1,96 @@
+//! Two transports on a simulated network, in virtual time. Their runtimes have no I/O driver.
+
+use std::net::IpAddr;
+
+use tokio::runtime::{Builder, Runtime};
+use warren_env::simulation::Host;
+use warren_net::tcp::simulation::Network;
+
+use super::tests::{config, frame, number};
+use super::*;
+
+const STEP: Duration = Duration::from_millis(1);
+const PORT: u16 = 25672;
+/// Steps after which a test gives up.
+const MAX_STEPS: usize = 60_000;
+
+struct Node {
+    ip: IpAddr,
+    transport: Transport,
+    received: Arc<Mutex<Vec<u64>>>,
+    host: Arc<Host>,
+    runtime: Runtime,
+}
+
+impl Node {
+    fn start(network: &Network, name: &str, last_byte: u8, peer: &str) -> Self {
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let _in_runtime = runtime.enter();
+        let (host, ip) = (Host::new(last_byte.into()), IpAddr::from([192, 0, 2, last_byte]));
+        let _entered = host.enter();
+        network.attach(&host, name, ip);
+        let transport = Transport::start(config(&format!("node@{name}"), (ip, PORT).into())).unwrap();
+        let received = Arc::new(Mutex::new(Vec::new()));
+        for lane in Lane::ALL {
+            let numbers = received.clone();
+            transport.on_frame(lane, Arc::new(move |_, frame| numbers.lock().push(number(&frame))));
+        }
+        let peer_name = format!("node@{peer}");
+        transport.set_peer(NodeId::of_name(&peer_name), &peer_name, &format!("{peer}:{PORT}"));
+        Node { ip, transport, received, host, runtime }
+    }
+
+    fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        let _entered = self.host.enter();
+        self.runtime.block_on(work)
+    }
+
+    fn sees(&self, other: &Node) -> bool {
+        self.transport.is_up(other.transport.me())
+    }
+}
+
+/// Advances the nodes and the network in step until `done`.
+fn run_until(network: &Network, nodes: &[&Node], done: impl Fn() -> bool) {
+    for _ in 0..MAX_STEPS {
+        if done() {
+            return;
+        }
+        nodes.iter().for_each(|node| node.run(async { tokio::time::sleep(STEP).await }));
+        network.advance(STEP);
+    }
+    panic!("it never happened");
+}
+
+fn pair() -> (Network, Node, Node) {
+    let network = Network::default();
+    let (a, b) = (Node::start(&network, "a", 1, "b"), Node::start(&network, "b", 2, "a"));
+    network.set_delay(a.ip, b.ip, 5 * STEP);
+    network.set_delay(b.ip, a.ip, 2 * STEP);
+    run_until(&network, &[&a, &b], || a.sees(&b) && b.sees(&a));
+    (network, a, b)
+}
+
+#[test]
+fn frames_cross_a_simulated_network_in_order() {
+    let (network, a, b) = pair();
+    for n in 0..100_u64 {
+        let mut payload = n.to_le_bytes().to_vec();
+        payload.resize(10_000, 0);
+        a.run(async { a.transport.send(b.transport.me(), Lane::Append, frame(payload)).unwrap() });
+    }
+    run_until(&network, &[&a, &b], || b.received.lock().len() == 100);
+    assert_eq!(*b.received.lock(), (0..100).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_peer_is_down_behind_a_cut_and_after_a_crash() {
+    let (network, a, b) = pair();
+    network.cut(b.ip, a.ip);
+    run_until(&network, &[&a, &b], || !a.sees(&b));
+    network.heal(b.ip, a.ip);
+    run_until(&network, &[&a, &b], || a.sees(&b) && b.sees(&a));
+    let crashed = b.transport.me();
+    drop(b);
+    run_until(&network, &[&a], || a.run(async { a.transport.has_exited(crashed) }));
+}
