@@ -19,6 +19,11 @@ pub(super) fn watch<T: Send + Sync + 'static>(
 ) -> Result<Arc<ArcSwap<T>>, TlsError> {
     let mut loaded = fingerprint(&options);
     let current = Arc::new(ArcSwap::from_pointee(build(&options)?));
+    // A simulation has no threads, and keeps the certificates that it starts with.
+    #[cfg(feature = "simulation")]
+    if warren_env::simulation::is_active() {
+        return Ok(current);
+    }
     let weak = Arc::downgrade(&current);
     let mut previous = loaded;
     let poll = move || loop {
@@ -43,7 +48,7 @@ pub(super) fn watch<T: Send + Sync + 'static>(
             }
         }
     };
-    std::thread::Builder::new().name("tls-reload".into()).spawn(poll).map_err(TlsError::Watch)?;
+    warren_env::blocking::thread("tls-reload", poll).map_err(TlsError::Watch)?;
     Ok(current)
 }
 
