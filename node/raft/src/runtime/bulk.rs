@@ -1,11 +1,13 @@
-//! The thread for slow work: snapshot transfers and the store's maintenance.
+//! The worker for slow jobs: snapshot transfers and the store's maintenance.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
+use super::Fatal;
 use super::mailbox::Mailbox;
 use super::shard::{Bulk, Mail};
 use crate::driver::{Work, WorkDone};
@@ -16,34 +18,52 @@ use crate::machine::StateMachine;
 const MAINTAIN_EVERY: Duration = Duration::from_secs(10);
 
 /// Reads and stages for snapshot transfers, and lets the store tidy up in between.
-pub(super) fn run<M: StateMachine>(
-    store: &dyn LogStore,
-    queue: &Receiver<Bulk>,
-    shards: &[Mailbox<M>],
-    fatal: &dyn Fn(StoreError),
-) {
-    let mut next = Instant::now() + MAINTAIN_EVERY;
-    loop {
-        match queue.recv_deadline(next.into_std()) {
-            Ok(Bulk { shard, work }) => {
-                let (group, transfer) = work.whose();
-                let done = perform(store, work).unwrap_or_else(|e| WorkDone::Failed(e.to_string()));
-                // A shard that is gone needs no answer; one whose mailbox is full is waited for, off the hot path.
-                shards[shard].send(Mail::WorkDone(group, transfer, done));
+pub(super) struct BulkWorker<M: StateMachine> {
+    store: Arc<dyn LogStore>,
+    pub queue: Receiver<Bulk>,
+    pub shards: Vec<Mailbox<M>>,
+    fatal: Fatal,
+    pub next_maintenance: Instant,
+}
+
+impl<M: StateMachine> BulkWorker<M> {
+    pub fn new(store: Arc<dyn LogStore>, queue: Receiver<Bulk>, shards: Vec<Mailbox<M>>, fatal: Fatal) -> Self {
+        BulkWorker { store, queue, shards, fatal, next_maintenance: Instant::now() + MAINTAIN_EVERY }
+    }
+
+    /// Runs the worker's thread, until every shard is gone or the store has failed.
+    pub fn run(mut self) {
+        loop {
+            let job = match self.queue.recv_deadline(self.next_maintenance.into_std()) {
+                Ok(job) => Some(job),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            if !self.step(job) {
+                return;
             }
-            Err(crossbeam_channel::RecvTimeoutError::Timeout) => {}
-            Err(crossbeam_channel::RecvTimeoutError::Disconnected) => return,
         }
-        if Instant::now() >= next {
-            if let Err(error) = store.maintain() {
+    }
+
+    /// Does a job, and then the maintenance if that is due. False: the store has failed, and the worker is to end.
+    pub fn step(&mut self, job: Option<Bulk>) -> bool {
+        if let Some(Bulk { shard, work }) = job {
+            let (group, transfer) = work.whose();
+            let done = perform(&*self.store, work).unwrap_or_else(|e| WorkDone::Failed(e.to_string()));
+            // A shard that is gone needs no answer; one whose mailbox is full is waited for, off the hot path.
+            self.shards[shard].send(Mail::WorkDone(group, transfer, done));
+        }
+        if Instant::now() >= self.next_maintenance {
+            if let Err(error) = self.store.maintain() {
                 tracing::error!(%error, "log maintenance failed");
                 if matches!(error, StoreError::Write(_)) {
-                    fatal(error);
-                    return;
+                    (self.fatal)(error);
+                    return false;
                 }
             }
-            next = Instant::now() + MAINTAIN_EVERY;
+            self.next_maintenance = Instant::now() + MAINTAIN_EVERY;
         }
+        true
     }
 }
 

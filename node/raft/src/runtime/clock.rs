@@ -1,33 +1,46 @@
-//! The clocks of a process, in ms.
+//! The clocks of a process, or of a simulated host, in ms.
 //!
 //! *Local time* starts at the wall clock and then passes evenly, so setting the wall clock makes no disk seem to stand still.
 //! The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use warren_env::time::{Instant, wall_ms};
 
-static START: LazyLock<(Instant, u64)> = LazyLock::new(|| (Instant::now(), wall_ms()));
-static CLUSTER_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-
 /// Attempts to read both clocks at the same moment.
 const READ_ATTEMPTS: usize = 4;
 
+#[derive(Default)]
+struct Clock {
+    /// When local time was first read, and the wall clock then.
+    start: OnceLock<(Instant, u64)>,
+    cluster_offset_ms: AtomicI64,
+}
+
+fn with_clock<T>(read: impl FnOnce(&Clock) -> T) -> T {
+    static PROCESS: Clock = Clock { start: OnceLock::new(), cluster_offset_ms: AtomicI64::new(0) };
+    #[cfg(feature = "simulation")]
+    if let Some(host) = warren_env::simulation::Host::current() {
+        return read(&host.device::<Clock>());
+    }
+    read(&PROCESS)
+}
+
 /// Local time. It neither jumps nor goes back.
 pub fn local_ms() -> u64 {
-    let (at, ms) = *START;
+    let (at, ms) = with_clock(|clock| *clock.start.get_or_init(|| (Instant::now(), wall_ms())));
     ms + at.elapsed().as_millis() as u64
 }
 
 /// Cluster time minus local time.
 pub fn cluster_offset_ms() -> i64 {
-    CLUSTER_OFFSET_MS.load(Ordering::Relaxed)
+    with_clock(|clock| clock.cluster_offset_ms.load(Ordering::Relaxed))
 }
 
 /// Sets cluster time. Each shard follows in its next round.
 pub fn set_cluster_offset_ms(offset_ms: i64) {
-    CLUSTER_OFFSET_MS.store(offset_ms, Ordering::Relaxed);
+    with_clock(|clock| clock.cluster_offset_ms.store(offset_ms, Ordering::Relaxed));
 }
 
 /// The wall clock minus local time: by how much it was set since the process started.
@@ -42,4 +55,26 @@ pub fn wall_offset_ms() -> i64 {
         }
     }
     offset_ms
+}
+
+#[cfg(all(test, feature = "simulation"))]
+mod tests {
+    use warren_env::simulation::Host;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_simulated_host_has_its_own_clocks() {
+        let (ahead, other) = (Host::new(1), Host::new(2));
+        ahead.step_wall_clock(500);
+        let _entered = ahead.enter();
+        set_cluster_offset_ms(7);
+        let ahead_ms = local_ms();
+        {
+            let _entered = other.enter();
+            assert_eq!((local_ms(), cluster_offset_ms()), (ahead_ms - 500, 0));
+        }
+        ahead.step_wall_clock(-30);
+        assert_eq!((local_ms(), cluster_offset_ms(), wall_offset_ms()), (ahead_ms, 7, -30));
+    }
 }

@@ -46,6 +46,8 @@ pub(super) fn mailbox<M: StateMachine>(core: &SharedCore<M>, in_place: bool) -> 
             deferred: AtomicBool::new(false),
             core: core.clone(),
         }),
+        #[cfg(feature = "simulation")]
+        task: std::sync::OnceLock::new(),
     });
     (Inbox { mails: receiver, shared: shared.clone() }, Mailbox { mails: sender, shared })
 }
@@ -68,6 +70,19 @@ struct Shared<M: StateMachine> {
     /// Mails that the thread has not delivered yet. What comes after them waits behind them.
     behind: AtomicUsize,
     counter: Option<Counter<M>>,
+    /// Wakes the task that takes the threads' place on a simulated host.
+    #[cfg(feature = "simulation")]
+    task: std::sync::OnceLock<Arc<tokio::sync::Notify>>,
+}
+
+impl<M: StateMachine> Shared<M> {
+    /// Threads are woken by their channels; a simulated host's task needs this call.
+    fn wake_task(&self) {
+        #[cfg(feature = "simulation")]
+        if let Some(task) = self.task.get() {
+            task.notify_one();
+        }
+    }
 }
 
 /// Where those who bring something to a shard serve themselves.
@@ -121,8 +136,15 @@ impl<M: StateMachine> Mailbox<M> {
         self.mails.len()
     }
 
+    /// Whether [`send`](Self::send) would wait.
+    #[cfg(feature = "simulation")]
+    pub fn is_full(&self) -> bool {
+        self.mails.is_full()
+    }
+
     fn post<E>(&self, send: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         self.shared.behind.fetch_add(1, Ordering::SeqCst);
+        self.shared.wake_task();
         send().inspect_err(|_| {
             self.shared.behind.fetch_sub(1, Ordering::SeqCst);
         })
@@ -179,6 +201,8 @@ impl<M: StateMachine> Mailbox<M> {
             core.begin();
             counter.take_in(core);
             core.work(false);
+            // The writer or the bulk worker may have been given something.
+            self.shared.wake_task();
             let late = core.needs_thread();
             drop(locked);
             fence(Ordering::SeqCst);
@@ -249,10 +273,23 @@ impl<M: StateMachine> Inbox<M> {
     }
 
     /// The core is gone. Whoever waits for an answer hears that there is none.
-    pub fn close(self) {
+    pub fn close(&self) {
         if let Some(counter) = &self.shared.counter {
             counter.clear();
         }
+    }
+}
+
+#[cfg(feature = "simulation")]
+impl<M: StateMachine> Inbox<M> {
+    /// Has `task` notified of all mail, and of all work that is done in place.
+    pub fn notify(&self, task: Arc<tokio::sync::Notify>) {
+        let _ = self.shared.task.set(task);
+    }
+
+    /// Whether [`wait`](Self::wait) would return at once.
+    pub fn has_mail(&self) -> bool {
+        !self.mails.is_empty() || self.shared.counter.as_ref().is_some_and(|counter| !counter.is_empty())
     }
 }
 

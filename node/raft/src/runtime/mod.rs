@@ -1,4 +1,7 @@
 //! The thin half of the Raft host: shard threads around drivers, one writer thread, and a handle for everybody else.
+//!
+//! The shards, the writer and the bulk worker each have a step function. Threads loop over them; on a simulated host
+//! one task does.
 
 mod backlog;
 mod bulk;
@@ -7,20 +10,22 @@ mod inspect;
 mod mailbox;
 mod registry;
 mod shard;
+#[cfg(feature = "simulation")]
+mod simulation;
 mod status;
 #[cfg(test)]
 mod tests;
 mod watch;
+mod workers;
 mod writer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, TrySendError};
+use crossbeam_channel::TrySendError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
@@ -35,15 +40,19 @@ use crate::histogram::Histogram;
 use crate::log_store::{GroupRecord, LogStore, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
 use backlog::Backlog;
+use bulk::BulkWorker;
 pub use bulk::perform;
 use mailbox::{Inbox, Mailbox, SharedCore, Waker};
 use registry::Registry;
-use shard::{Bulk, Core, Mail, Outbox, Pace, Verdicts, Waiting};
-use watch::Progress;
-use writer::{Notified, WriterStats};
+use shard::{Core, Mail, Outbox, Pace, Verdicts, Waiting};
+use workers::{Running, Workers};
+use writer::{Notified, Writer, WriterStats};
 
 /// Pieces of snapshot transfers that may wait.
 const BULK_QUEUE: usize = 1024;
+
+/// Reports that the log cannot be written; see [`HostHooks::on_fatal`].
+type Fatal = Arc<dyn Fn(StoreError) + Send + Sync>;
 
 /// Where messages to other nodes go. Implemented over the peer transport.
 pub trait PeerSink: Send + Sync + 'static {
@@ -76,9 +85,8 @@ pub struct HostConfig {
 impl HostConfig {
     /// Defaults: a shard per core, at most 8; ticks of 100 ms; 128 MiB of entries; a minute for a write.
     pub fn new(node: NodeId, seed: u64) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         HostConfig {
-            shards: cores.min(8),
+            shards: warren_env::blocking::cores().min(8),
             in_place: false,
             tick: Duration::from_millis(100),
             cache_bytes: 128 << 20,
@@ -156,7 +164,7 @@ struct Inner<M: StateMachine> {
     backlog: Backlog,
     unopened: Vec<Unopened>,
     stats: Arc<WriterStats>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    running: Running,
 }
 
 impl<M: StateMachine> Drop for Inner<M> {
@@ -269,19 +277,16 @@ impl<M: StateMachine> Host<M> {
         }
         drop((write_to, bulk_to));
         let (mailboxes, verdicts) = (start.mailboxes.clone(), std::mem::take(&mut start.verdicts));
-        let threads = start.spawn(&config, store, to_write, to_bulk, stats.clone(), hooks)?;
-        let node = config.driver.node;
-        let inner = Inner {
-            node,
-            mailboxes,
-            verdicts,
-            registry,
-            cache,
-            backlog,
-            unopened,
-            stats,
-            threads: Mutex::new(threads),
+        let fatal: Fatal = Arc::new(move |error| (hooks.on_fatal)(error));
+        let workers = Workers {
+            shards: start.shards,
+            writer: Writer::new(store.clone(), start.notified, stats.clone(), fatal.clone()),
+            to_write,
+            bulk: BulkWorker::new(store, to_bulk, start.mailboxes, fatal),
         };
+        let running = workers.start(&config)?;
+        let node = config.driver.node;
+        let inner = Inner { node, mailboxes, verdicts, registry, cache, backlog, unopened, stats, running };
         Ok(Host { inner: Arc::new(inner) })
     }
 
@@ -587,15 +592,7 @@ impl<M: StateMachine> Host<M> {
 
     /// Stops every group, writes what was handed over, and ends the threads. Blocks until they are gone.
     pub fn shutdown(&self) {
-        for mailbox in &self.inner.mailboxes {
-            // Blocks while the mailbox is full.
-            mailbox.send(Mail::Stop);
-        }
-        for thread in self.inner.threads.lock().drain(..) {
-            if thread.join().is_err() {
-                tracing::error!("a thread of the raft host panicked");
-            }
-        }
+        self.inner.running.stop(&self.inner.mailboxes);
     }
 }
 
@@ -640,13 +637,7 @@ fn recover<M: StateMachine>(
         }
         (driver, failed)
     };
-    std::thread::scope(|scope| {
-        let opening: Vec<_> = records.into_iter().map(|r| scope.spawn(|| open(r))).collect();
-        opening
-            .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
-    })
+    warren_env::blocking::map_in_parallel(records, open)
 }
 
 /// Everything made before the first thread runs.
@@ -660,41 +651,5 @@ struct Starting<M: StateMachine> {
 impl<M: StateMachine> Default for Starting<M> {
     fn default() -> Self {
         Starting { shards: Vec::new(), mailboxes: Vec::new(), notified: Vec::new(), verdicts: Vec::new() }
-    }
-}
-
-impl<M: StateMachine> Starting<M> {
-    fn spawn(
-        self,
-        config: &HostConfig,
-        store: Arc<dyn LogStore>,
-        to_write: Receiver<writer::Handed>,
-        to_bulk: Receiver<Bulk>,
-        stats: Arc<WriterStats>,
-        hooks: Arc<HostHooks>,
-    ) -> std::io::Result<Vec<JoinHandle<()>>> {
-        let named = |what: String| std::thread::Builder::new().name(format!("{}-{what}", config.name));
-        let mut threads = Vec::new();
-        for (number, (inbox, core)) in self.shards.into_iter().enumerate() {
-            threads.push(named(format!("shard-{number}")).spawn(move || shard::run(inbox, &core))?);
-        }
-        let (log, notified) = (store.clone(), self.notified);
-        let fatal: Arc<dyn Fn(StoreError) + Send + Sync> = Arc::new(move |error| (hooks.on_fatal)(error));
-        let (progress, limit) = (Arc::new(Progress::default()), config.stall_limit);
-        let (writer, watched) = crossbeam_channel::bounded(0);
-        let (watching, stalled) = (progress.clone(), fatal.clone());
-        threads.push(named("watch".into()).spawn(move || {
-            if watch::stalls(&watching, limit, &watched) {
-                stalled(StoreError::Write(format!("disk stalled: a write has not completed after {limit:?}")));
-            }
-        })?);
-        let failed = fatal.clone();
-        threads.push(named("writer".into()).spawn(move || {
-            writer::run(log, to_write, notified, stats, progress, fatal);
-            drop(writer);
-        })?);
-        let mailboxes = self.mailboxes;
-        threads.push(named("bulk".into()).spawn(move || bulk::run(&*store, &to_bulk, &mailboxes, &*failed))?);
-        Ok(threads)
     }
 }

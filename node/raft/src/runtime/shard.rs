@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{SendTimeoutError, Sender};
+use crossbeam_channel::Sender;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
@@ -128,7 +128,7 @@ pub(super) struct Core<M: StateMachine> {
 pub(super) struct Pace {
     /// Length of a tick.
     tick: Duration,
-    next_tick: Instant,
+    pub next_tick: Instant,
     /// The thread wakes by itself at this time.
     sleeps_until: Instant,
     /// There is more to do at once.
@@ -152,42 +152,69 @@ pub(super) struct Waiting {
     changes: FxHashMap<u64, oneshot::Sender<Result<(), ChangeError>>>,
 }
 
+/// What a shard does before its next round.
+pub(super) enum Next {
+    /// Nothing: there is work.
+    Round,
+    /// It waits for mail, until then at most.
+    Sleep(Instant),
+    /// The writer is full, so there is no round: [`Core::wait_for_disk`] follows at the next tick.
+    DiskFull,
+}
+
 /// Runs a shard's thread, until that is told to stop or every handle is gone.
 pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
     let mut locked = core.lock();
     while let Some(core) = locked.as_mut() {
-        if !core.held.is_empty() {
-            if !core.hand_over_held() {
+        let first = match core.plan() {
+            Next::Round => inbox.next(),
+            Next::Sleep(until) => match MutexGuard::unlocked(&mut locked, || inbox.wait(until)) {
+                Some(first) => first,
+                None => break,
+            },
+            Next::DiskFull => {
                 core.wait_for_disk();
                 continue;
             }
-            // However often that happens, time passes.
-            core.pace.next_tick = Instant::now();
-        }
-        let first = if core.pace.more {
-            inbox.next()
-        } else {
-            let until = core.wake_at();
-            core.pace.sleeps_until = until;
-            match MutexGuard::unlocked(&mut locked, || inbox.wait(until)) {
-                Some(first) => first,
-                None => break,
-            }
         };
         let Some(core) = locked.as_mut() else { break };
-        core.begin();
-        if !inbox.take_in(first, core) {
+        if !core.round(&inbox, first) {
             break;
         }
-        core.work(true);
     }
     if let Some(core) = locked.take() {
-        core.stop();
+        core.stop(|writer, handed| drop(writer.send(handed)));
     }
     inbox.close();
 }
 
 impl<M: StateMachine> Core<M> {
+    /// Gives the writer what was held back, for which a thread waits until the next tick, and says how to go on.
+    pub fn plan(&mut self) -> Next {
+        if !self.held.is_empty() {
+            if !self.hand_over_held() {
+                return Next::DiskFull;
+            }
+            // However often that happens, time passes.
+            self.pace.next_tick = Instant::now();
+        }
+        if self.pace.more {
+            return Next::Round;
+        }
+        self.pace.sleeps_until = self.wake_at();
+        Next::Sleep(self.pace.sleeps_until)
+    }
+
+    /// One step of the shard: delivers `first` and the mail behind it, and does what follows. False: it is to stop.
+    pub fn round(&mut self, inbox: &Inbox<M>, first: Option<Mail<M>>) -> bool {
+        self.begin();
+        if !inbox.take_in(first, self) {
+            return false;
+        }
+        self.work(true);
+        true
+    }
+
     /// Whether nothing is about that might keep whoever brings something.
     pub fn is_brief(&self) -> bool {
         self.held.is_empty() && self.writer.len() < writer::QUEUE / 2 && self.driver.is_brief()
@@ -236,12 +263,12 @@ impl<M: StateMachine> Core<M> {
         self.pace.rested = rests;
     }
 
-    /// Writes and sends what still can be, and ends the groups.
-    fn stop(mut self) {
+    /// Writes and sends what still can be, and ends the groups. `hand_over` must get each batch into the writer's queue.
+    pub fn stop(mut self, mut hand_over: impl FnMut(&Sender<Handed>, Handed)) {
         self.driver.prepare_to_stop();
         self.poll();
         for handed in self.held.drain(..) {
-            let _ = self.writer.send(handed);
+            hand_over(&self.writer, handed);
         }
         self.driver.stop_all();
         self.registry.close_all(self.number);
@@ -347,10 +374,8 @@ impl<M: StateMachine> Core<M> {
     /// Gives the writer a batch. The disk sets the pace: where there is no room, this waits, but no longer than a tick.
     fn hand_over(&mut self, handed: Handed) {
         if self.held.is_empty() {
-            match self.writer.send_timeout(handed, self.pace.tick) {
-                // The writer is gone only when the host is: then nothing is acknowledged any more either.
-                Ok(()) | Err(SendTimeoutError::Disconnected(_)) => {}
-                Err(SendTimeoutError::Timeout(handed)) => self.held.push_back(handed),
+            if let Some(handed) = writer::offer(&self.writer, handed, Instant::now() + self.pace.tick) {
+                self.held.push_back(handed);
             }
         } else {
             self.held.push_back(handed);
@@ -359,7 +384,7 @@ impl<M: StateMachine> Core<M> {
 
     /// Nothing more is taken in while the writer is full. Once that has lasted, time passes for the groups all the same: a leader whose
     /// disk stands still gives them up.
-    fn wait_for_disk(&mut self) {
+    pub fn wait_for_disk(&mut self) {
         if self.driver.has_stalled(clock::local_ms()) {
             self.begin();
             self.work(true);
@@ -371,9 +396,7 @@ impl<M: StateMachine> Core<M> {
     /// Gives the writer what it had no room for, until the next tick. Answers whether it has all.
     fn hand_over_held(&mut self) -> bool {
         while let Some(handed) = self.held.pop_front() {
-            if let Err(SendTimeoutError::Timeout(handed)) =
-                self.writer.send_deadline(handed, self.pace.next_tick.into_std())
-            {
+            if let Some(handed) = writer::offer(&self.writer, handed, self.pace.next_tick) {
                 self.held.push_front(handed);
                 return false;
             }

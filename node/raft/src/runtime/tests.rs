@@ -18,6 +18,9 @@ use crate::log_store::{LogStore, Member, MemberRole, StoreError};
 use crate::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 use crate::storage::{RocksStore, StoreConfig};
 
+#[cfg(feature = "simulation")]
+mod simulated;
+
 /// Counts what is applied.
 struct Counter {
     applied: Arc<AtomicU64>,

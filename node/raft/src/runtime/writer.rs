@@ -1,17 +1,18 @@
-//! The one thread that writes the log: whatever all shards handed over during the previous sync becomes the next one.
+//! The one writer of the log: whatever all shards handed over during the previous sync becomes the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crossbeam_channel::{Receiver, Select, Sender};
+use crossbeam_channel::{Receiver, Select, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 
+use super::Fatal;
 use super::mailbox::Waker;
 use super::watch::Progress;
 use crate::driver::WriteBatch;
 use crate::histogram::Histogram;
-use crate::log_store::{LogStore, StoreError, Write};
+use crate::log_store::{LogStore, Write};
 use crate::meter::Charge;
 
 /// One write takes no further batches once it has this many bytes or changes.
@@ -63,22 +64,67 @@ pub(super) fn channel() -> (Sender<Handed>, Receiver<Handed>) {
     crossbeam_channel::bounded(QUEUE)
 }
 
-/// Runs until every sender is gone. After a failed write it calls `fatal` and never reports anything durable again.
-pub(super) fn run(
+/// Queues a batch, or returns it if there is no room by `deadline`.
+pub(super) fn offer(queue: &Sender<Handed>, handed: Handed, deadline: Instant) -> Option<Handed> {
+    // A simulated writer cannot make room while its only thread waits here.
+    #[cfg(feature = "simulation")]
+    if warren_env::simulation::is_active() {
+        return queue.try_send(handed).err().filter(|error| error.is_full()).map(|error| error.into_inner());
+    }
+    match queue.send_deadline(handed, deadline.into_std()) {
+        // The writer is gone only when the host is: then nothing is acknowledged any more either.
+        Ok(()) | Err(SendTimeoutError::Disconnected(_)) => None,
+        Err(SendTimeoutError::Timeout(handed)) => Some(handed),
+    }
+}
+
+/// Makes the shards' batches durable. After a failed write it calls `fatal` and never reports anything durable again.
+pub(super) struct Writer {
     store: Arc<dyn LogStore>,
-    queue: Receiver<Handed>,
     shards: Vec<Notified>,
     stats: Arc<WriterStats>,
-    progress: Arc<Progress>,
-    fatal: Arc<dyn Fn(StoreError) + Send + Sync>,
-) {
-    let mut writes: Vec<Write> = Vec::new();
-    let mut charges = Vec::new();
-    let mut newest: Vec<Option<u64>> = vec![None; shards.len()];
-    // Unlike `recv`, a `Select` parks at once. Spinning first costs four system calls for each write.
-    let mut arrival = Select::new();
-    arrival.recv(&queue);
-    while let Ok(first) = arrival.select().recv(&queue) {
+    pub progress: Arc<Progress>,
+    pub fatal: Fatal,
+    failed: bool,
+    /// Emptied after each write; their buffers are kept.
+    writes: Vec<Write>,
+    charges: Vec<Charge>,
+    /// Of each shard, the last batch in this write.
+    newest: Vec<Option<u64>>,
+}
+
+impl Writer {
+    pub fn new(store: Arc<dyn LogStore>, shards: Vec<Notified>, stats: Arc<WriterStats>, fatal: Fatal) -> Self {
+        Writer {
+            store,
+            newest: vec![None; shards.len()],
+            shards,
+            stats,
+            progress: Arc::default(),
+            fatal,
+            failed: false,
+            writes: Vec::new(),
+            charges: Vec::new(),
+        }
+    }
+
+    /// Runs the writer's thread, until every sender is gone.
+    pub fn run(mut self, queue: Receiver<Handed>) {
+        // Unlike `recv`, a `Select` parks at once. Spinning first costs four system calls for each write.
+        let mut arrival = Select::new();
+        arrival.recv(&queue);
+        while let Ok(first) = arrival.select().recv(&queue) {
+            self.step(first, &queue);
+        }
+    }
+
+    /// Writes `first` and what waits behind it with one sync, and tells the shards.
+    pub fn step(&mut self, first: Handed, queue: &Receiver<Handed>) {
+        if self.failed {
+            // The batch is dropped: shards must not block on a queue that nobody empties.
+            return;
+        }
+        let Writer { store, shards, stats, progress, writes, charges, newest, .. } = self;
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(handed) = next.take() {
@@ -95,20 +141,19 @@ pub(super) fn run(
         stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
         progress.step();
         let began = Instant::now();
-        let written = store.write(&writes);
+        let written = store.write(writes);
         progress.step();
         if let Err(error) = written {
             tracing::error!(%error, "log write failed; no further writes are acknowledged");
-            fatal(error);
-            // Shards must not block on a queue that nobody empties.
-            while queue.recv().is_ok() {}
+            self.failed = true;
+            (self.fatal)(error);
             return;
         }
         crate::failpoint!("raft.after_persist");
-        stats.synced(&writes, bytes as u64, began);
+        stats.synced(writes, bytes as u64, began);
         writes.clear();
         charges.clear();
-        for (shard, number) in shards.iter().zip(&mut newest) {
+        for (shard, number) in shards.iter().zip(newest) {
             if let Some(number) = number.take() {
                 shard.persisted.store(number, Ordering::Release);
                 shard.waker.wake();
