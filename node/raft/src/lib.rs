@@ -1,4 +1,14 @@
 //! Many Raft groups in one process.
+//!
+//! Start at [`runtime::Host`]. A *group* is one replicated [`machine::StateMachine`], such as a quorum queue or the metadata.
+//! The host spreads its groups over *shards*, and one writer makes the entries of all of them durable with one sync.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`driver`] | Raft for the groups of one shard, without I/O or a clock |
+//! | [`runtime`] | feeds the drivers and carries out their output, on threads or in a simulation |
+//! | [`log_store`], [`storage`] | the interface of the log, and its implementation in RocksDB |
+//! | [`transport`] | connections between nodes: ordered lanes, heartbeats and calls |
 
 pub mod driver;
 pub mod failpoint;
