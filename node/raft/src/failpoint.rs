@@ -24,10 +24,19 @@
 #[cfg(feature = "failpoints")]
 pub use fail::fail_point;
 
+/// An action that is not in the syntax of the crate `fail`.
+#[cfg(feature = "failpoints")]
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct InvalidAction {
+    /// What its parser says.
+    pub reason: String,
+}
+
 /// Sets what happens at a point, in the syntax of the crate `fail`; nothing takes it away.
 #[cfg(feature = "failpoints")]
-pub fn set(name: &str, action: &str) -> Result<(), String> {
-    fail::cfg(name, if action.is_empty() { "off" } else { action })
+pub fn set(name: &str, action: &str) -> Result<(), InvalidAction> {
+    fail::cfg(name, if action.is_empty() { "off" } else { action }).map_err(|reason| InvalidAction { reason })
 }
 
 /// Sets the points that the environment variable `FAILPOINTS` names, for the rest of the process.

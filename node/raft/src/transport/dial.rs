@@ -17,7 +17,9 @@ use warren_proto::peer::{ChallengeReply, ChallengeRequest, Hello, Nonce, challen
 use super::secret::{self, NONCE_LEN, Side};
 use super::tls::DialTls;
 use super::wire::peer_client::PeerClient;
-use super::{Introduction, KEEPALIVE_TIMEOUT, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, QUIET_KEEPALIVE, WINDOW};
+use super::{
+    Incompatibility, Introduction, KEEPALIVE_TIMEOUT, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, QUIET_KEEPALIVE, WINDOW,
+};
 
 /// A lost SYN is sent again after a second by TCP; a dialer that tries again by itself is there first.
 pub(super) const CONNECT_TIME: Duration = Duration::from_millis(600);
@@ -52,7 +54,7 @@ impl Identity {
     }
 
     /// Whether this node goes together with another one; the reason if not.
-    pub(crate) fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String> {
+    pub(crate) fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         self.introduction.as_ref().map_or(Ok(()), |introduction| introduction.judge(name, version, said))
     }
 }
@@ -202,7 +204,8 @@ async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identit
     let reply = client.challenge(ChallengeRequest { step: Some(step) }).await.map_err(refused)?.into_inner();
     match reply.step {
         Some(challenge_reply::Step::Proof(proof)) if secret::verify(secret, Side::Listener, &hello, &nonce, &proof) => {
-            me.judge(&nonce.name, &nonce.version, &nonce.introduction).map_err(DialError::Incompatible)?;
+            me.judge(&nonce.name, &nonce.version, &nonce.introduction)
+                .map_err(|error| DialError::Incompatible(error.to_string()))?;
             Ok(nonce)
         }
         _ => Err(DialError::AuthenticationFailed("the listener does not know the cluster's secret".into())),

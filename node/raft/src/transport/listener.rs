@@ -215,7 +215,7 @@ impl PeerService {
             if self.inner.may_log_incompatible(NodeId::of_name(&hello.name)) {
                 warn!(peer = %hello.name, remote = %connection.remote(), %reason, "peer rejected");
             }
-            return Err(Status::out_of_range(reason));
+            return Err(Status::out_of_range(reason.to_string()));
         }
         *standing = if hello.name.is_empty() {
             Standing::Client

@@ -130,11 +130,20 @@ pub trait Introduction: Send + Sync + fmt::Debug {
     fn version(&self) -> String;
     /// What else there is to say; 12 KiB at most.
     fn say(&self) -> Bytes;
-    /// Whether a node of that name and version that says this goes together with this one; if not, a machine-readable word, a
-    /// colon, and the reason for a person.
-    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String>;
+    /// Whether a node of that name and version that says this goes together with this one.
+    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility>;
     /// A node that this one has dialled does not go together with it, whichever of the two says so.
     fn refused(&self, reason: &str);
+}
+
+/// Why two nodes cannot be in one cluster. The other node is sent its text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{code}: {reason}")]
+pub struct Incompatibility {
+    /// One word, for programs.
+    pub code: &'static str,
+    /// For the operator.
+    pub reason: String,
 }
 
 /// Why a transport could not start.

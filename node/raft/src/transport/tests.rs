@@ -439,10 +439,10 @@ impl Introduction for Says {
         Bytes::from_static(self.0.as_bytes())
     }
 
-    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String> {
+    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         match said == self.0.as_bytes() && version == "1.0.0" {
             true => Ok(()),
-            false => Err(format!("incompatible_words: {name} says something else")),
+            false => Err(Incompatibility { code: "incompatible_words", reason: format!("{name} says something else") }),
         }
     }
 
