@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{Introduction, Transport};
+use warren_raft::transport::{Incompatibility, Introduction, Transport};
 
 use super::LocalMember;
 use super::formation::{self, Peer};
@@ -87,7 +87,7 @@ impl Introduction for Callers {
         serde_json::to_vec(&fields).map_or(said, Bytes::from)
     }
 
-    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String> {
+    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         self.inner.judge(name, version, said)?;
         let fields: Value = serde_json::from_slice(said).unwrap_or_default();
         // Warren 0.2 does not say it. Nodes on different hosts mostly have the same port.

@@ -94,24 +94,26 @@ impl Incompatible {
             Incompatible::Version { .. } => INCOMPATIBLE_VERSION,
         }
     }
+
+    /// The explanation for an operator.
+    pub fn reason(&self) -> String {
+        match self {
+            Incompatible::Flags(flags) => {
+                let describe = |(flag, nodes): &(String, Vec<String>)| {
+                    format!("feature flag '{flag}' is enabled and not supported by {}", nodes.join(", "))
+                };
+                flags.iter().map(describe).collect::<Vec<_>>().join("; ")
+            }
+            Incompatible::Version { one: (a, va), other: (b, vb) } => {
+                format!("{a} runs version {va} and {b} version {vb}; only adjacent minor versions are compatible")
+            }
+        }
+    }
 }
 
 impl fmt::Display for Incompatible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Incompatible::Flags(flags) => {
-                write!(f, "{INCOMPATIBLE_FLAGS}: ")?;
-                for (at, (flag, nodes)) in flags.iter().enumerate() {
-                    let comma = if at == 0 { "" } else { "; " };
-                    write!(f, "{comma}feature flag '{flag}' is enabled and not supported by {}", nodes.join(", "))?;
-                }
-                Ok(())
-            }
-            Incompatible::Version { one: (a, va), other: (b, vb) } => write!(
-                f,
-                "{INCOMPATIBLE_VERSION}: {a} runs version {va} and {b} version {vb}; only adjacent minor versions are compatible"
-            ),
-        }
+        write!(f, "{}: {}", self.word(), self.reason())
     }
 }
 

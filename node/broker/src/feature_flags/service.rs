@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use warren_env::random;
 use warren_metastore::records;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallReplies, CallTarget, Introduction, Replies, Transport};
+use warren_raft::transport::{CallError, CallReplies, CallTarget, Incompatibility, Introduction, Replies, Transport};
 
 use super::card::Card;
 use super::controller::{Controller, EnableError, Nodes, Planned, lacking};
@@ -669,14 +669,15 @@ impl Introduction for FeatureFlags {
         serde_json::to_vec(&Card::of(&self.inventory())).map(Bytes::from).unwrap_or_default()
     }
 
-    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), String> {
+    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         let card: Card = match said {
             // A node from before feature flags: it knows none.
             [] => Card::default(),
-            said => serde_json::from_slice(said).map_err(|error| format!("incompatible_feature_flags: {error}"))?,
+            said => serde_json::from_slice(said)
+                .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,
         };
         let verdict = check_compatible(&self.inventory(), &[card.inventory(name, version)]);
-        verdict.map_err(|why| why.to_string())
+        verdict.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
     }
 
     fn refused(&self, reason: &str) {

@@ -142,7 +142,7 @@ impl MetaKv for TestService {
 
 #[cfg(feature = "failpoints")]
 fn set_failpoint(name: &str, action: &str) -> Result<(), Status> {
-    warren_raft::failpoint::set(name, action).map_err(Status::invalid_argument)
+    warren_raft::failpoint::set(name, action).map_err(|error| Status::invalid_argument(error.reason))
 }
 
 #[cfg(not(feature = "failpoints"))]
