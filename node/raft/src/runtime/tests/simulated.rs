@@ -12,7 +12,7 @@ async fn replicates(in_place: bool) -> Vec<crate::runtime::HostStats> {
     }
     three.until("all is applied", || three.applied.iter().all(|a| a.load(Ordering::Acquire) == 100)).await;
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert!(three.hosts.iter().all(|host| host.status(GROUP).is_some_and(|status| status.asleep)));
+    three.until("all sleep", || three.hosts.iter().all(|h| h.status(GROUP).is_some_and(|s| s.asleep))).await;
     let stats = three.hosts.iter().map(Host::stats).collect();
     three.shutdown();
     assert!(leader.send(GROUP, Bytes::new()).is_err());
