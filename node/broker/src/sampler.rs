@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use rustc_hash::FxHashMap;
-use warren_disk_stats::{Operations, READS, REOPENS, SEEKS, SYNCS, WRITES};
+use warren_files::stats::{Operations, READS, REOPENS, SEEKS, SYNCS, WRITES};
 use warren_metastore::records::{Delta, Queue};
 use warren_proto::ids::{GroupId, NodeId};
 

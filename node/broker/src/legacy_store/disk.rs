@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use rocksdb::{DB, DBRecoveryMode, Direction, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch, WriteOptions};
-use warren_disk_stats::{SYNCS, WRITES};
+use warren_files::stats::{SYNCS, WRITES};
 use warren_metastore::legacy::{Replica, Row, Tables};
 use warren_raft::log_store::StoreError;
 

@@ -1,7 +1,7 @@
 //! What the node's stores ask of the disk.
 
 use warren_broker::Broker;
-use warren_disk_stats::{INDEX_READS, INDEX_WRITES, READS, REOPENS, SEEKS, SYNCS, WRITES};
+use warren_files::stats::{INDEX_READS, INDEX_WRITES, READS, REOPENS, SEEKS, SYNCS, WRITES};
 
 use crate::page::Page;
 

@@ -43,8 +43,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
 use rustc_hash::{FxHashMap, FxHashSet};
-use warren_disk_stats::{READS, SYNCS, WRITES};
 use warren_env::time::Instant;
+use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, StoreFigures, Write};

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bincode::{Decode, Encode};
 use crc32c::crc32c;
-use warren_disk_stats::{Counted, INDEX_READS, INDEX_WRITES};
+use warren_files::stats::{Counted, INDEX_READS, INDEX_WRITES};
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use warren_disk_stats::{READS, SYNCS};
+use warren_files::stats::{READS, SYNCS};
 
 use crate::error::{Result, at};
 

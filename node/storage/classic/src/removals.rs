@@ -8,7 +8,7 @@ use std::io::Write;
 use bytes::{Buf, BufMut};
 use crc32c::crc32c_append;
 use rustc_hash::FxHashMap;
-use warren_disk_stats::{Counted, INDEX_READS, INDEX_WRITES, SYNCS};
+use warren_files::stats::{Counted, INDEX_READS, INDEX_WRITES, SYNCS};
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
 use crc32c::crc32c;
-use warren_disk_stats::{Counted, READS, REOPENS, SYNCS};
+use warren_files::stats::{Counted, READS, REOPENS, SYNCS};
 
 use crate::checkpoint::Checkpoint;
 use crate::directory::{self, Directory, Part, SegmentId};

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
-use warren_disk_stats::{READS, SYNCS, WRITES};
+use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::peer::StreamSegment;
 use warren_proto::stream::Chunk;
 

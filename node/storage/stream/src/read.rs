@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use bytes::Bytes;
-use warren_disk_stats::{READS, REOPENS, SEEKS};
+use warren_files::stats::{READS, REOPENS, SEEKS};
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkError};
 
