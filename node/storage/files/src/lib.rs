@@ -1,3 +1,34 @@
-//! The file layer of a node.
+//! A node's way to the file system. The entry points are [`File`] and functions such as [`read_dir`] and [`rename`].
+//!
+//! What has a namesake in [`std::fs`] makes the same system calls, so a module imports this crate as `fs`. Methods of
+//! `Path` that look at the disk have functions here instead: [`exists`], [`is_dir`] and [`metadata`].
+//!
+//! Data survives a power loss once its file is synced, and a new, renamed or deleted name once its directory is.
+//! [`replace`] does both for a small file. [`quarantine`] decides how long unusable data is kept. A store reports its
+//! operations to [`stats`] itself, because it knows which system calls belong together.
+//!
+//! With the feature `simulation`, a thread that has entered a simulated host gets that host's `simulation::Disk`, which
+//! is in memory and can crash or fill up. Without the feature, each function is the plain call. RocksDB opens its own
+//! files, and is replaced as a whole.
 
+// This is where the calls belong that are forbidden elsewhere.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod directory;
+mod file;
+mod metadata;
+pub mod quarantine;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 pub mod stats;
+#[cfg(test)]
+mod tests;
+mod whole_file;
+
+pub use directory::{
+    DirEntry, ReadDir, create_dir_all, create_private_dir_all, hard_link, read_dir, remove_dir, remove_dir_all,
+    remove_file, rename, sync_dir,
+};
+pub use file::{File, OpenOptions};
+pub use metadata::{Metadata, exists, free_space, is_dir, metadata};
+pub use whole_file::{read, read_to_string, replace, write};

@@ -1,0 +1,128 @@
+//! Files and directories, each as it is now and as it was at its last sync.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
+use warren_env::time::wall;
+
+use crate::Metadata;
+
+type Entries = BTreeMap<OsString, Arc<Inode>>;
+
+/// It lives while it is open, has a name, or would get one back by a crash.
+pub(super) struct Inode {
+    pub number: u64,
+    content: Content,
+}
+
+enum Content {
+    File(Mutex<Data>),
+    Directory { current: Mutex<Entries>, synced: Mutex<Entries> },
+}
+
+/// The content of a file.
+pub(super) struct Data {
+    current: Vec<u8>,
+    synced: Vec<u8>,
+    /// The two are equal below this offset, so that the sync of a log copies only its new end.
+    clean_len: usize,
+    /// A crash leaves it as it is.
+    pub modified: SystemTime,
+}
+
+impl Inode {
+    pub fn file(number: u64) -> Arc<Self> {
+        let data = Data { current: Vec::new(), synced: Vec::new(), clean_len: 0, modified: wall() };
+        Arc::new(Inode { number, content: Content::File(Mutex::new(data)) })
+    }
+
+    pub fn directory(number: u64) -> Arc<Self> {
+        Arc::new(Inode { number, content: Content::Directory { current: Mutex::default(), synced: Mutex::default() } })
+    }
+
+    pub fn data(&self) -> io::Result<MutexGuard<'_, Data>> {
+        match &self.content {
+            Content::File(data) => Ok(data.lock()),
+            Content::Directory { .. } => Err(Errno::ISDIR.into()),
+        }
+    }
+
+    pub fn entries(&self) -> io::Result<MutexGuard<'_, Entries>> {
+        match &self.content {
+            Content::File(_) => Err(Errno::NOTDIR.into()),
+            Content::Directory { current, .. } => Ok(current.lock()),
+        }
+    }
+
+    pub fn child(&self, name: &OsStr) -> io::Result<Arc<Inode>> {
+        Ok(self.entries()?.get(name).cloned().ok_or(Errno::NOENT)?)
+    }
+
+    pub fn check_empty_directory(&self) -> io::Result<()> {
+        if self.entries()?.is_empty() { Ok(()) } else { Err(Errno::NOTEMPTY.into()) }
+    }
+
+    pub fn metadata(&self) -> Metadata {
+        let ino = self.number;
+        match self.data() {
+            Ok(data) => Metadata { len: data.current.len() as u64, ino, is_dir: false, modified: data.modified },
+            Err(_) => Metadata { len: 0, ino, is_dir: true, modified: UNIX_EPOCH },
+        }
+    }
+
+    pub fn sync(&self) {
+        match &self.content {
+            Content::File(data) => {
+                let Data { current, synced, clean_len, .. } = &mut *data.lock();
+                copy_tail(current, synced, clean_len);
+            }
+            Content::Directory { current, synced } => synced.lock().clone_from(&current.lock()),
+        }
+    }
+
+    /// Goes back to the last sync.
+    pub fn revert(&self) {
+        match &self.content {
+            Content::File(data) => {
+                let Data { current, synced, clean_len, .. } = &mut *data.lock();
+                copy_tail(synced, current, clean_len);
+            }
+            Content::Directory { current, synced } => current.lock().clone_from(&synced.lock()),
+        }
+    }
+}
+
+/// Makes `to` equal to `from`, given that their first `equal_len` bytes are.
+fn copy_tail(from: &[u8], to: &mut Vec<u8>, equal_len: &mut usize) {
+    to.truncate(*equal_len);
+    to.extend_from_slice(&from[*equal_len..]);
+    *equal_len = from.len();
+}
+
+impl Data {
+    /// Returns how many bytes there were.
+    pub fn read_at(&self, bytes: &mut [u8], offset: usize) -> usize {
+        let rest = self.current.get(offset..).unwrap_or_default();
+        let len = rest.len().min(bytes.len());
+        bytes[..len].copy_from_slice(&rest[..len]);
+        len
+    }
+
+    pub fn write_at(&mut self, bytes: &[u8], offset: usize) {
+        let end = offset + bytes.len();
+        self.set_len(end.max(self.current.len()));
+        self.current[offset..end].copy_from_slice(bytes);
+        self.clean_len = self.clean_len.min(offset);
+    }
+
+    pub fn set_len(&mut self, len: usize) {
+        self.current.resize(len, 0);
+        self.clean_len = self.clean_len.min(len);
+        self.modified = wall();
+    }
+}

@@ -1,0 +1,215 @@
+//! The disk of a simulated host: a file system in memory that keeps only what was synced when it crashes.
+//!
+//! It promises no more than POSIX does. Syncing a file does not save its name, and a move between two directories is
+//! saved in each by that one's own sync. It has no permissions and no symbolic links, and its working directory is the
+//! root. Listings are sorted, so that a seed gives the same run.
+
+mod file;
+mod inode;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub(crate) use file::File;
+use inode::Inode;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use warren_env::simulation::Host;
+
+use crate::{Metadata, OpenOptions};
+
+/// The size that a disk without a limit reports.
+const NOMINAL_BYTES: u64 = 1 << 40;
+
+/// One host's file system, from `host.device::<Disk>()`. It begins empty, and one thread at a time uses it.
+pub struct Disk {
+    root: Arc<Inode>,
+    last_inode: AtomicU64,
+    /// Files that were opened before the last crash no longer work.
+    crashes: AtomicU64,
+    limit: Mutex<Option<u64>>,
+}
+
+impl Default for Disk {
+    fn default() -> Self {
+        Disk { root: Inode::directory(1), last_inode: 1.into(), crashes: 0.into(), limit: Mutex::new(None) }
+    }
+}
+
+impl Disk {
+    /// The disk of the host that this thread has entered.
+    pub fn current() -> Option<Arc<Disk>> {
+        Host::current().map(|host| host.device())
+    }
+
+    /// A power loss: each file and directory goes back to its last sync, and open files fail from now on.
+    pub fn crash(&self) {
+        self.crashes.fetch_add(1, Relaxed);
+        self.visit(Inode::revert);
+    }
+
+    /// Limits the bytes of all files together. A write that needs more fails whole, with `ENOSPC`.
+    pub fn set_limit(&self, bytes: Option<u64>) {
+        *self.limit.lock() = bytes;
+    }
+
+    /// A deleted file takes no space, even while it is open.
+    pub(crate) fn free_space(&self) -> u64 {
+        let mut used = 0;
+        self.visit(|inode| used += inode.metadata().len);
+        self.limit.lock().unwrap_or(NOMINAL_BYTES).saturating_sub(used)
+    }
+
+    /// Fails unless a file may grow by `bytes`.
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
+        // Counting visits every file, so only a disk with a limit does it.
+        let is_limited = self.limit.lock().is_some();
+        if is_limited && bytes > self.free_space() { Err(Errno::NOSPC.into()) } else { Ok(()) }
+    }
+
+    /// Calls `each` once for all that has a name, and for a directory before it is listed.
+    fn visit(&self, mut each: impl FnMut(&Inode)) {
+        let (mut pending, mut seen) = (vec![Arc::clone(&self.root)], BTreeSet::new());
+        while let Some(inode) = pending.pop() {
+            if seen.insert(inode.number) {
+                each(&inode);
+                if let Ok(entries) = inode.entries() {
+                    pending.extend(entries.values().cloned());
+                }
+            }
+        }
+    }
+
+    fn next_inode(&self) -> u64 {
+        self.last_inode.fetch_add(1, Relaxed) + 1
+    }
+
+    fn descend(&self, names: &[&OsStr]) -> io::Result<Arc<Inode>> {
+        names.iter().try_fold(Arc::clone(&self.root), |directory, name| directory.child(name))
+    }
+
+    fn find(&self, path: &Path) -> io::Result<Arc<Inode>> {
+        self.descend(&names(path))
+    }
+
+    /// The directory that holds `path`, and the name in it.
+    fn parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Inode>, &'a OsStr)> {
+        let mut names = names(path);
+        let name = names.pop().ok_or(Errno::INVAL)?;
+        Ok((self.descend(&names)?, name))
+    }
+
+    /// Gives `inode` a name that is not taken.
+    fn link(&self, inode: Arc<Inode>, path: &Path) -> io::Result<()> {
+        let (directory, name) = self.parent(path)?;
+        let mut entries = directory.entries()?;
+        if entries.contains_key(name) {
+            return Err(Errno::EXIST.into());
+        }
+        entries.insert(name.to_owned(), inode);
+        Ok(())
+    }
+
+    fn unlink(&self, path: &Path) -> io::Result<()> {
+        let (directory, name) = self.parent(path)?;
+        directory.entries()?.remove(name).ok_or(Errno::NOENT)?;
+        Ok(())
+    }
+
+    pub(crate) fn open(self: Arc<Self>, path: &Path, options: OpenOptions) -> io::Result<File> {
+        let writes = options.write || options.append;
+        let changes = options.create || options.create_new || options.truncate;
+        if !writes && (changes || !options.read) {
+            return Err(Errno::INVAL.into());
+        }
+        let inode = match self.find(path) {
+            Ok(_) if options.create_new => return Err(Errno::EXIST.into()),
+            Ok(inode) if writes && inode.metadata().is_dir => return Err(Errno::ISDIR.into()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && (options.create || options.create_new) => {
+                let inode = Inode::file(self.next_inode());
+                self.link(Arc::clone(&inode), path)?;
+                inode
+            }
+            found => found?,
+        };
+        if options.truncate {
+            inode.data()?.set_len(0);
+        }
+        Ok(File::new(self, inode, options))
+    }
+
+    pub(crate) fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        Ok(self.find(path)?.metadata())
+    }
+
+    pub(crate) fn read_dir(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.find(path)?.entries()?.keys().map(|name| path.join(name)).collect())
+    }
+
+    pub(crate) fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        let mut inode = Arc::clone(&self.root);
+        for name in names(path) {
+            let create = || Inode::directory(self.next_inode());
+            let child = Arc::clone(inode.entries()?.entry(name.to_owned()).or_insert_with(create));
+            inode = child;
+        }
+        if inode.metadata().is_dir { Ok(()) } else { Err(Errno::EXIST.into()) }
+    }
+
+    pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (inode, (directory, name)) = (self.find(from)?, self.parent(to)?);
+        let replaced = directory.entries()?.get(name).cloned();
+        if replaced.as_ref().is_some_and(|replaced| replaced.number == inode.number) {
+            return Ok(());
+        }
+        if names(to).starts_with(&names(from)) {
+            return Err(Errno::INVAL.into());
+        }
+        match replaced {
+            Some(old) if inode.metadata().is_dir => old.check_empty_directory()?,
+            Some(old) if old.metadata().is_dir => return Err(Errno::ISDIR.into()),
+            Some(_) | None => {}
+        }
+        self.unlink(from)?;
+        directory.entries()?.insert(name.to_owned(), inode);
+        Ok(())
+    }
+
+    pub(crate) fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let inode = self.find(from)?;
+        if inode.metadata().is_dir { Err(Errno::PERM.into()) } else { self.link(inode, to) }
+    }
+
+    pub(crate) fn remove_file(&self, path: &Path) -> io::Result<()> {
+        if self.metadata(path)?.is_dir { Err(Errno::ISDIR.into()) } else { self.unlink(path) }
+    }
+
+    pub(crate) fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.find(path)?.check_empty_directory()?;
+        self.unlink(path)
+    }
+
+    pub(crate) fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        if self.metadata(path)?.is_dir { self.unlink(path) } else { Err(Errno::NOTDIR.into()) }
+    }
+}
+
+/// The names that lead from the root to `path`.
+fn names(path: &Path) -> Vec<&OsStr> {
+    let mut names = Vec::new();
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => names.push(name),
+            Component::ParentDir => names.truncate(names.len().saturating_sub(1)),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
+        }
+    }
+    names
+}
