@@ -1,7 +1,6 @@
 //! Files that only make a start quicker or more exact. One that cannot be read counts as absent.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
@@ -9,6 +8,7 @@ use std::path::Path;
 use bincode::{Decode, Encode};
 use crc32c::crc32c;
 use warren_files::stats::{Counted, INDEX_READS, INDEX_WRITES};
+use warren_files::{self as fs, File};
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};
@@ -48,7 +48,7 @@ impl Checkpoint {
         shortened: impl FnOnce(&Checkpoint, u64) -> Result<()>,
     ) -> Result<Self> {
         let (records, path) = (directory.path(segment, Part::Records), directory.path(segment, Part::Checkpoint));
-        let bytes = records.metadata().map_err(at(&records))?.len();
+        let bytes = fs::metadata(&records).map_err(at(&records))?.len;
         match load::<Checkpoint>(&path) {
             Some(checkpoint) if u64::from(checkpoint.bytes) == bytes => return Ok(checkpoint),
             Some(checkpoint) if u64::from(checkpoint.bytes) > bytes => shortened(&checkpoint, bytes)?,

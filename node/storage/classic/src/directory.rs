@@ -1,17 +1,14 @@
 //! The store's files by name.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use warren_files::stats::{READS, SYNCS};
+use warren_files::{self as fs, File, OpenOptions, quarantine};
 
 use crate::error::{Result, at};
 
-/// How long a quarantined file is kept.
-const QUARANTINE_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Pause between attempts to open a file while the process has no descriptor left.
 const DESCRIPTOR_WAIT: Duration = Duration::from_millis(100);
 /// Attempts after which that counts as a failure of the disk: a minute.
@@ -49,7 +46,7 @@ pub(crate) struct Directory(PathBuf);
 
 impl Directory {
     pub fn create(path: &Path) -> Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
+        fs::create_private_dir_all(path).map_err(at(path))?;
         sync(&path.join(".."))?;
         Ok(Directory(path.to_owned()))
     }
@@ -96,10 +93,10 @@ impl Directory {
         let link = || -> io::Result<()> {
             fs::create_dir_all(&directory)?;
             // The number alone may be used again after a restart.
-            let to = directory.join(format!("{segment:010}-{}.seg", fs::metadata(&from)?.ino()));
-            if !to.exists() {
+            let to = directory.join(format!("{segment:010}-{}.seg", fs::metadata(&from)?.ino));
+            if !fs::exists(&to) {
                 fs::hard_link(&from, &to)?;
-                File::open(&to)?.set_modified(warren_env::time::wall())?;
+                quarantine::restart_age(&to)?;
             }
             Ok(())
         };
@@ -116,11 +113,8 @@ impl Directory {
 
     /// Deletes what has been in quarantine for long enough.
     pub fn expire_quarantine(&self) {
-        for file in fs::read_dir(self.quarantine_path()).into_iter().flatten().flatten() {
-            let age = file.metadata().and_then(|meta| meta.modified()).ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > QUARANTINE_TIME)
-                && let Err(error) = remove(&file.path())
-            {
+        for file in quarantine::expired(&self.quarantine_path()).into_iter().flatten().flatten() {
+            if let Err(error) = remove(&file) {
                 tracing::warn!(%error, "failed to delete a quarantined segment");
             }
         }

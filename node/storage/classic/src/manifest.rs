@@ -1,7 +1,8 @@
 //! The list of the segments that should exist, by which a start tells a lost segment from a deleted one.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+
+use warren_files::{self as fs, File};
 
 use crate::checkpoint;
 use crate::directory::{self, Directory, SegmentId};

@@ -54,7 +54,7 @@ pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'
     // A stop without counts was by a version that keeps no manifest: after a downgrade, one that is left is out of date.
     if clean.is_none() || counts.is_some() {
         for segment in manifest::load(directory) {
-            if !directory.path(segment, Part::Records).exists() {
+            if !warren_files::exists(directory.path(segment, Part::Records)) {
                 found.damage.missing(directory, segment)?;
             }
         }

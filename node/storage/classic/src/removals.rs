@@ -2,12 +2,12 @@
 //!
 //! Removals lie beside the segment that they concern and are deleted with it, so no segment depends on another one.
 
-use std::fs::File;
 use std::io::Write;
 
 use bytes::{Buf, BufMut};
 use crc32c::crc32c_append;
 use rustc_hash::FxHashMap;
+use warren_files::File;
 use warren_files::stats::{Counted, INDEX_READS, INDEX_WRITES, SYNCS};
 
 use crate::directory::{self, Directory, Part, SegmentId};
@@ -35,8 +35,8 @@ pub(crate) fn append(directory: &Directory, mut removals: Vec<Removal>, sync: bo
             data.put_u32_le(crc32c_append(removal.segment, &data[data.len() - CHECKED_BYTES..]));
         }
         let path = directory.path(same[0].segment, Part::Removals);
-        let file = directory::open(&path, File::options().append(true).create(true)).map_err(at(&path))?;
-        INDEX_WRITES.time(|| Counted(&file).write_all(&data)).map_err(at(&path))?;
+        let mut file = directory::open(&path, File::options().append(true).create(true)).map_err(at(&path))?;
+        INDEX_WRITES.time(|| Counted(&mut file).write_all(&data)).map_err(at(&path))?;
         if sync {
             SYNCS.time(|| file.sync_data()).map_err(at(&path))?;
         }

@@ -1,12 +1,11 @@
 //! Segment files: checksummed frames, one record each.
 
-use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
 use crc32c::crc32c;
+use warren_files::File;
 use warren_files::stats::{Counted, READS, REOPENS, SYNCS};
 
 use crate::checkpoint::Checkpoint;

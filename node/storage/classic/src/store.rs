@@ -114,7 +114,7 @@ impl Store {
 
     /// Whether `path` has the list of segments that [`open`](Self::open) leaves there.
     pub fn has_manifest(path: &Path) -> bool {
-        path.join(MANIFEST).exists()
+        warren_files::exists(path.join(MANIFEST))
     }
 
     /// What was missing when the store was opened.
