@@ -1,12 +1,11 @@
 //! A replica's directory. Files are named after their segment's first offset.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
 use warren_files::stats::{READS, SYNCS, WRITES};
+use warren_files::{self as fs, File};
 use warren_proto::peer::StreamSegment;
 use warren_proto::stream::Chunk;
 
@@ -77,7 +76,7 @@ impl Files {
     pub fn cut(&self, segment: &StreamSegment) -> io::Result<bool> {
         let mut complete = true;
         for (kind, expected) in [(SEGMENT, segment.bytes), (INDEX, segment.chunks * INDEX_RECORD)] {
-            let len = if_exists(fs::metadata(self.path(segment.first_offset, kind)))?.map_or(0, |file| file.len());
+            let len = if_exists(fs::metadata(self.path(segment.first_offset, kind)))?.map_or(0, |file| file.len);
             if len > expected {
                 self.open_to_write(segment.first_offset, kind)?.set_len(expected)?;
             }

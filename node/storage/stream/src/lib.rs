@@ -1,4 +1,7 @@
-//! The segment files of a stream's replica.
+//! The segment files of a stream's replica. The entry point is [`Store`].
+//!
+//! A stream is a log of *chunks*, each a batch of messages with consecutive offsets. A *segment* is a file of chunks with
+//! an index beside it, and is the unit that retention deletes.
 //!
 //! The state machine decides where each chunk goes, so all replicas have identical files and a replayed write changes
 //! nothing. The Raft log keeps an entry until [`Store::sync`] has covered its chunks.

@@ -1,9 +1,9 @@
 //! Finds and reads chunks.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom};
 
 use bytes::Bytes;
+use warren_files::File;
 use warren_files::stats::{READS, REOPENS, SEEKS};
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkError};
@@ -113,7 +113,7 @@ impl Files {
         let mut file = REOPENS.time(|| File::open(self.path(segment.first_offset, SEGMENT)))?;
         SEEKS.time(|| file.seek(SeekFrom::Start(position)))?;
         let mut bytes = Vec::with_capacity(len as usize);
-        READS.add_bytes(READS.time(|| file.take(len).read_to_end(&mut bytes))?);
+        READS.add_bytes(READS.time(|| file.read_up_to(len, &mut bytes))?);
         Ok(bytes.into())
     }
 

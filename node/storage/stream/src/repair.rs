@@ -1,7 +1,8 @@
 //! Repairs a marked segment front to back, one read at a time, and rebuilds its index on the way.
 
-use std::{fs, io};
+use std::io;
 
+use warren_files as fs;
 use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::Chunk;
 

@@ -134,7 +134,7 @@ impl Store {
                 let first = segment.first_offset;
                 let intact = self.files.cut(segment)?
                     && (*segment != last || self.files.read(segment, &last_chunk, READ_BYTES).is_ok());
-                if !intact || self.files.path(first, MARK).exists() {
+                if !intact || warren_files::exists(self.files.path(first, MARK)) {
                     self.files.open_to_write(first, MARK)?;
                     let verified = state.marked.get(&first).copied().or_else(|| state.segment(first));
                     marked.insert(first, verified.unwrap_or_else(|| StreamSegment::starting_at(first)));

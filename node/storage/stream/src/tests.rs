@@ -1,5 +1,6 @@
-use std::fs;
-
+use warren_env::simulation::Host;
+use warren_files as fs;
+use warren_files::simulation::Disk;
 use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::{ChunkBuilder, Entry};
 
@@ -103,4 +104,28 @@ fn a_chunk_is_lacking_once_repair_stops_at_it_and_skipped_once_discarded() {
     assert_eq!(store.read(&StreamCursor::default(), READ_BYTES).unwrap().next.offset, 6);
     store.restore(vec![StreamSegment { bytes: 0, chunks: 0, ..segment }]).unwrap();
     assert!(store.marked().is_empty() && !store.files.path(0, SEGMENT).exists());
+}
+
+#[test]
+fn a_power_loss_keeps_the_synced_chunks_and_the_rest_is_marked_for_repair() {
+    let host = Host::new(1);
+    let _entered = host.enter();
+    let open = || Store::new("/streams/1".into());
+    let store = open();
+    let synced = append(&store, StreamSegment::starting_at(0), 3);
+    store.sync().unwrap();
+    let written = append(&store, synced, 2);
+    host.device::<Disk>().crash();
+
+    let store = open();
+    store.restore(vec![synced]).unwrap();
+    assert!(store.marked().is_empty());
+    assert_eq!([first_read(&store, 5, 0), first_read(&store, 6, 0)], [Some(4), None]);
+
+    let store = open();
+    store.restore(vec![written]).unwrap();
+    let peer = Store::new("/streams/2".into());
+    append(&peer, StreamSegment::starting_at(0), 5);
+    repair(&store, &peer);
+    assert_eq!(first_read(&store, 9, 0), Some(8));
 }
