@@ -1,4 +1,4 @@
-//! The message store of classic queues: one append-only log per node, in segment files.
+//! The message store of classic queues: one append-only log per node, in segment files. The entry point is [`Store`].
 //!
 //! A queue [appends](Store::append) messages, [reads](Reader) them by position and [removes](Store::remove) them.
 //! Up to 64 consecutive messages of a queue form a *block*, the unit of writing, indexing and caching. A large body is
@@ -14,6 +14,7 @@ mod checkpoint;
 mod compaction;
 mod damage;
 mod directory;
+mod driver;
 mod error;
 mod index;
 mod manifest;

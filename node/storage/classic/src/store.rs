@@ -4,16 +4,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use warren_proto::ids::GroupId;
 use warren_queues::MsgIds;
 
 use crate::checkpoint::{self, CleanShutdown};
 use crate::damage::Damage;
 use crate::directory::{Directory, MANIFEST};
+use crate::driver::{Driver, Signal};
 use crate::error::{Result, StoreError, at};
 use crate::index::{Block, Index};
 use crate::reader::Reader;
@@ -21,7 +21,6 @@ use crate::record::{self, BLOCK_SPAN, BODY_HEADER, BlockHeader, BodyId, Key, New
 use crate::recovery::{self, Recovered};
 use crate::segment::Location;
 use crate::traffic::DiskTraffic;
-use crate::writer::Writer;
 
 /// Content bytes of a block, unless one message has more. Reading a message reads its whole block.
 const BLOCK_BYTES: usize = 32 << 10;
@@ -71,7 +70,7 @@ pub(crate) struct Shared {
     pub directory: Directory,
     /// Never held during I/O.
     pub state: Mutex<State>,
-    pub work: Condvar,
+    pub work: Signal,
 }
 
 #[derive(Default)]
@@ -89,7 +88,7 @@ pub struct Store {
     pub(crate) shared: Arc<Shared>,
     last_body: AtomicU64,
     damage: Damage,
-    writer: Mutex<Option<JoinHandle<bool>>>,
+    writer: Mutex<Option<Driver>>,
 }
 
 impl Store {
@@ -105,10 +104,8 @@ impl Store {
         let directory = Directory::create(path)?;
         let (index, last_body, damage) = recovery::recover(&directory, restore)?;
         let state = Mutex::new(State { index, ..State::default() });
-        let shared = Arc::new(Shared { config, directory, state, work: Condvar::new() });
-        let writer = Writer::new(Arc::clone(&shared));
-        let thread = std::thread::Builder::new().name("classic-writer".into());
-        let writer = thread.spawn(move || writer.run().map_err(on_failure).is_ok()).map_err(at(path))?;
+        let shared = Arc::new(Shared { config, directory, state, work: Signal::default() });
+        let writer = Driver::start(Arc::clone(&shared), on_failure).map_err(at(path))?;
         Ok(Store { shared, last_body: last_body.into(), damage, writer: Mutex::new(Some(writer)) })
     }
 
@@ -268,9 +265,8 @@ impl Store {
     fn stop_writer(&self) -> bool {
         self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
-        // A callback may hold the last reference to the store.
-        let writer = self.writer.lock().take().filter(|writer| writer.thread().id() != std::thread::current().id());
-        writer.is_some_and(|writer| writer.join().unwrap_or(false))
+        let writer = self.writer.lock().take();
+        writer.is_some_and(Driver::finish)
     }
 }
 

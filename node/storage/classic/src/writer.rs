@@ -1,6 +1,10 @@
-//! The thread that changes the files: group commit of records, then removals, deletion and compaction.
+//! All changes to the files: group commit of records, then removals, deletion and compaction.
+//!
+//! The writer never waits for work. Its [driver](crate::driver) asks [`Writer::idle_until`], takes a [`Round`] under the same
+//! lock, and runs [`Writer::step`] without the lock.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +18,7 @@ use crate::index::Index;
 use crate::record::Summary;
 use crate::removals::{self, Removal};
 use crate::segment::ActiveSegment;
-use crate::store::{Callback, Shared};
+use crate::store::{Callback, Shared, State};
 use crate::{checkpoint, manifest};
 
 /// How long removals are gathered. Those that a crash loses cause redeliveries.
@@ -25,7 +29,7 @@ const QUARANTINE_INTERVAL: Duration = Duration::from_secs(3600);
 const SMALL_SEGMENT: u32 = 32;
 
 /// What one round does. It is taken under one lock, so that no removal overtakes an earlier append.
-struct Round {
+pub(crate) struct Round {
     records: Vec<Bytes>,
     callbacks: Vec<Callback>,
     garbage: Garbage,
@@ -71,43 +75,41 @@ impl Writer {
         }
     }
 
-    /// Runs until the store is closed or a write fails.
-    pub fn run(mut self) -> Result<()> {
-        let fsync = self.shared.config.fsync;
-        loop {
-            let Round { records, callbacks, garbage, after_removals, closing } = self.next_round();
-            self.write(&records, fsync)?;
-            callbacks.into_iter().for_each(|done| done());
-            self.collect(garbage, fsync && !after_removals.is_empty())?;
-            after_removals.into_iter().for_each(|done| done());
-            if closing {
-                return self.close();
-            }
-            self.compact()?;
-            if Instant::now() >= self.expire_at {
-                self.expire_at = Instant::now() + QUARANTINE_INTERVAL;
-                self.shared.directory.expire_quarantine();
-            }
+    /// `None` if a round is due. Otherwise the time at which one will be, unless a caller brings work before.
+    pub fn idle_until(&mut self, state: &State) -> Option<Instant> {
+        if state.index.has_garbage {
+            self.collect_at.get_or_insert_with(|| Instant::now() + REMOVAL_DELAY);
         }
+        let asked = state.index.cache.has_writes() || !state.callbacks.is_empty() || state.closing;
+        let flushing = !state.after_removals.is_empty() || !self.after_removals.is_empty();
+        if asked || flushing || self.compaction.is_running() {
+            return None;
+        }
+        let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
+        Some(timers.fold(self.expire_at, Instant::min))
     }
 
-    fn next_round(&mut self) -> Round {
-        let shared = Arc::clone(&self.shared);
-        let mut state = shared.state.lock();
-        loop {
-            if state.index.has_garbage {
-                self.collect_at.get_or_insert_with(|| Instant::now() + REMOVAL_DELAY);
-            }
-            let asked = state.index.cache.has_writes() || !state.callbacks.is_empty() || state.closing;
-            let flushing = !state.after_removals.is_empty() || !self.after_removals.is_empty();
-            if asked || flushing || self.compaction.is_running() {
-                break;
-            }
-            let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
-            if shared.work.wait_until(&mut state, timers.fold(self.expire_at, Instant::min).into_std()).timed_out() {
-                break;
-            }
+    /// Does one round. Breaks once the store is closed; after that, or after an error, it must not be called again.
+    pub fn step(&mut self, round: Round) -> Result<ControlFlow<()>> {
+        let Round { records, callbacks, garbage, after_removals, closing } = round;
+        let fsync = self.shared.config.fsync;
+        self.write(&records, fsync)?;
+        callbacks.into_iter().for_each(|done| done());
+        self.collect(garbage, fsync && !after_removals.is_empty())?;
+        after_removals.into_iter().for_each(|done| done());
+        if closing {
+            return self.close().map(ControlFlow::Break);
         }
+        self.compact()?;
+        if Instant::now() >= self.expire_at {
+            self.expire_at = Instant::now() + QUARANTINE_INTERVAL;
+            self.shared.directory.expire_quarantine();
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Takes the work of the next [`step`](Self::step).
+    pub fn take_round(&mut self, state: &mut State) -> Round {
         // Writing a block that has lost messages makes a removal, so those who wait for removals wait one round more.
         let after_removals = std::mem::replace(&mut self.after_removals, std::mem::take(&mut state.after_removals));
         let records = state.index.cache.take_writes();
@@ -208,7 +210,7 @@ impl Writer {
         Ok(())
     }
 
-    fn close(mut self) -> Result<()> {
+    fn close(&mut self) -> Result<()> {
         self.seal()?;
         let shared = Arc::clone(&self.shared);
         let garbage = self.take_garbage(&mut shared.state.lock().index);

@@ -1,0 +1,209 @@
+//! Steps the writer in turn with a simulated host's other tasks, in virtual time.
+//!
+//! The task owns the writer. A simulation kills a node by dropping its runtime, and a store that is dropped after that
+//! writes nothing more.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use warren_env::time::Instant;
+
+use crate::error::StoreError;
+use crate::store::Shared;
+use crate::writer::Writer;
+
+type OnFailure = Box<dyn FnOnce(StoreError) + Send>;
+
+/// Empty during a step, whose callbacks may close the store, and once the writer has ended.
+type Slot = Mutex<Option<Running>>;
+
+pub(crate) struct Task(Weak<Slot>);
+
+struct Running {
+    shared: Arc<Shared>,
+    writer: Writer,
+    on_failure: OnFailure,
+}
+
+enum Outcome {
+    Stepped,
+    IdleUntil(Instant),
+    Closed,
+    /// A write has failed, or the slot is empty.
+    Unavailable,
+}
+
+impl Task {
+    pub fn spawn(shared: Arc<Shared>, writer: Writer, on_failure: OnFailure) -> Self {
+        let slot = Arc::new(Mutex::new(Some(Running { shared: Arc::clone(&shared), writer, on_failure })));
+        let task = Task(Arc::downgrade(&slot));
+        tokio::spawn(async move {
+            loop {
+                match advance(&slot) {
+                    Outcome::Stepped => tokio::task::yield_now().await,
+                    Outcome::IdleUntil(deadline) => {
+                        let _ = tokio::time::timeout_at(deadline, shared.work.task.notified()).await;
+                    }
+                    Outcome::Closed | Outcome::Unavailable => return,
+                }
+            }
+        });
+        task
+    }
+
+    /// Does the last round in place: the caller blocks the only thread, so the task would never get to it.
+    pub fn finish(self) -> bool {
+        self.0.upgrade().is_some_and(|slot| matches!(advance(&slot), Outcome::Closed))
+    }
+}
+
+/// Does one round, if one is due.
+fn advance(slot: &Slot) -> Outcome {
+    let Some(mut running) = slot.lock().take() else { return Outcome::Unavailable };
+    let mut state = running.shared.state.lock();
+    if let Some(deadline) = running.writer.idle_until(&state).filter(|deadline| *deadline > Instant::now()) {
+        drop(state);
+        *slot.lock() = Some(running);
+        return Outcome::IdleUntil(deadline);
+    }
+    let round = running.writer.take_round(&mut state);
+    drop(state);
+    match running.writer.step(round) {
+        Ok(ControlFlow::Continue(())) => {
+            *slot.lock() = Some(running);
+            Outcome::Stepped
+        }
+        Ok(ControlFlow::Break(())) => Outcome::Closed,
+        Err(error) => {
+            (running.on_failure)(error);
+            Outcome::Unavailable
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+    use std::path::Path;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use tokio::runtime::{Builder, Runtime};
+    use warren_env::simulation::Host;
+    use warren_files::simulation::Disk;
+    use warren_proto::ids::GroupId;
+    use warren_queues::classic::Entry;
+
+    use crate::{NewMessage, Recovered, Store, StoreConfig, StoreError};
+
+    const QUEUE: GroupId = GroupId(1);
+
+    /// A process on the current host.
+    struct Node {
+        /// First, so that dropping the node kills the writer before the store can stop it in order.
+        runtime: Runtime,
+        store: Store,
+        recovered: Vec<Entry>,
+        failures: mpsc::Receiver<StoreError>,
+    }
+
+    impl Node {
+        fn start(fsync: bool) -> Node {
+            let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+            let (mut recovered, (failed, failures)) = (Vec::new(), mpsc::channel());
+            let store = runtime.block_on(async {
+                let config = StoreConfig { fsync, ..StoreConfig::default() };
+                let restore = |found: Recovered<'_>| recovered.extend(found.entries);
+                Store::open(Path::new("/classic"), config, restore, move |error| failed.send(error).unwrap()).unwrap()
+            });
+            Node { runtime, store, recovered, failures }
+        }
+
+        fn run_for_a_second(&self) {
+            self.runtime.block_on(async { tokio::time::sleep(Duration::from_secs(1)).await });
+        }
+
+        fn append(&self, position: u64) {
+            let entry = Entry {
+                position,
+                expires_at_ms: Entry::NEVER,
+                head_size: 4,
+                body_size: 4,
+                delivery_count: 0,
+                priority: 0,
+                durable: true,
+                redelivered: false,
+            };
+            assert!(self.store.append(QUEUE, &[NewMessage { entry, head: b"head", body: b"body" }]));
+        }
+
+        /// Returns whether the message was confirmed.
+        fn publish(&self, position: u64) -> bool {
+            let (confirm, confirmed) = mpsc::channel();
+            self.append(position);
+            self.store.after_writes(move || confirm.send(()).unwrap());
+            self.run_for_a_second();
+            confirmed.try_recv().is_ok()
+        }
+
+        fn lose_power(self) {
+            drop(self);
+            Disk::current().unwrap().crash();
+        }
+
+        fn positions(&self) -> Vec<u64> {
+            self.recovered.iter().map(|entry| entry.position).collect()
+        }
+    }
+
+    #[test]
+    fn confirmed_messages_survive_a_power_loss_only_with_fsync() {
+        for (fsync, expected) in [(true, vec![0, 1]), (false, vec![])] {
+            let _entered = Host::new(1).enter();
+            let node = Node::start(fsync);
+            assert!(node.publish(0) && node.publish(1));
+            node.append(2);
+            node.lose_power();
+            let node = Node::start(fsync);
+            assert_eq!(node.positions(), expected);
+            for position in expected {
+                assert_eq!(node.store.reader(QUEUE).read(position).unwrap().unwrap(), b"headbody"[..]);
+            }
+        }
+    }
+
+    #[test]
+    fn closing_syncs_what_the_task_has_not_written() {
+        let _entered = Host::new(1).enter();
+        let node = Node::start(false);
+        node.append(0);
+        node.store.close([]).unwrap();
+        node.lose_power();
+        assert_eq!(Node::start(false).positions(), [0]);
+    }
+
+    #[test]
+    fn a_removal_is_written_by_the_timer_and_outlasts_the_process() {
+        let _entered = Host::new(1).enter();
+        let node = Node::start(false);
+        assert!(node.publish(0) && node.publish(1));
+        node.store.remove(QUEUE, &[0].into_iter().collect());
+        node.run_for_a_second();
+        drop(node);
+        assert_eq!(Node::start(false).positions(), [1]);
+    }
+
+    #[test]
+    fn a_full_disk_is_reported_and_nothing_more_is_confirmed() {
+        let _entered = Host::new(1).enter();
+        let node = Node::start(true);
+        assert!(node.publish(0));
+        Disk::current().unwrap().set_limit(Some(0));
+        assert!(!node.publish(1));
+        let failure = node.failures.try_recv().unwrap();
+        assert!(matches!(failure, StoreError::Io { source, .. } if source.kind() == ErrorKind::StorageFull));
+        Disk::current().unwrap().set_limit(None);
+        assert!(!node.publish(2));
+    }
+}
