@@ -16,6 +16,8 @@ mod damage;
 mod directory;
 mod driver;
 mod error;
+#[doc(hidden)]
+pub mod fuzzing;
 mod index;
 mod manifest;
 mod reader;
