@@ -1,12 +1,12 @@
 //! Setting a group's data aside: all rows of it that can be read, as they are, in a file of their own. The file is described
 //! in `docs/storage-format.md`.
 
-use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use rocksdb::ReadOptions;
+use warren_files::{self as fs, File};
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::keys::{self, EntryKey, GroupKey};
@@ -48,7 +48,7 @@ impl RocksStore {
         let part = folder.join(format!("group-{:016x}.part", group.0));
         let written = self.write_rows(group, folder, &part, has_room).and_then(|counts| {
             fs::rename(&part, &file)?;
-            File::open(folder)?.sync_all()?;
+            fs::sync_dir(folder)?;
             Ok(counts)
         });
         match written {
