@@ -1,13 +1,12 @@
 //! Who this node is, for as long as its data directory lives: `$DATA/node.json`.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::Write as _;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
+use warren_files as fs;
 use warren_proto::ids::Incarnation;
 
 pub use warren_env::random;
@@ -154,14 +153,7 @@ impl NodeIdentity {
     /// Writes the identity so that a crash leaves the old or the new one.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
         let path = directory.join("node.json");
-        let temporary = directory.join("node.json.new");
-        let write = || -> std::io::Result<()> {
-            let mut file = File::create(&temporary)?;
-            file.write_all(&self.to_json()?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            File::open(directory)?.sync_all()
-        };
+        let write = || fs::replace(&path, &self.to_json()?);
         write().map_err(|error| IdentityError::Io { path: path.display().to_string(), error })
     }
 
@@ -174,7 +166,7 @@ impl NodeIdentity {
 
     /// Refuses to go on without a database that the node had.
     pub fn check_databases(&self, paths: &[PathBuf]) -> Result<(), IdentityError> {
-        match paths.iter().find(|path| self.has_databases && !path.join("CURRENT").exists()) {
+        match paths.iter().find(|path| self.has_databases && !fs::exists(path.join("CURRENT"))) {
             Some(lost) => Err(IdentityError::DatabaseLost(lost.display().to_string())),
             None => Ok(()),
         }
@@ -268,7 +260,7 @@ mod tests {
         identity.has_databases = true;
         let lost = identity.check_databases(std::slice::from_ref(&database));
         assert!(matches!(lost, Err(IdentityError::DatabaseLost(path)) if path == database.display().to_string()));
-        fs::create_dir(&database).unwrap();
+        fs::create_dir_all(&database).unwrap();
         fs::write(database.join("CURRENT"), "MANIFEST-000001").unwrap();
         identity.check_databases(&[database]).unwrap();
     }

@@ -5,11 +5,11 @@
 //! database: what there was is deleted, and the new identity takes its place. The file goes last, so a process that dies
 //! half way is followed by one that does all of it again.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use warren_files as fs;
 
 use super::contacts::store_contacts;
 use super::formation::Peer;
@@ -89,7 +89,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
     crate::clock::forget(data).map_err(|error| failed(data, error))?;
     store_contacts(data, &next.contacts)?;
     identity.store(data)?;
-    fs::remove_file(&path).and_then(|()| File::open(data)?.sync_all()).map_err(|error| failed(&path, error))?;
+    fs::remove_file(&path).and_then(|()| fs::sync_dir(data)).map_err(|error| failed(&path, error))?;
     tracing::info!(
         cluster = identity.cluster.as_ref().map(|cluster| format!("{:016x}", cluster.id)),
         "node reset: data deleted"
@@ -99,14 +99,8 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
 
 /// Writes a file so that a crash leaves the old one or the new one.
 pub(super) fn write(data: &Path, name: &str, content: &impl Serialize) -> Result<(), IdentityError> {
-    let (path, aside) = (data.join(name), data.join(format!("{name}.new")));
-    let written = || -> io::Result<()> {
-        let mut file = File::create(&aside)?;
-        file.write_all(&serde_json::to_vec_pretty(content)?)?;
-        file.sync_all()?;
-        fs::rename(&aside, &path)?;
-        File::open(data)?.sync_all()
-    };
+    let path = data.join(name);
+    let written = || fs::replace(&path, &serde_json::to_vec_pretty(content)?);
     written().map_err(|error| IdentityError::Io { path: path.display().to_string(), error })
 }
 
@@ -124,7 +118,7 @@ mod tests {
     fn with_data() -> (tempfile::TempDir, NodeIdentity) {
         let dir = tempfile::tempdir().unwrap();
         for folder in ["metadata", "queues", "quarantine", "log"] {
-            fs::create_dir(dir.path().join(folder)).unwrap();
+            fs::create_dir_all(dir.path().join(folder)).unwrap();
             fs::write(dir.path().join(folder).join("file"), "content").unwrap();
         }
         let identity = NodeIdentity::load_or_create(dir.path(), "b@h").unwrap();
@@ -156,7 +150,7 @@ mod tests {
         assert_ne!(after.incarnation, before.incarnation);
         assert!(contacts(dir.path()).is_empty());
         // Only once.
-        fs::create_dir(dir.path().join("metadata")).unwrap();
+        fs::create_dir_all(dir.path().join("metadata")).unwrap();
         begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         assert!(dir.path().join("metadata").exists());
     }

@@ -1,10 +1,10 @@
 //! The enabled flags on disk: `$DATA/feature_flags.json`, the authority when a node starts.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use warren_files as fs;
 
 /// The form that this version writes.
 const FORMAT: u32 = 1;
@@ -58,7 +58,7 @@ impl FlagFile {
         let path = self.path();
         let name = path.display().to_string();
         let size = match fs::metadata(&path) {
-            Ok(metadata) => metadata.len(),
+            Ok(metadata) => metadata.len,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(FileError::Io(name, error)),
         };
@@ -79,14 +79,7 @@ impl FlagFile {
     pub fn store(&self, mut enabled: Vec<Enabled>) -> Result<(), FileError> {
         enabled.sort();
         let path = self.path();
-        let temporary = self.directory.join("feature_flags.json.new");
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&temporary)?;
-            file.write_all(&serde_json::to_vec_pretty(&Contents { format: FORMAT, enabled: enabled.clone() })?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            File::open(&self.directory)?.sync_all()
-        };
+        let write = || fs::replace(&path, &serde_json::to_vec_pretty(&Contents { format: FORMAT, enabled })?);
         write().map_err(|error| FileError::Io(path.display().to_string(), error))
     }
 
