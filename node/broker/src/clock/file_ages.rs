@@ -1,9 +1,9 @@
 //! Quarantined files are deleted by their modification times, which are wall time.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use warren_files::{self as fs, quarantine};
 use warren_raft::runtime::clock::wall_offset_ms;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(crate) async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
 
 fn touch_all(directory: &Path) {
     for path in fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if let Err(error) = File::open(&path).and_then(|file| file.set_modified(warren_env::time::wall())) {
+        if let Err(error) = quarantine::restart_age(&path) {
             tracing::warn!(path = %path.display(), %error, "failed to update the time of a quarantined file");
         }
     }

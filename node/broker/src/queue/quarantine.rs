@@ -2,7 +2,7 @@
 //! of their own, never just deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,18 +14,6 @@ use warren_raft::storage::RocksStore;
 /// How long the metadata must have known no queue of a group before the group's data is set aside: deletions that were
 /// applied a moment ago are on their way.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
-
-/// How long data stays in quarantine.
-const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// The files of a folder; none where there is no folder.
-pub(crate) fn files_in(folder: &Path) -> std::io::Result<Vec<std::fs::DirEntry>> {
-    match std::fs::read_dir(folder) {
-        Ok(files) => files.collect(),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
-}
 
 /// What is known of such data, and where it goes.
 pub(crate) struct Quarantine {
@@ -77,14 +65,12 @@ impl Quarantine {
         !self.foreign.lock().is_empty()
     }
 
-    /// Deletes what has been in quarantine for [`KEPT`].
+    /// Deletes what has been in quarantine for seven days.
     pub fn expire(&self) -> std::io::Result<()> {
-        for file in files_in(&self.folder)? {
-            let age = file.metadata()?.modified()?.elapsed().unwrap_or_default();
-            if age >= KEPT {
-                std::fs::remove_file(file.path())?;
-                tracing::warn!(file = %file.path().display(), "quarantined data deleted after seven days");
-            }
+        for file in warren_files::quarantine::expired(&self.folder)? {
+            let file = file?;
+            warren_files::remove_file(&file)?;
+            tracing::warn!(file = %file.display(), "quarantined data deleted after seven days");
         }
         Ok(())
     }
@@ -104,8 +90,8 @@ impl Quarantine {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-
+    use warren_files::quarantine::files_in;
+    use warren_files::{DirEntry, File};
     use warren_raft::storage::StoreConfig;
 
     use super::*;
@@ -116,13 +102,13 @@ mod tests {
         let store = Arc::new(RocksStore::open(folder.path().join("queues"), StoreConfig::queues()).unwrap());
         let quarantine = Quarantine::new(store, folder.path().join("quarantine"));
         quarantine.expire().unwrap();
-        std::fs::create_dir(&quarantine.folder).unwrap();
+        warren_files::create_dir_all(&quarantine.folder).unwrap();
         for (name, days) in [("old", 8), ("new", 6)] {
             let file = File::create(quarantine.folder.join(name)).unwrap();
             file.set_modified(warren_env::time::wall() - Duration::from_secs(days * 24 * 3600)).unwrap();
         }
         quarantine.expire().unwrap();
-        let left: Vec<_> = files_in(&quarantine.folder).unwrap().iter().map(std::fs::DirEntry::file_name).collect();
+        let left: Vec<_> = files_in(&quarantine.folder).unwrap().iter().map(DirEntry::file_name).collect();
         assert_eq!(left, ["new"]);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use warren_env::random;
 use warren_env::time::Instant;
+use warren_files::quarantine::files_in;
 use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
@@ -13,7 +14,6 @@ use warren_raft::runtime::HostError;
 use crate::alarms::disk;
 use crate::node::Broker;
 use crate::operations::members::MemberError;
-use crate::queue::quarantine::files_in;
 
 /// Free disk space beyond the limit of the disk alarm that a copy leaves.
 const ROOM: u64 = 256 << 20;
@@ -26,7 +26,7 @@ impl Broker {
     pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
         let mut files = Vec::new();
         for file in files_in(&self.quarantine.folder)?.into_iter().chain(files_in(&self.classic.quarantine_path())?) {
-            files.push((file.path(), file.metadata()?.len()));
+            files.push((file.path(), file.metadata()?.len));
         }
         files.sort();
         Ok(files)
@@ -115,7 +115,7 @@ impl Broker {
         };
         if set.rows == 0 && set.unreadable == 0 {
             // Deleted meanwhile.
-            let _ = std::fs::remove_file(&set.file);
+            let _ = warren_files::remove_file(&set.file);
         } else {
             let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
             tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");

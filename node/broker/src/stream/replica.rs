@@ -1,14 +1,15 @@
 //! The replicas on this node.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::{fs, io};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
+use warren_files as fs;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus};
 use warren_raft::meter::Meter;
@@ -157,19 +158,21 @@ impl Streams {
             self.close(&replica);
         }
         let directory = self.directory_of(group);
-        if directory.exists() { tokio::fs::remove_dir_all(directory).await } else { Ok(()) }
+        if !fs::exists(&directory) {
+            return Ok(());
+        }
+        warren_env::blocking::spawn(move || fs::remove_dir_all(directory)).await.map_err(io::Error::other)?
     }
 
     /// Moves a stopped group's files, if it has any, into `quarantine`.
     pub(crate) fn set_aside(&self, group: GroupId, quarantine: &Path) -> io::Result<()> {
         let directory = self.directory_of(group);
-        if !directory.exists() {
+        if !fs::exists(&directory) {
             return Ok(());
         }
         for file in fs::read_dir(&directory)? {
             let file = file?;
-            // The quarantine expires files by this time.
-            fs::File::open(file.path())?.set_modified(warren_env::time::wall())?;
+            fs::quarantine::restart_age(&file.path())?;
             fs::rename(file.path(), quarantine.join(format!("stream-{group}-{}", file.file_name().display())))?;
         }
         fs::remove_dir(directory)
