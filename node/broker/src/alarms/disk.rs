@@ -17,8 +17,7 @@ const WRITTEN: u64 = 250_000;
 pub(crate) fn free(folders: &[PathBuf]) -> io::Result<u64> {
     let mut least = u64::MAX;
     for folder in folders {
-        let stat = rustix::fs::statvfs(folder)?;
-        least = least.min(stat.f_bavail.saturating_mul(stat.f_frsize));
+        least = least.min(warren_files::free_space(folder)?);
     }
     Ok(least)
 }

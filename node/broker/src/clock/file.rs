@@ -1,11 +1,10 @@
 //! `$DATA/clock.json`: a reading of all clocks, from which the next process works out cluster time.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use warren_files::{self as fs, File};
 
 const FILE: &str = "clock.json";
 /// The file is padded to this size and overwritten in place. That is within one sector, so a power loss leaves the old reading
@@ -80,7 +79,7 @@ impl Reading {
         let file = File::options().write(true).create(true).truncate(false).open(data.join(FILE))?;
         file.write_all_at(padded.as_bytes(), 0)?;
         file.set_len(padded.len() as u64)?;
-        if sync { file.sync_all().and_then(|()| File::open(data)?.sync_all()) } else { Ok(()) }
+        if sync { file.sync_all().and_then(|()| fs::sync_dir(data)) } else { Ok(()) }
     }
 }
 

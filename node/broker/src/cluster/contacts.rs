@@ -1,6 +1,5 @@
 //! Where the other nodes are, noted in `$DATA/contacts.json`: for a start at which the metadata cannot be read yet, or is lost.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,13 +12,13 @@ const CONTACTS: &str = "contacts.json";
 
 /// Nodes of the cluster that were noted.
 pub fn contacts(data: &Path) -> Vec<Peer> {
-    let bytes = fs::read(data.join(CONTACTS)).unwrap_or_default();
+    let bytes = warren_files::read(data.join(CONTACTS)).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
 /// Whether a node that belongs to no cluster was reset, which leaves an empty list. A new data directory has none.
 pub(crate) fn was_reset(data: &Path) -> bool {
-    data.join(CONTACTS).exists()
+    warren_files::exists(data.join(CONTACTS))
 }
 
 /// Notes nodes of the cluster.

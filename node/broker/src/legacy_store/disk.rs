@@ -1,12 +1,12 @@
 //! The legacy store's RocksDB database: a header and one key per row.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
 use rocksdb::{DB, DBRecoveryMode, Direction, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch, WriteOptions};
 use warren_files::stats::{SYNCS, WRITES};
+use warren_files::{self as fs, File};
 use warren_metastore::legacy::{Replica, Row, Tables};
 use warren_raft::log_store::StoreError;
 
@@ -36,7 +36,7 @@ pub(crate) fn create(data: &Path, mut nodes: Vec<String>) -> Result<(), StoreErr
 
 /// Whether the node in `data` has legacy tables that are not migrated.
 pub fn exists(data: &Path) -> bool {
-    data.join(ACTIVE).is_dir()
+    fs::is_dir(data.join(ACTIVE))
 }
 
 /// Lets the next boot of the node in `data` use its own tables even if another node may have newer ones.
@@ -88,7 +88,7 @@ impl Disk {
     /// Reads and verifies the tables of `node`.
     pub fn load(&mut self, node: &str) -> Result<State, StoreError> {
         let path = self.data.join(ACTIVE);
-        if !path.exists() {
+        if !fs::exists(&path) {
             return Ok(State::default());
         }
         let corrupt = |why: &dyn std::fmt::Display| {

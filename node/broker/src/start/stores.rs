@@ -77,7 +77,7 @@ fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
 pub(super) fn classic_store_vanished(identity: &NodeIdentity, config: &NodeConfig, flags: &FeatureFlags) -> bool {
     let path = config.data.join("classic");
     let emptied = flags.has_warren_0_3() && !classic_store::Store::has_manifest(&path);
-    let vanished = identity.has_databases && (emptied || flags.has_warren_0_2() && !path.exists());
+    let vanished = identity.has_databases && (emptied || flags.has_warren_0_2() && !warren_files::exists(&path));
     if vanished {
         tracing::error!(path = %path.display(), "the classic queue store or its manifest is missing");
     }
