@@ -3,6 +3,7 @@
 pub mod amqp091;
 pub mod amqp10;
 pub mod batch;
+pub mod egress;
 pub mod ids;
 pub mod message;
 pub mod mqtt;

@@ -8,7 +8,6 @@
 //! Nothing here panics on foreign bytes: what cannot be read is a [`ProtocolError`] with its reply code and scope.
 
 mod content;
-mod egress;
 mod frame;
 mod method;
 mod negotiation;
@@ -22,9 +21,9 @@ mod transfer;
 #[cfg(test)]
 mod tests;
 
+pub use crate::egress::{Egress, FrameSink, SHARE_BODY_ABOVE};
 pub use crate::table::{ArrayRef, FieldTable, FieldValue, MAX_DEPTH, TableError, TableRef, ValueRef};
 pub use content::{Assembly, BASIC_CLASS, Content, ContentHeader, MAX_BODY_SIZE};
-pub use egress::{Egress, FrameSink, SHARE_BODY_ABOVE};
 pub use frame::{FRAME_END, FRAME_MIN_SIZE, FRAME_OVERHEAD, Frame, FrameKind, FrameLimits, Frames, write_heartbeat};
 pub use method::*;
 pub use negotiation::{Credentials, HEADER_0_9_1, HEADER_1_0_SASL, Mistake, Opening, Tuning};

@@ -3,12 +3,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::content::BASIC_CLASS;
-use super::egress::FrameSink;
 use super::frame::{FRAME_END, FRAME_OVERHEAD, FrameKind, put_frame_head};
 use super::method::{BasicAck, BasicDeliver, BasicGetOk, BasicPublish, BasicReturn};
 use super::octets::{MalformedArguments, Octets, put_short};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::fitting;
+use crate::egress::FrameSink;
 
 /// `basic.publish`, borrowed from the frame's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
