@@ -3,20 +3,19 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../frontends/mqtt/src/transport/deflate.rs"]
+#[path = "../../frontends/connection/src/websocket/deflate.rs"]
 mod deflate;
 #[allow(dead_code)]
-#[path = "../../frontends/mqtt/src/transport/websocket.rs"]
+#[path = "../../frontends/connection/src/websocket/frames.rs"]
 mod websocket;
 
 use bytes::BytesMut;
 use deflate::Deflate;
 
-// `websocket` imports these two from its parent. Decoding uses neither.
-fn release_if_empty(_: &mut BytesMut) {}
-pub enum Link {}
+// `websocket` imports this from its parent. Decoding does not use it.
+pub enum Carrier {}
 
-impl Link {
+impl Carrier {
     fn try_write_buf(&mut self, _: &mut impl bytes::Buf) -> std::io::Result<usize> {
         match *self {}
     }

@@ -1,90 +1,205 @@
 //! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
 
-mod deflate;
-pub mod http2;
-mod http2_stream;
-mod link;
-mod upgrade;
-mod websocket;
+mod carrier;
+mod options;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
-use tokio::time::{Instant, timeout};
-use warren_broker::Traffic;
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::time::timeout;
+use warren_broker::intake::{Inflow, Intake, Stalled};
+use warren_broker::{ConnectionInfo, Traffic};
+use warren_env::time::Instant;
 use warren_net::Socket;
-use warren_proto::amqp091::Egress;
-use warren_proto::mqtt::Reason;
+use warren_proto::egress::Egress;
 
-pub use link::{Link, Peer};
-use websocket::WebSocket;
+pub(crate) use carrier::Carrier;
+pub use carrier::Peer;
+pub use options::TransportOptions;
 
-/// The size of a read grows from the first to the second while reads fill it.
-const MIN_READ: usize = 512;
-const MAX_READ: usize = 128 << 10;
-/// How long a closing connection waits for the client to take the last output.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::websocket::{CloseStatus, WebSocket};
 
+/// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login, and
+/// a reply can be many times the size of its request.
+const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
+
+/// How a protocol's bytes are wrapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
+    /// Not at all.
     Stream,
+    /// In binary WebSocket frames.
     WebSocket,
 }
 
+/// How [`Transport::close`] ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Linger {
+    /// The client closed its end, or the socket failed.
+    Ended,
+    /// The client's end was still open after the close timeout.
+    TimedOut,
+}
+
+/// A socket with its two buffers.
+///
+/// A handshake uses [`receive`](Self::receive) and [`flush`](Self::flush). An open connection waits for
+/// [`readable`](Self::readable) and [`writable`](Self::writable) beside its other events, and then calls
+/// [`try_read`](Self::try_read) and [`try_write`](Self::try_write); or it uses [`exchange`](Self::exchange) for all four.
 pub struct Transport {
-    pub link: Link,
+    /// What was read and not yet taken.
     pub input: BytesMut,
+    /// What is yet to be written.
     pub output: Egress,
-    pub traffic: Arc<Traffic>,
-    /// At first, when the link was opened.
+    /// When bytes last arrived; at first, when the connection was accepted. A frontend that does not read moves it forward.
     pub last_read: Instant,
-    /// Since when the socket has accepted nothing of the pending output.
-    pub stalled_since: Option<Instant>,
+    last_write: Instant,
+    stalled_since: Option<Instant>,
+    carrier: Carrier,
     websocket: Option<Box<WebSocket>>,
+    options: &'static TransportOptions,
+    traffic: Arc<Traffic>,
+    inflow: Inflow,
     read_size: usize,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
 }
 
 impl Transport {
-    pub fn new(socket: Socket) -> Self {
+    /// Takes over an accepted socket.
+    pub fn new(socket: Socket, options: &'static TransportOptions) -> Self {
         let opened_at = socket.opened_at();
-        Transport::over(Link::Socket(socket), opened_at, None)
+        Transport::over(Carrier::Socket(socket), opened_at, None, options)
     }
 
-    fn over(link: Link, opened_at: Instant, websocket: Option<Box<WebSocket>>) -> Self {
+    pub(crate) fn over(
+        carrier: Carrier,
+        opened_at: Instant,
+        websocket: Option<Box<WebSocket>>,
+        options: &'static TransportOptions,
+    ) -> Self {
         Transport {
-            link,
-            last_read: opened_at,
             input: BytesMut::new(),
             output: Egress::new(),
-            traffic: Arc::default(),
+            last_read: opened_at,
+            last_write: opened_at,
             stalled_since: None,
+            carrier,
             websocket,
-            read_size: MIN_READ,
+            options,
+            traffic: Arc::default(),
+            inflow: Inflow::default(),
+            read_size: options.min_read,
             muted: false,
         }
     }
 
+    /// Switches to WebSocket framing. What came behind the upgrade request is framed already.
+    pub(crate) fn start_websocket(&mut self, websocket: Box<WebSocket>) -> io::Result<()> {
+        let websocket = self.websocket.insert(websocket);
+        websocket.input = std::mem::take(&mut self.input);
+        websocket.decode(&mut self.input)
+    }
+
+    /// How the bytes are wrapped now.
     pub fn framing(&self) -> Framing {
         if self.websocket.is_some() { Framing::WebSocket } else { Framing::Stream }
+    }
+
+    /// Where the client connects from, and how. Parses or copies its certificate at each call.
+    pub fn peer(&self) -> Peer {
+        self.carrier.peer()
+    }
+
+    /// The client's address.
+    pub fn peer_addr(&self) -> SocketAddr {
+        self.carrier.peer_addr()
+    }
+
+    /// The counts of reads and writes.
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
+    /// The connection's entry in the listings, with nothing negotiated. The frontend fills in what its protocol has.
+    pub fn connection_info(&self, protocol: &'static str, user: &str, vhost: &str, mechanism: &str) -> ConnectionInfo {
+        let peer = self.peer();
+        ConnectionInfo {
+            user: user.to_owned(),
+            vhost: vhost.to_owned(),
+            protocol,
+            peer: peer.address,
+            local: peer.local,
+            tls: peer.tls.map(Box::new),
+            client_name: None,
+            container_id: None,
+            client_properties: Bytes::new(),
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat: 0,
+            auth_mechanism: mechanism.to_owned(),
+            traffic: Arc::clone(&self.traffic),
+        }
+    }
+
+    /// When the handshake must be over. It counts from the accept, so a PROXY header and TLS get no time of their own.
+    /// Call it before the first read.
+    pub fn login_deadline(&self, timeout: Duration) -> Instant {
+        self.last_read + timeout
+    }
+
+    /// Lifts the limits that an HTTP/2 connection puts on anonymous streams.
+    pub(crate) fn set_logged_in(&self) {
+        self.carrier.set_logged_in();
+    }
+
+    /// Reads until `parse` finds something in the input; for handshakes. A client that does not read its replies is not
+    /// read either, so it cannot make them pile up.
+    pub async fn receive<T>(&mut self, mut parse: impl FnMut(&mut BytesMut) -> Option<T>) -> io::Result<T> {
+        if self.output.len() >= MAX_UNSENT_BEFORE_LOGIN {
+            self.flush().await?;
+        }
+        loop {
+            if let Some(parsed) = parse(&mut self.input) {
+                return Ok(parsed);
+            }
+            if self.has_output() {
+                self.flush().await?;
+            }
+            self.read().await?;
+        }
+    }
+
+    async fn read(&mut self) -> io::Result<()> {
+        self.cooperate().await;
+        self.readable(true).await?;
+        self.try_read().map(drop)
     }
 
     /// Waits until a read may make progress. While not `reading`, only the client's hangup does. Cancel safe.
     pub async fn readable(&self, reading: bool) -> io::Result<()> {
         match (reading, self.has_backlog()) {
-            (true, false) => self.link.readable().await,
-            (false, false) => self.link.closed().await,
+            (true, false) => self.carrier.readable().await,
+            (false, false) => self.carrier.closed().await,
             (true, true) => Ok(()),
             // What a client has left in the socket may inflate a thousandfold, so it has to wait.
             (false, true) => std::future::pending().await,
         }
     }
 
-    /// Lets the thread's other tasks run: now and then, and after each step of a large compressed message.
+    /// Waits until a write may make progress. Cancel safe.
+    pub fn writable(&self) -> impl Future<Output = io::Result<()>> {
+        self.carrier.writable()
+    }
+
+    /// Lets the thread's other tasks run: now and then, and after each step of a large compressed message. Readiness does
+    /// not yield by itself.
     pub async fn cooperate(&self) {
         if self.has_backlog() || self.is_between_fragments() {
             tokio::task::yield_now().await;
@@ -101,62 +216,146 @@ impl Transport {
         self.websocket.as_ref().is_some_and(|websocket| websocket.is_between_fragments())
     }
 
-    /// Reads once. After an error, `input` may still hold packets that came before it.
-    pub fn try_read(&mut self) -> io::Result<()> {
+    /// Reads once, and returns whether anything was there. The end of the stream is `UnexpectedEof`. After an error,
+    /// `input` may still hold frames that came before it.
+    pub fn try_read(&mut self) -> io::Result<bool> {
         if let Some(websocket) = self.websocket.as_mut().filter(|websocket| websocket.has_backlog()) {
             self.last_read = Instant::now();
-            return websocket.decode(&mut self.input);
+            return websocket.decode(&mut self.input).map(|()| true);
         }
         let buffer = self.websocket.as_mut().map_or(&mut self.input, |websocket| &mut websocket.input);
-        if buffer.capacity() - buffer.len() < self.read_size / 2 {
+        // A quarter is still worth a system call, and saves an allocation for each read.
+        if buffer.capacity() - buffer.len() < self.read_size / 4 {
             buffer.reserve(self.read_size);
         }
-        let len = match self.link.try_read_buf(&mut buffer.limit(MAX_READ)) {
+        let room = (buffer.capacity() - buffer.len()).min(self.options.max_read);
+        let len = match self.carrier.try_read_buf(&mut buffer.limit(room)) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            // An interrupted read leaves the socket ready, so the caller's next wait returns at once.
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(false),
             result => result?,
         };
-        self.read_size = self.read_size.max((len * 4).min(MAX_READ));
+        self.read_size = self.options.next_read_size(self.read_size, len, room);
         self.traffic.read(len);
         self.last_read = Instant::now();
-        self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input))
+        self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input)).map(|()| true)
     }
 
-    pub async fn read(&mut self) -> io::Result<()> {
-        self.cooperate().await;
-        self.readable(true).await?;
-        self.try_read()
+    /// To be called after `len` bytes were split off the input, so that a large frame's memory can go when the frame does.
+    #[inline]
+    pub fn took(&mut self, len: usize) {
+        if len > self.options.large_frame {
+            self.input = self.input[..].into();
+        }
     }
 
+    /// Charges the incomplete messages to the node's budget, and returns whether more may be read. They are the
+    /// `assembling` bytes that the frontend holds and, while it is `parsing`, the input. Behind a frame that has to wait,
+    /// the input is only read-ahead.
+    #[inline]
+    pub fn admit_input(&mut self, intake: &Arc<Intake>, assembling: usize, parsing: bool) -> bool {
+        self.inflow.admit(intake, assembling + if parsing { self.input.len() } else { 0 })
+    }
+
+    /// Fails if the client keeps others waiting for the budget. To be called after [`admit_input`](Self::admit_input).
+    /// Time in which the node is not `reading` is not held against the client.
+    #[inline]
+    pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
+        self.inflow.check_progress(reading)
+    }
+
+    /// Whether the latest [`admit_input`](Self::admit_input) said no.
+    pub fn is_throttled(&self) -> bool {
+        self.inflow.is_waiting()
+    }
+
+    /// Completes when [`admit_input`](Self::admit_input) should be asked again. Cancel safe.
+    pub fn intake_retry(&self) -> impl Future<Output = ()> {
+        self.inflow.retry()
+    }
+
+    /// Frees the connection's share of the budget, when its incomplete messages will never be finished.
+    pub fn release_intake(&mut self) {
+        self.inflow.release();
+    }
+
+    /// Whether anything waits to be written.
+    #[inline]
     pub fn has_output(&self) -> bool {
         !self.muted
             && (!self.output.is_empty() || self.websocket.as_ref().is_some_and(|websocket| websocket.has_output()))
     }
 
-    /// Writes what the socket takes now, or one fragment of a compressed message.
-    pub fn try_write(&mut self) {
-        while self.has_output() {
+    /// Writes what the socket takes now, or one fragment of a compressed message, and returns the number of bytes. An
+    /// error [mutes](Self::mute) the transport.
+    pub fn try_write(&mut self) -> io::Result<usize> {
+        let (mut total, mut blocked, mut failure) = (0, false, None);
+        while self.has_output() && !blocked {
             let written = match &mut self.websocket {
-                Some(websocket) => websocket.write(&mut self.link, &mut self.output),
-                None => self.link.try_write_buf(&mut self.output),
+                Some(websocket) => websocket.write(&mut self.carrier, &mut self.output),
+                None => self.carrier.try_write_buf(&mut self.output),
             };
             match written {
-                Ok(len) => self.traffic.wrote(len),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.stalled_since.get_or_insert_with(Instant::now);
-                    break;
+                Ok(len) => {
+                    self.traffic.wrote(len);
+                    (total, self.stalled_since) = (total + len, None);
+                    if self.is_between_fragments() {
+                        break;
+                    }
                 }
-                Err(_) => self.muted = true,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => blocked = true,
+                Err(error) => (self.muted, self.stalled_since, failure) = (true, None, Some(error)),
             }
-            self.stalled_since = None;
-            if self.is_between_fragments() {
-                break;
-            }
+        }
+        if total > 0 {
+            self.last_write = Instant::now();
+        }
+        if blocked {
+            self.stalled_since.get_or_insert_with(Instant::now);
         }
         if self.muted {
             self.output = Egress::new();
         }
         self.traffic.pending.store(self.output.len() as u64, Relaxed);
+        failure.map_or(Ok(total), Err)
+    }
+
+    /// When the socket last took bytes.
+    pub fn last_write(&self) -> Instant {
+        self.last_write
+    }
+
+    /// Since when the socket has taken nothing of the pending output.
+    pub fn stalled_since(&self) -> Option<Instant> {
+        self.stalled_since
+    }
+
+    /// Writes all output, waiting for the client to take it.
+    pub async fn flush(&mut self) -> io::Result<()> {
+        self.try_write()?;
+        while self.has_output() {
+            self.cooperate().await;
+            self.writable().await?;
+            self.try_write()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the socket is ready, then writes and, if `reading`, reads once. Also returns at
+    /// [`intake_retry`](Self::intake_retry). Cancel safe.
+    pub async fn exchange(&mut self, reading: bool) -> io::Result<()> {
+        tokio::select! {
+            biased;
+            ready = self.readable(true), if reading => ready?,
+            ready = self.writable(), if self.has_output() => ready?,
+            () = self.intake_retry() => return Ok(()),
+        }
+        self.try_write()?;
+        if reading {
+            self.try_read()?;
+        }
+        Ok(())
     }
 
     /// Discards all pending and future output.
@@ -164,20 +363,23 @@ impl Transport {
         self.muted = true;
     }
 
+    /// Whether output is discarded.
     pub fn is_muted(&self) -> bool {
         self.muted
     }
 
-    /// Sends a WebSocket ping.
+    /// Sends a WebSocket ping. Does nothing on a plain stream.
     pub fn ping(&mut self) {
         if let Some(websocket) = &mut self.websocket {
             websocket.ping();
         }
     }
 
+    /// Frees the empty buffers of a connection that has been quiet.
     pub fn shrink(&mut self) {
-        self.read_size = MIN_READ;
-        release_if_empty(&mut self.input);
+        if self.input.is_empty() {
+            (self.input, self.read_size) = (BytesMut::new(), self.options.min_read);
+        }
         if let Some(websocket) = &mut self.websocket {
             websocket.shrink();
         }
@@ -186,33 +388,40 @@ impl Transport {
         }
     }
 
-    async fn flush(&mut self) -> io::Result<()> {
-        while self.has_output() {
-            self.cooperate().await;
-            self.link.writable().await?;
-            self.try_write();
+    /// Drops input until the client closes its end or the socket fails. The caller bounds the time.
+    pub async fn discard_input(&mut self) {
+        self.input = BytesMut::new();
+        while self.read().await.is_ok() {
+            self.input.clear();
         }
-        Ok(())
     }
 
-    /// Sends the remaining output and closes the socket.
-    pub async fn close(mut self, reason: Reason) {
+    /// Sends the remaining output, ends the stream, and waits for the client to end its own, all within the close timeout.
+    /// A client that has not taken the output by then is [aborted](Self::abort). A WebSocket's close frame has `status`.
+    pub async fn close(&mut self, status: CloseStatus) -> Linger {
+        // Nothing more is parsed, so a slow client must not keep others waiting for the budget.
+        self.input = BytesMut::new();
+        self.release_intake();
+        let close_timeout = self.options.close_timeout;
         let closing = async {
             self.flush().await?;
             if let Some(websocket) = &mut self.websocket {
-                websocket.close(reason);
+                websocket.close(status);
             }
             self.flush().await?;
-            self.link.shutdown().await
+            self.carrier.shutdown().await
         };
-        if timeout(CLOSE_TIMEOUT, closing).await.is_err() && self.has_output() {
-            self.link.abort();
+        if timeout(close_timeout, closing).await.is_ok() {
+            return Linger::Ended;
         }
+        if self.has_output() {
+            self.abort();
+        }
+        Linger::TimedOut
     }
-}
 
-fn release_if_empty(buffer: &mut BytesMut) {
-    if buffer.is_empty() {
-        *buffer = BytesMut::new();
+    /// Makes dropping the transport reset the connection and discard what the kernel has not sent.
+    pub fn abort(&mut self) {
+        self.carrier.abort();
     }
 }

@@ -1,6 +1,6 @@
 //! WebSocket frames (RFC 6455) as a byte stream.
 //!
-//! Frame boundaries mean nothing to MQTT, so payloads are passed on as they arrive. tungstenite reads and writes the
+//! Frame boundaries mean nothing to the protocols inside, so payloads are passed on as they arrive. tungstenite reads and writes the
 //! headers; its `WebSocket` would buffer whole messages, and keep those buffers while the connection is idle.
 
 use std::io::{self, Cursor};
@@ -8,10 +8,9 @@ use std::io::{self, Cursor};
 use bytes::{Buf, BufMut, BytesMut};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
-use warren_proto::amqp091::Egress;
-use warren_proto::mqtt::Reason;
+use warren_proto::egress::Egress;
 
-use super::Link;
+use super::Carrier;
 use super::deflate::{self, Deflate, Inflater};
 
 /// The largest payload of a control frame.
@@ -20,6 +19,17 @@ const MAX_CONTROL: usize = 125;
 const DEFLATE_STEP: usize = 64 << 10;
 /// Shorter output gains too little from compression.
 const MIN_COMPRESSED: usize = 256;
+
+/// What a close frame tells the client, unless the WebSocket itself has failed (section 7.4.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseStatus {
+    /// The connection has served its purpose.
+    Normal,
+    /// The node stops.
+    GoingAway,
+    /// The client broke the protocol inside, or was refused.
+    ProtocolError,
+}
 
 #[derive(Default)]
 pub struct WebSocket {
@@ -101,8 +111,11 @@ impl WebSocket {
     }
 
     pub fn shrink(&mut self) {
-        super::release_if_empty(&mut self.input);
-        super::release_if_empty(&mut self.frame);
+        for buffer in [&mut self.input, &mut self.frame] {
+            if buffer.is_empty() {
+                *buffer = BytesMut::new();
+            }
+        }
     }
 
     fn unmask(&mut self, len: usize, out: &mut impl BufMut) {
@@ -159,12 +172,12 @@ impl WebSocket {
     }
 
     /// Writes once. All output that waits when a message begins goes into that message.
-    pub fn write(&mut self, link: &mut Link, output: &mut Egress) -> io::Result<usize> {
+    pub fn write(&mut self, carrier: &mut Carrier, output: &mut Egress) -> io::Result<usize> {
         if self.unwritten == 0 && self.frame.is_empty() {
             self.begin_frame(output)?;
         }
         let buffered = self.frame.len();
-        let len = link.try_write_buf(&mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
+        let len = carrier.try_write_buf(&mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
         self.unwritten -= len.saturating_sub(buffered);
         Ok(len)
     }
@@ -201,14 +214,11 @@ impl WebSocket {
         self.control.get_or_insert((Control::Ping, Vec::new()));
     }
 
-    pub fn close(&mut self, reason: Reason) {
-        let code = self.failure.unwrap_or(match reason {
-            Reason::SUCCESS
-            | Reason::SESSION_TAKEN_OVER
-            | Reason::KEEP_ALIVE_TIMEOUT
-            | Reason::ADMINISTRATIVE_ACTION => CloseCode::Normal,
-            Reason::SERVER_SHUTTING_DOWN => CloseCode::Away,
-            _ => CloseCode::Protocol,
+    pub fn close(&mut self, status: CloseStatus) {
+        let code = self.failure.unwrap_or(match status {
+            CloseStatus::Normal => CloseCode::Normal,
+            CloseStatus::GoingAway => CloseCode::Away,
+            CloseStatus::ProtocolError => CloseCode::Protocol,
         });
         self.control = Some((Control::Close, u16::from(code).to_be_bytes().to_vec()));
     }

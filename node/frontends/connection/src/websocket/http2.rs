@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
@@ -12,13 +13,14 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use h2::RecvStream;
 use h2::ext::Protocol;
 use h2::server::{Builder, SendResponse};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{sleep_until, timeout, timeout_at};
 use tungstenite::http::{Method, Request, Response, StatusCode, header};
+use warren_env::time::Instant;
 use warren_net::{ConnectionLimit, Socket};
 
 use super::http2_stream::{Http2Stream, SEND_BUFFER};
-use super::{CLOSE_TIMEOUT, Link, Peer, Transport, upgrade};
-use crate::settings::{Settings, WebSocketSettings};
+use super::{Carrier, Endpoint, Peer, upgrade};
+use crate::{Transport, TransportOptions};
 
 /// Streams of one connection, the least that RFC 9113 recommends.
 const MAX_STREAMS: u32 = 100;
@@ -29,20 +31,22 @@ const STREAM_WINDOW: u32 = 128 << 10;
 
 /// Runs `serve_stream` in a task for each WebSocket that the client opens while `is_listening`. Ends once the connection
 /// has had none that logged in for the login timeout.
-pub async fn serve<F>(
+pub async fn serve_http2<F>(
     socket: Socket,
-    settings: &Settings,
+    endpoint: Endpoint<'_>,
+    options: &'static TransportOptions,
+    login_timeout: Duration,
     is_listening: impl Fn() -> bool,
     serve_stream: impl Fn(Transport) -> F,
 ) -> io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let (peer, mut deadline) = (Arc::new(Peer::of(&socket)), socket.opened_at() + settings.login_timeout);
+    let (peer, mut deadline) = (Arc::new(Peer::of(&socket)), socket.opened_at() + login_timeout);
     let handshake = Builder::new()
         .enable_connect_protocol()
         .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(settings.websocket.request.max_size().try_into().unwrap_or(u32::MAX))
+        .max_header_list_size(endpoint.settings.request.max_size().try_into().unwrap_or(u32::MAX))
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS)
@@ -58,7 +62,7 @@ where
                 let ended: Arc<AtomicBool> = ended;
                 logins.retain(|other| !Arc::ptr_eq(other, &ended));
                 if ended.load(Relaxed) {
-                    deadline = Instant::now() + settings.login_timeout;
+                    deadline = Instant::now() + login_timeout;
                 }
                 continue;
             }
@@ -73,7 +77,7 @@ where
         };
         let logged_in = Arc::new(AtomicBool::new(false));
         if let Some(serving) =
-            open(request, respond, &peer, &logged_in, &settings.websocket).map(&serve_stream).map(Box::pin)
+            open(request, respond, &peer, &logged_in, endpoint, options).map(&serve_stream).map(Box::pin)
         {
             let task = tokio::spawn(async move {
                 serving.await;
@@ -84,7 +88,7 @@ where
         }
     }
     connection.abrupt_shutdown(h2::Reason::NO_ERROR);
-    timeout(CLOSE_TIMEOUT, poll_fn(|cx| connection.poll_closed(cx))).await?.map_err(io::Error::other)
+    timeout(options.close_timeout, poll_fn(|cx| connection.poll_closed(cx))).await?.map_err(io::Error::other)
 }
 
 /// An `overdue` connection needs a stream that has logged in, or overlapping anonymous ones would keep it open.
@@ -99,13 +103,14 @@ fn open(
     mut respond: SendResponse<Bytes>,
     peer: &Arc<Peer>,
     logged_in: &Arc<AtomicBool>,
-    settings: &WebSocketSettings,
+    endpoint: Endpoint<'_>,
+    options: &'static TransportOptions,
 ) -> Option<Transport> {
     let (head, incoming) = request.into_parts();
     let is_handshake = head.method == Method::CONNECT
         && head.extensions.get::<Protocol>().is_some_and(|name| name.as_str().eq_ignore_ascii_case("websocket"))
         && head.headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
-    match upgrade::accept(&Request::from_parts(head, ()), is_handshake.then(Response::default), settings) {
+    match upgrade::accept(&Request::from_parts(head, ()), is_handshake.then(Response::default), endpoint) {
         Ok((response, websocket)) => {
             let stream = Http2Stream::new(
                 Arc::clone(peer),
@@ -113,7 +118,7 @@ fn open(
                 incoming,
                 respond.send_response(response, false).ok()?,
             );
-            Some(Transport::over(Link::Http2(Box::new(stream)), Instant::now(), Some(websocket)))
+            Some(Transport::over(Carrier::Http2(Box::new(stream)), Instant::now(), Some(websocket), options))
         }
         Err(status) => {
             tracing::info!(peer = %peer.address, %status, "WebSocket over HTTP/2 refused");

@@ -6,29 +6,26 @@ use bytes::{Buf, BufMut};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
 use tungstenite::http::{HeaderName, HeaderValue, StatusCode, header};
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 
-use super::Transport;
 use super::deflate::Deflate;
-use super::websocket::WebSocket;
-use crate::settings::{RequestLimits, WebSocketSettings};
-
-const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+use super::{Endpoint, RequestLimits, WebSocket};
+use crate::Transport;
 
 impl Transport {
-    /// Replies to the upgrade request, and switches to WebSocket framing.
-    pub async fn upgrade(&mut self, settings: &WebSocketSettings) -> io::Result<()> {
-        let accepted = loop {
-            self.read().await?;
-            match Request::try_parse(&self.input) {
+    /// Replies to the upgrade request, and switches to WebSocket framing. Fails after it has sent a refusal. The caller
+    /// bounds the time.
+    pub async fn upgrade(&mut self, endpoint: Endpoint<'_>) -> io::Result<()> {
+        let accepted = self
+            .receive(|input| match Request::try_parse(input) {
                 Ok(Some((len, request))) => {
-                    self.input.advance(len);
-                    break accept(&request, create_response(&request).ok(), settings);
+                    input.advance(len);
+                    Some(accept(&request, create_response(&request).ok(), endpoint))
                 }
-                Ok(None) if self.input.len() < settings.request.max_size() => {}
-                Ok(None) | Err(_) => break Err(StatusCode::BAD_REQUEST),
-            }
-        };
+                Ok(None) if input.len() < endpoint.settings.request.max_size() => None,
+                Ok(None) | Err(_) => Some(Err(StatusCode::BAD_REQUEST)),
+            })
+            .await?;
         let (response, websocket) =
             accepted.map_or_else(|status| (refusal(status), None), |(response, websocket)| (response, Some(websocket)));
         write_response(self.output.buffer().writer(), &response).map_err(io::Error::other)?;
@@ -36,9 +33,7 @@ impl Transport {
         let Some(websocket) = websocket else {
             return Err(io::Error::other(format!("WebSocket upgrade refused with {}", response.status())));
         };
-        let websocket = self.websocket.insert(websocket);
-        websocket.input = std::mem::take(&mut self.input);
-        websocket.decode(&mut self.input)
+        self.start_websocket(websocket)
     }
 }
 
@@ -46,7 +41,7 @@ impl Transport {
 pub(super) fn accept(
     request: &Request,
     response: Option<Response>,
-    settings: &WebSocketSettings,
+    Endpoint { settings, subprotocols }: Endpoint<'_>,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
     check_limits(request, &settings.request)?;
     if request.uri().path() != settings.path {
@@ -59,7 +54,7 @@ pub(super) fn accept(
         return Err(StatusCode::FORBIDDEN);
     }
     let chosen = offers(request, header::SEC_WEBSOCKET_PROTOCOL)
-        .find_map(|offered| SUBPROTOCOLS.into_iter().find(|name| *name == offered));
+        .find_map(|offered| subprotocols.iter().copied().find(|name| *name == offered));
     let (mut response, chosen) = response.zip(chosen).ok_or(StatusCode::BAD_REQUEST)?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
     if let Some(policy) = settings.hsts.as_ref().and_then(|policy| HeaderValue::from_str(policy).ok()) {

@@ -1,0 +1,84 @@
+//! WebSocket under a protocol that names its own subprotocol.
+
+use std::time::Duration;
+
+use bytes::BufMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use warren_proto::egress::FrameSink;
+
+use super::*;
+use crate::transport::tests::{pair, receive};
+use crate::{Framing, Transport};
+
+async fn upgrade(transport: &mut Transport) -> std::io::Result<()> {
+    let settings = WebSocketSettings {
+        path: "/ws".into(),
+        allowed_origins: Vec::new(),
+        hsts: None,
+        idle_timeout: Duration::from_secs(60),
+        compress: false,
+        max_frame_size: usize::MAX,
+        max_connections: usize::MAX,
+        request: RequestLimits::default(),
+    };
+    transport.upgrade(Endpoint { settings: &settings, subprotocols: &["amqp"] }).await
+}
+
+fn request(subprotocols: &str) -> Vec<u8> {
+    format!(
+        "GET /ws HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+         Sec-WebSocket-Protocol: {subprotocols}\r\n\r\n"
+    )
+    .into_bytes()
+}
+
+async fn response(client: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(client.read_u8().await.unwrap());
+    }
+    String::from_utf8(head).unwrap().to_ascii_lowercase()
+}
+
+/// A short binary frame from a client.
+fn masked(payload: &[u8]) -> Vec<u8> {
+    let mask = [1, 2, 3, 4];
+    let mut frame = vec![0x82, 0x80 | payload.len() as u8];
+    frame.extend(mask);
+    frame.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, key)| byte ^ key));
+    frame
+}
+
+#[tokio::test]
+async fn amqp_runs_over_websocket_by_naming_its_subprotocol() {
+    const HEADER: &[u8] = b"AMQP\x03\x01\x00\x00";
+    let (mut transport, mut client) = pair().await;
+    client.write_all(&[request("mqtt, amqp"), masked(&HEADER[..3])].concat()).await.unwrap();
+    upgrade(&mut transport).await.unwrap();
+    let response = response(&mut client).await;
+    assert!(response.starts_with("http/1.1 101") && response.contains("sec-websocket-protocol: amqp\r\n"));
+    assert_eq!(transport.framing(), Framing::WebSocket);
+
+    client.write_all(&masked(&HEADER[3..])).await.unwrap();
+    assert_eq!(&receive(&mut transport, HEADER.len()).await.unwrap()[..], HEADER);
+
+    transport.output.buffer().put_slice(HEADER);
+    let reading = async move {
+        let mut frames = Vec::new();
+        client.read_to_end(&mut frames).await.unwrap();
+        frames
+    };
+    let (_, frames) = tokio::join!(transport.close(CloseStatus::GoingAway), reading);
+    assert_eq!(frames, [&[0x82, 8][..], HEADER, &[0x88, 2], &1001_u16.to_be_bytes()].concat());
+}
+
+#[tokio::test]
+async fn a_client_that_offers_only_other_subprotocols_is_refused() {
+    let (mut transport, mut client) = pair().await;
+    client.write_all(&request("mqtt")).await.unwrap();
+    assert!(upgrade(&mut transport).await.is_err());
+    assert!(response(&mut client).await.starts_with("http/1.1 400"));
+    assert_eq!(transport.framing(), Framing::Stream);
+}
