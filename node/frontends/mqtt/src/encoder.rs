@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use warren_broker::clock::now_ms;
-use warren_proto::amqp091::{Egress, FrameSink, SHARE_BODY_ABOVE};
+use warren_proto::egress::{Egress, FrameSink, SHARE_BODY_ABOVE};
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
 use warren_proto::mqtt::{Properties, Publish, Qos, Version, topic, write};

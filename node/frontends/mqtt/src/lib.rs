@@ -3,6 +3,8 @@
 //! [`Mqtt`] holds what a node's connections share and makes their handlers. A publish goes to a topic exchange; a
 //! subscription is a binding from it to a queue of the session. Session records and retained messages are in the
 //! replicated metadata, so a client can use any node.
+//!
+//! The codec is `warren_proto::mqtt`. The transport, WebSocket and the life cycle of a connection are `warren_connection`.
 
 mod connection;
 mod encoder;
@@ -22,4 +24,5 @@ mod turns;
 mod warnings;
 
 pub use service::Mqtt;
-pub use settings::{RequestLimits, Settings, WebSocketSettings};
+pub use settings::Settings;
+pub use warren_connection::websocket::{RequestLimits, WebSocketSettings};

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::access::{Client, Principal};
 use warren_broker::stats::Protocol;
+use warren_connection::{LoginAttempt, Peer, Transport};
 use warren_metastore::records::GlobalParameter;
 use warren_net::Certificate;
 use warren_proto::mqtt::properties::id;
@@ -13,7 +14,6 @@ use warren_proto::mqtt::{Connect, Reason, Version};
 
 use crate::fault::Fault;
 use crate::service::Mqtt;
-use crate::transport::{Framing, Peer};
 
 /// Bytes of a client identifier, at most. It is repeated in the metadata for every subscription.
 const MAX_CLIENT_ID: usize = 1024;
@@ -37,24 +37,30 @@ pub fn protocol(version: Version) -> Protocol {
 
 impl Mqtt {
     /// A client whose credentials fail is kept waiting, and is not told why.
-    pub(crate) async fn login(&self, connect: &Connect<'_>, peer: &Peer, framing: Framing) -> Result<Login, Fault> {
+    pub(crate) async fn login(&self, connect: &Connect<'_>, transport: &Transport) -> Result<Login, Fault> {
         if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
             return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
         }
+        let peer = &transport.peer();
         let certificate = peer.certificate();
         let client_id = self.client_id(connect, certificate)?;
-        self.check_capacity(framing)?;
+        self.check_capacity(transport.framing())?;
         let (vhost, name) = self.vhost(connect.user_name, peer.local.port(), certificate);
         if self.broker.is_vhost_full(&vhost).await {
             return Err(Fault::new(Reason::QUOTA_EXCEEDED, "vhost connection limit is reached"));
         }
         let login = self.authenticate(vhost, (name, connect.password), client_id, peer).await;
-        let user = login.as_ref().map_or(connect.user_name.unwrap_or_default(), |login| &*login.user.name);
-        self.broker.stats().login(protocol(connect.version), peer.address.ip(), user, login.is_ok());
-        let Err(fault) = login else { return login };
-        tracing::warn!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
-        tokio::time::sleep(self.settings.auth_failure_delay).await;
-        Err(Fault::new(fault.reason, "login refused; the broker's log has the reason"))
+        if let Err(fault) = &login {
+            tracing::warn!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
+        }
+        let attempt = LoginAttempt {
+            protocol: protocol(connect.version),
+            claimed: connect.user_name.unwrap_or_default(),
+            user: login.as_ref().ok().map(|login| &*login.user),
+            failure_delay: self.settings.auth_failure_delay,
+        };
+        attempt.finish(&self.broker, transport).await;
+        login.map_err(|fault| Fault::new(fault.reason, "login refused; the broker's log has the reason"))
     }
 
     fn client_id(&self, connect: &Connect<'_>, certificate: Option<&Certificate>) -> Result<Arc<str>, Fault> {
@@ -88,11 +94,7 @@ impl Mqtt {
         if self.broker.metadata().vhost(&vhost).is_none() {
             return Err(bad(format!("vhost '{vhost}' not found")));
         }
-        let client = Client {
-            client_id: Some(client_id.to_string()),
-            vhost: Some(vhost.to_string()),
-            ..Client::new(peer.address.ip(), peer.loopback)
-        };
+        let client = Client { client_id: Some(client_id.to_string()), vhost: Some(vhost.to_string()), ..peer.client() };
         let external = peer.certificate().zip(self.settings.certificate_login);
         let certificate_name = external.and_then(|(certificate, from)| certificate.login_name(from));
         let (mechanism, user) = match (name, password, external, &self.settings.anonymous) {

@@ -3,23 +3,21 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
+use warren_connection::{Admitted, Framing, Refusal, Slots, Transport, websocket};
 use warren_net::{Handler, Socket};
 use warren_proto::mqtt::Reason;
 
 use crate::fault::Fault;
+use crate::login::Login;
 use crate::majority::Outage;
 use crate::retained::Quotas;
 use crate::settings::Settings;
-use crate::transport::{Framing, Transport, http2};
+use crate::transport::{OPTIONS, endpoint};
 use crate::turns::Turns;
 use crate::warnings::Warnings;
 use crate::{connection, sweeper};
-
-/// A connection's places within the node's limits.
-pub(crate) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The MQTT frontend of a node.
 pub struct Mqtt {
@@ -32,19 +30,19 @@ pub struct Mqtt {
     pub(crate) closing: Turns,
     /// For delayed wills and sessions that expire.
     pub(crate) expiring: Turns,
-    connections: Arc<Semaphore>,
-    websockets: Arc<Semaphore>,
+    connections: Slots,
+    websockets: Slots,
     tasks: Tasks,
 }
 
 impl Mqtt {
     /// What a TLS listener for WebSocket negotiates.
-    pub const WEBSOCKET_ALPN: &[&str] = &["h2", "http/1.1"];
+    pub const WEBSOCKET_ALPN: &[&str] = websocket::ALPN;
 
     /// Starts the task that expires sessions and retained messages. It ends when the frontend is dropped.
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
-        let [connections, websockets] = limits.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
+        let [connections, websockets] = limits.map(Slots::new);
         let (quotas, outage, warnings, closing, expiring, tasks) = Default::default();
         let mqtt = Arc::new(Mqtt {
             broker,
@@ -65,7 +63,9 @@ impl Mqtt {
     /// Serves MQTT over TCP or TLS.
     pub fn handler(self: &Arc<Self>) -> Handler {
         let mqtt = Arc::clone(self);
-        Handler::new(move |socket| connection::serve(Arc::clone(&mqtt), Transport::new(socket), Framing::Stream))
+        Handler::new(move |socket| {
+            connection::serve(Arc::clone(&mqtt), Transport::new(socket, &OPTIONS), Framing::Stream)
+        })
     }
 
     /// Serves MQTT over WebSocket.
@@ -75,7 +75,11 @@ impl Mqtt {
             if matches!(socket.alpn_protocol(), Some(b"h2")) {
                 Either::Left(Box::pin(Arc::clone(&mqtt).serve_http2(socket)))
             } else {
-                Either::Right(connection::serve(Arc::clone(&mqtt), Transport::new(socket), Framing::WebSocket))
+                Either::Right(connection::serve(
+                    Arc::clone(&mqtt),
+                    Transport::new(socket, &OPTIONS),
+                    Framing::WebSocket,
+                ))
             }
         })
     }
@@ -85,27 +89,30 @@ impl Mqtt {
         // The connection outlives its listener.
         let is_listening = || !self.broker.is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebMqtt);
         let serve_stream = |transport| connection::serve(Arc::clone(&self), transport, Framing::WebSocket);
-        if let Err(error) = http2::serve(socket, &self.settings, is_listening, serve_stream).await {
+        let (endpoint, login_timeout) = (endpoint(&self.settings), self.settings.login_timeout);
+        let serving = websocket::serve_http2(socket, endpoint, &OPTIONS, login_timeout, is_listening, serve_stream);
+        if let Err(error) = serving.await {
             tracing::info!(%peer, %error, "Web MQTT HTTP/2 connection lost");
         }
     }
 
-    /// Reserves nothing, so clients that have not logged in cannot crowd out others.
-    pub(crate) fn check_capacity(&self, framing: Framing) -> Result<(), Fault> {
-        let full = self.connections.available_permits() == 0
-            || (framing == Framing::WebSocket && self.websockets.available_permits() == 0);
-        if full { Err(limit_reached()) } else { Ok(()) }
+    fn slots(&self, framing: Framing) -> [Option<&Slots>; 2] {
+        [Some(&self.connections), (framing == Framing::WebSocket).then_some(&self.websockets)]
     }
 
-    pub(crate) fn admit(&self, framing: Framing) -> Result<Permits, Fault> {
-        let acquire = |limit: &Arc<Semaphore>| Arc::clone(limit).try_acquire_owned().map_err(|_| limit_reached());
-        Ok((
-            acquire(&self.connections)?,
-            (framing == Framing::WebSocket).then(|| acquire(&self.websockets)).transpose()?,
-        ))
+    /// Reserves nothing, so clients that have not logged in cannot crowd out others.
+    pub(crate) fn check_capacity(&self, framing: Framing) -> Result<(), Fault> {
+        let full = self.slots(framing).into_iter().flatten().any(Slots::is_full);
+        if full { Err(limit_reached(Refusal::NoSlot)) } else { Ok(()) }
+    }
+
+    pub(crate) async fn admit(&self, login: &Login, framing: Framing) -> Result<Admitted, Fault> {
+        warren_connection::reserve(&self.broker, &login.user, &login.vhost, self.slots(framing))
+            .await
+            .map_err(limit_reached)
     }
 }
 
-fn limit_reached() -> Fault {
-    Fault::new(Reason::QUOTA_EXCEEDED, "node connection limit is reached")
+fn limit_reached(refusal: Refusal) -> Fault {
+    Fault::new(Reason::QUOTA_EXCEEDED, refusal)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_connection::websocket::{RequestLimits, WebSocketSettings};
 use warren_metastore::records::QueueKind;
 use warren_net::LoginFrom;
 use warren_proto::mqtt::Qos;
@@ -68,50 +69,6 @@ pub struct Settings {
     pub annotate_client_id: bool,
     /// What applies to WebSocket connections only.
     pub websocket: WebSocketSettings,
-}
-
-/// The settings of MQTT over WebSocket.
-#[derive(Debug, Clone)]
-pub struct WebSocketSettings {
-    /// The path of the upgrade request.
-    pub path: String,
-    /// The origins that browsers may connect from; empty allows all.
-    pub allowed_origins: Vec<String>,
-    /// The value of `Strict-Transport-Security`.
-    pub hsts: Option<String>,
-    /// A silent client is pinged after half of this time, and disconnected after all of it.
-    pub idle_timeout: Duration,
-    /// Whether `permessage-deflate` is accepted.
-    pub compress: bool,
-    /// Bytes of one frame, and of a compressed message once it is inflated.
-    pub max_frame_size: usize,
-    /// WebSocket connections.
-    pub max_connections: usize,
-    /// Limits on the upgrade request.
-    pub request: RequestLimits,
-}
-
-/// Limits on the parts of a WebSocket upgrade request. A part without one is bounded by the size of the whole.
-#[derive(Debug, Clone, Default)]
-pub struct RequestLimits {
-    /// Header fields.
-    pub headers: Option<usize>,
-    /// Bytes of a field's name.
-    pub header_name: Option<usize>,
-    /// Bytes of a field's value.
-    pub header_value: Option<usize>,
-    /// Bytes of the request line, as HTTP/1.1 has it.
-    pub request_line: Option<usize>,
-}
-
-impl RequestLimits {
-    /// Bytes of a request: room for a browser's cookies, and for one part of each configured length.
-    pub(crate) fn max_size(&self) -> usize {
-        [self.header_name, self.header_value, self.request_line]
-            .into_iter()
-            .flatten()
-            .fold(32 << 10, usize::saturating_add)
-    }
 }
 
 impl Default for Settings {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use warren_broker::session::confirms::{Cause, Failure, Token};
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Version, write};
 

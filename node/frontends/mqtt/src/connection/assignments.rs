@@ -11,7 +11,7 @@ use warren_broker::session::confirms::{Resolved, Token, UNREPORTED};
 use warren_broker::{Delivered, Settlement};
 use warren_metastore::machine::Write;
 use warren_metastore::records::MqttAssignment;
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, write};
 

@@ -8,8 +8,9 @@ use tokio::time::timeout;
 use warren_broker::PublishOptions;
 use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::client_ids::Claim;
+use warren_connection::Transport;
 use warren_metastore::machine::Write;
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::message::Message;
 use warren_proto::mqtt::{Properties, Reason, Version, write};
 
@@ -18,13 +19,13 @@ use crate::fault::{End, Fault};
 use crate::retained::STORE_TIMEOUT;
 use crate::service::Mqtt;
 use crate::sessions;
-use crate::transport::Transport;
+use crate::transport::{close, write_or_mute};
 
 /// How long a connection waits for queues to apply its end. They still do afterwards.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connection {
-    pub(super) async fn close(mut self: Box<Self>, end: End) {
+    pub(super) async fn finish(mut self: Box<Self>, end: End) {
         self.write_acks();
         let committed = self.commit().await;
         self.session.flush();
@@ -37,14 +38,14 @@ impl Connection {
         }
         // Normally a client that sees the close finds its session saved. If that takes long, the claim alone orders its return.
         if self.mqtt.closing.is_busy() {
-            self.release_while(move |transport| transport.close(reason)).await;
+            self.release_while(move |transport| close(transport, reason)).await;
         } else {
-            self.release().await.close(reason).await;
+            close(self.release().await, reason).await;
         }
     }
 
     fn announce(&mut self, end: End) -> Reason {
-        let (peer, client_id) = (self.transport.link.peer_addr(), &*self.client_id);
+        let (peer, client_id) = (self.transport.peer_addr(), &*self.client_id);
         match &end {
             End::Disconnected => tracing::info!(%peer, client_id, "MQTT connection closed"),
             End::Lost(error) => tracing::info!(%peer, client_id, %error, "MQTT connection lost"),
@@ -58,7 +59,7 @@ impl Connection {
             let properties = fault.properties(self.encoder.max_packet_size);
             write::disconnect(self.transport.output.buffer(), fault.reason, Properties(&properties));
         }
-        self.transport.try_write();
+        write_or_mute(&mut self.transport);
         fault.reason
     }
 

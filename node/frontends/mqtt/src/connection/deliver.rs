@@ -7,7 +7,7 @@ use twox_hash::XxHash64;
 use warren_broker::dead_letter::Treatment;
 use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::message::{Content, Message};
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, topic, write};
 use warren_queues::quorum::DeadReason;

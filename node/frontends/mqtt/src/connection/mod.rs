@@ -20,15 +20,15 @@ mod subscribe;
 mod timer;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use warren_broker::access::Watch;
-use warren_broker::intake::Inflow;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::Claim;
-use warren_broker::{Broker, Delivered, EventReceiver, Publisher, Session};
+use warren_broker::{Delivered, EventReceiver, Publisher, Session};
+use warren_connection::{Framing, OpenConnection, Transport};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, Stored};
 use warren_proto::message::Message;
@@ -37,12 +37,12 @@ use warren_proto::mqtt::Version;
 pub use publish::queued;
 
 use crate::encoder::Encoder;
+use crate::fault::End;
 use crate::flows::Flows;
 use crate::overtaking::QueuedReplays;
-use crate::service::{Mqtt, Permits};
+use crate::service::Mqtt;
 use crate::sessions::Queues;
 use crate::subscriptions::Subscriptions;
-use crate::transport::{Framing, Transport};
 
 /// An admitted connection. What few connections need is boxed, since most are idle.
 struct Connection {
@@ -53,7 +53,6 @@ struct Connection {
     caller: Context,
     registration: Registration,
     claim: Claim,
-    access: Watch,
     /// In seconds; 0 is off.
     keep_alive: u16,
     /// Time to the next tick; zero if something has happened since the last.
@@ -76,7 +75,6 @@ struct Connection {
 
     publisher: Publisher,
     has_published: bool,
-    inflow: Inflow,
     /// The client's topic aliases, from 1.
     aliases: Vec<Option<Arc<str>>>,
     last_publish: Option<Box<publish::Prepared>>,
@@ -103,22 +101,20 @@ struct Will {
     delay: u32,
 }
 
-/// Keeps a connection in the node's listings, metrics and limits.
+/// The shared registration, and the connection's part in the MQTT metrics.
 struct Registration {
-    broker: Arc<Broker>,
-    connection: Arc<warren_broker::Connection>,
+    shared: warren_connection::Registration,
     qos2_flows: u64,
-    _permits: Permits,
 }
 
 impl Registration {
-    fn new(broker: Arc<Broker>, connection: Arc<warren_broker::Connection>, permits: Permits) -> Self {
-        broker.stats().mqtt().connections.fetch_add(1, Relaxed);
-        Registration { broker, connection, qos2_flows: 0, _permits: permits }
+    fn new(shared: warren_connection::Registration) -> Self {
+        shared.broker().stats().mqtt().connections.fetch_add(1, Relaxed);
+        Registration { shared, qos2_flows: 0 }
     }
 
     fn report_unfinished(&self, publishes: usize, deliveries: usize) {
-        if let Some(state) = self.connection.mqtt.get() {
+        if let Some(state) = self.shared.connection().mqtt.get() {
             state.unconfirmed.store(publishes as u32, Relaxed);
             state.unacknowledged.store(deliveries as u32, Relaxed);
         }
@@ -127,7 +123,7 @@ impl Registration {
     fn report_qos2_flows(&mut self, count: u64) {
         let change = count.wrapping_sub(std::mem::replace(&mut self.qos2_flows, count));
         if change != 0 {
-            self.broker.stats().mqtt().qos2_flows.fetch_add(change, Relaxed);
+            self.shared.broker().stats().mqtt().qos2_flows.fetch_add(change, Relaxed);
         }
     }
 }
@@ -135,18 +131,22 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.report_qos2_flows(0);
-        self.broker.stats().mqtt().connections.fetch_sub(1, Relaxed);
-        self.broker.connections().remove(self.connection.id);
-        self.broker.sessions().disconnect(self.connection.id);
+        self.shared.broker().stats().mqtt().connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl OpenConnection for Connection {
+    type End = End;
+
+    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+        self.work()
+    }
+
+    fn close(self: Box<Self>, end: End) -> impl Future<Output = ()> + Send {
+        self.finish(end)
     }
 }
 
 pub fn serve(mqtt: Arc<Mqtt>, transport: Transport, framing: Framing) -> impl Future<Output = ()> + Send {
-    // The phases are boxed, so that an idle connection's task holds the state of its loop alone.
-    let opening = Box::pin(open::open(mqtt, transport, framing));
-    async move {
-        let Some(mut connection) = opening.await else { return };
-        let Err(end) = connection.run().await;
-        Box::pin(connection.close(end)).await;
-    }
+    warren_connection::serve(open::open(mqtt, transport, framing))
 }

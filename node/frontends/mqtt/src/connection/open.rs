@@ -5,16 +5,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::time::timeout_at;
 use warren_broker::clock::now_ms;
-use warren_broker::limits::Admission;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
-use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{ConnectionInfo, MqttState, Publisher, Session};
+use warren_connection::{Framing, Transport};
 use warren_metastore::records::MqttTakeover;
-use warren_proto::amqp091::{FrameSink, ShortStr};
+use warren_proto::amqp091::ShortStr;
+use warren_proto::egress::FrameSink;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
 use warren_proto::mqtt::{
@@ -28,9 +28,9 @@ use crate::encoder::Encoder;
 use crate::fault::Fault;
 use crate::flows::Identity;
 use crate::login::{Login, protocol};
-use crate::service::{Mqtt, Permits};
+use crate::service::Mqtt;
 use crate::settings::Settings;
-use crate::transport::{Framing, Transport};
+use crate::transport::{close, endpoint, write_or_mute};
 
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -40,14 +40,12 @@ const MAX_CONNACK: usize = 55;
 
 struct Admitted {
     login: Login,
-    permits: Permits,
-    /// Counts the connection against limits until it is registered.
-    admission: Admission,
+    admission: warren_connection::Admitted,
     claim: Claim,
 }
 
 pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Framing) -> Option<Box<Connection>> {
-    let (peer, deadline) = (transport.link.peer_addr(), transport.last_read + mqtt.settings.login_timeout);
+    let (peer, deadline) = (transport.peer_addr(), transport.login_deadline(mqtt.settings.login_timeout));
     let first = timeout_at(deadline, first_packet(&mut transport, framing, &mqtt.settings)).await;
     match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(Frame::connect) {
         Ok(Ok(connect)) => return Box::pin(accept(mqtt, transport, &connect)).await,
@@ -67,25 +65,22 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || warren_net::is_reset(error) => return None,
         Err(error) => tracing::info!(%peer, %error, "MQTT connection closed before CONNECT"),
     }
-    transport.close(Reason::PROTOCOL_ERROR).await;
+    close(transport, Reason::PROTOCOL_ERROR).await;
     None
 }
 
 async fn first_packet(transport: &mut Transport, framing: Framing, settings: &Settings) -> io::Result<Frame> {
     if framing != transport.framing() {
-        transport.upgrade(&settings.websocket).await?;
+        transport.upgrade(endpoint(settings)).await?;
     }
-    loop {
-        match transport.input.first().copied() {
-            None | Some(kind::CONNECT) => {}
-            Some(TLS_HANDSHAKE) => return Err(io::Error::other("TLS client on plain listener")),
-            Some(_) => return Err(io::Error::other("the client does not speak MQTT")),
+    let parse = |input: &mut BytesMut| match input.first().copied() {
+        None | Some(kind::CONNECT) => {
+            Frame::split(input, settings.max_connect_size).map_err(io::Error::other).transpose()
         }
-        if let Some(frame) = Frame::split(&mut transport.input, settings.max_connect_size).map_err(io::Error::other)? {
-            return Ok(frame);
-        }
-        transport.read().await?;
-    }
+        Some(TLS_HANDSHAKE) => Some(Err(io::Error::other("TLS client on plain listener"))),
+        Some(_) => Some(Err(io::Error::other("the client does not speak MQTT"))),
+    };
+    transport.receive(parse).await?
 }
 
 async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) -> Option<Box<Connection>> {
@@ -95,7 +90,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
             let mut connection = Connection::new(mqtt, transport, connect, admitted);
             let Some(properties) = connection.connack_properties(connect) else {
                 tracing::info!(client_id = connect.client_id, "CONNACK exceeds the client's maximum packet size");
-                connection.release().await.close(Reason::PACKET_TOO_LARGE).await;
+                close(connection.release().await, Reason::PACKET_TOO_LARGE).await;
                 return None;
             };
             match connection.open_session(connect).await {
@@ -110,22 +105,19 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
             }
         }
     };
-    let peer = transport.link.peer_addr();
+    let peer = transport.peer_addr();
     tracing::info!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
     let properties = fault.properties(max_packet_size(connect));
     write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
-    transport.close(fault.reason).await;
+    close(transport, fault.reason).await;
     None
 }
 
 async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
-    let login = mqtt.login(connect, &transport.link.peer(), transport.framing()).await?;
-    transport.link.set_logged_in();
-    let permits = mqtt.admit(transport.framing())?;
-    let admission = broker.admit_connection(&login.user.name, &login.vhost).await;
-    let admission = admission.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
+    let login = mqtt.login(connect, transport).await?;
+    let admission = mqtt.admit(&login, transport.framing()).await?;
     if let Some(will) = &connect.will {
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
@@ -141,7 +133,7 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
     if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
         claim.missed_by = Box::default();
     }
-    Ok(Admitted { login, permits, admission, claim })
+    Ok(Admitted { login, admission, claim })
 }
 
 fn will_delay(connect: &Connect<'_>) -> u32 {
@@ -183,36 +175,23 @@ fn info(transport: &Transport, connect: &Connect<'_>, login: &Login, keep_alive:
     if !user.is_empty() {
         properties.push("user_property", user);
     }
-    let peer = transport.link.peer();
+    let protocol = if transport.framing() == Framing::WebSocket { web } else { web.trim_start_matches("Web ") };
     ConnectionInfo {
-        user: login.user.name.to_string(),
-        vhost: login.vhost.to_string(),
-        protocol: if transport.framing() == Framing::WebSocket { web } else { web.trim_start_matches("Web ") },
-        peer: peer.address,
-        local: peer.local,
-        tls: peer.tls.map(Box::new),
-        client_name: None,
-        container_id: None,
         client_properties: properties.to_bytes(),
-        channel_max: 0,
-        frame_max: 0,
         heartbeat: keep_alive,
-        auth_mechanism: login.mechanism.to_owned(),
-        traffic: Arc::clone(&transport.traffic),
+        ..transport.connection_info(protocol, &login.user.name, &login.vhost, login.mechanism)
     }
 }
 
 impl Connection {
     fn new(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>, admitted: Admitted) -> Box<Self> {
-        let Admitted { login, permits, admission, claim } = admitted;
+        let Admitted { login, admission, claim } = admitted;
         let (broker, settings) = (&mqtt.broker, &mqtt.settings);
         let keep_alive = keep_alive(connect, settings);
-        let connection = broker.connections().add(info(&transport, connect, &login, keep_alive));
-        drop(admission);
-        let (sender, events) = Sessions::channel(broker.entry_reader());
-        broker.sessions().connect(connection.id, sender.clone());
+        let (registration, sender, events) = admission.register(broker, info(&transport, connect, &login, keep_alive));
+        let connection = registration.connection();
         let mut session = Session::open(broker.router(), sender);
-        session.report_as(&connection, 0);
+        session.report_as(connection, 0);
         session.count_as(protocol(connect.version), &login.vhost);
         if connect.version != Version::V5 {
             session.report_all_failures();
@@ -233,9 +212,8 @@ impl Connection {
             client_id: login.client_id,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
             caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
-            registration: Registration::new(Arc::clone(broker), connection, permits),
+            registration: Registration::new(registration),
             claim,
-            access: Default::default(),
             keep_alive,
             pause: Duration::ZERO,
             will: None,
@@ -249,7 +227,6 @@ impl Connection {
             session,
             events,
             has_published: false,
-            inflow: Default::default(),
             aliases: Vec::new(),
             last_publish: None,
             acks: Default::default(),
@@ -269,7 +246,7 @@ impl Connection {
 
     /// Sends CONNACK, from which on the will counts.
     fn greet(&mut self, connect: &Connect<'_>, session_present: bool, properties: Properties<'_>) {
-        let ConnectionInfo { peer, user, vhost, .. } = &self.registration.connection.info;
+        let ConnectionInfo { peer, user, vhost, .. } = &self.registration.shared.connection().info;
         tracing::info!(%peer, user, vhost, client_id = &*self.client_id, "MQTT connection opened");
         self.will = connect.will.map(|will| {
             let origin = if will.qos == Qos::Two { Identity::random().origin } else { 0 };
@@ -286,7 +263,7 @@ impl Connection {
             .released()
             .for_each(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
         self.transport.last_read = tokio::time::Instant::now();
-        self.transport.try_write();
+        write_or_mute(&mut self.transport);
         self.transport.shrink();
     }
 

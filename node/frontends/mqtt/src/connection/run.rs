@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use warren_broker::access::{Permission, Revoked};
 use warren_broker::events::Attributed;
-use warren_broker::intake::LARGE;
 use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{CloseReason, Hold, Output, SessionEvent};
-use warren_proto::amqp091::FrameSink;
+use warren_connection::close_text;
+use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
 
 use super::Connection;
 use super::queues::queue_deleted;
 use crate::fault::{End, Fault};
+use crate::transport::write_or_mute;
 
 /// Queue events in one batch, at most, so that reading is not starved.
 const EVENTS_PER_BATCH: usize = 16;
@@ -34,7 +35,7 @@ enum Wake {
 }
 
 impl Connection {
-    pub(super) async fn run(&mut self) -> Result<Infallible, End> {
+    pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
         let mut alarms = self.mqtt.broker.alarms().changes();
         // The client may have sent packets behind its CONNECT.
@@ -42,7 +43,7 @@ impl Connection {
         loop {
             let throttled = self.flush().await?;
             let reading = self.apply_back_pressure(!alarms.borrow_and_update().is_empty());
-            self.inflow.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
+            self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {
                 timer.as_mut().reset(due);
@@ -54,14 +55,14 @@ impl Connection {
             let (transport, mailbox) = (&self.transport, &self.mailbox);
             let wake = tokio::select! {
                 ready = transport.readable(reading) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
-                ready = transport.link.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
+                ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?
                 }
                 order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
                 Ok(()) = alarms.changed(), if self.has_published => Wake::Flush,
-                () = self.inflow.retry() => Wake::Flush,
+                () = transport.intake_retry() => Wake::Flush,
                 () = &mut timer => Wake::Tick,
             };
             if !reading {
@@ -91,15 +92,12 @@ impl Connection {
         let result = self.transport.try_read();
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
-        result.map_err(End::Lost)
+        result.map(drop).map_err(End::Lost)
     }
 
     async fn handle_input(&mut self) -> Result<(), End> {
         while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
-            if frame.body.len() > LARGE {
-                // What follows would keep the packet's memory.
-                self.transport.input = self.transport.input[..].into();
-            }
+            self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
                 Packet::Publish(publish) => self.publish(&publish, &frame.body)?,
                 Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
@@ -199,26 +197,26 @@ impl Connection {
         self.session.flush();
         self.registration.report_unfinished(self.acks.count(), self.flows.in_flight());
         let throttled = !self.has_room() && !self.transport.is_muted();
-        self.transport.try_write();
+        write_or_mute(&mut self.transport);
         Ok(throttled)
     }
 
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self, alarm: bool) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
-        let admitted = self.inflow.admit(&self.mqtt.broker.sessions().budget().intake, self.transport.input.len());
+        let admitted = self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, true);
         let hold = match self.has_published {
             true if alarm => Hold::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
             _ if !admitted => Hold::Queues,
             _ => Hold::Nothing,
         };
-        self.registration.connection.set_hold(hold);
+        self.registration.shared.connection().set_hold(hold);
         hold == Hold::Nothing && self.transport.output.len() < MAX_UNSENT + self.mqtt.settings.max_packet_size
     }
 
     fn check_access(&mut self) -> Result<(), Fault> {
-        match self.access.poll(&self.mqtt.broker, &self.caller.user, &self.caller.vhost) {
+        match self.registration.shared.check_access(&self.caller) {
             Ok(false) => Ok(()),
             Ok(true) => Ok(self.consumed().try_for_each(|queue| self.check_queue(Permission::Read, &queue.name))?),
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
@@ -228,12 +226,10 @@ impl Connection {
 }
 
 fn forced(broker: &warren_broker::Broker, reason: CloseReason) -> Fault {
-    match reason {
-        CloseReason::Shutdown => Fault::new(Reason::SERVER_SHUTTING_DOWN, "the node is shutting down"),
-        CloseReason::Operator(text) if broker.is_in_maintenance() => Fault::new(Reason::SERVER_SHUTTING_DOWN, text),
-        CloseReason::Operator(text) => Fault::new(Reason::ADMINISTRATIVE_ACTION, text),
-        CloseReason::VhostDeleted(vhost) => {
-            Fault::new(Reason::ADMINISTRATIVE_ACTION, format!("vhost '{vhost}' is deleted"))
-        }
-    }
+    let code = match reason {
+        CloseReason::Shutdown => Reason::SERVER_SHUTTING_DOWN,
+        CloseReason::Operator(_) if broker.is_in_maintenance() => Reason::SERVER_SHUTTING_DOWN,
+        CloseReason::Operator(_) | CloseReason::VhostDeleted(_) => Reason::ADMINISTRATIVE_ACTION,
+    };
+    Fault::new(code, close_text(&reason))
 }

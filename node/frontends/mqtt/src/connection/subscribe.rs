@@ -6,7 +6,7 @@ use warren_broker::error::no_exchange;
 use warren_broker::operations::BindingSpec;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Binding, DestinationKind};
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Reason, RetainHandling, SubscriptionOptions, Violation, topic, write};
 use warren_proto::table::FieldTable;
 

@@ -4,11 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_connection::Framing;
 use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::{End, Fault};
-use crate::transport::Framing;
 
 /// The interval while the connection is busy. It grows while nothing happens.
 const TICK: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ impl Connection {
     }
 
     fn write_deadline(&self) -> Option<Instant> {
-        self.transport.stalled_since.map(|since| since + self.mqtt.settings.send_timeout)
+        self.transport.stalled_since().map(|since| since + self.mqtt.settings.send_timeout)
     }
 
     fn ping_time(&self) -> Option<Instant> {
@@ -45,7 +45,7 @@ impl Connection {
             self.read_deadline(),
             self.write_deadline(),
             self.ping_time().filter(|at| *at > now),
-            self.access.deadline().map(Instant::from),
+            self.registration.shared.access_expiry(),
         ];
         deadlines.into_iter().flatten().fold(now + self.pause.max(TICK), Instant::min)
     }
