@@ -5,6 +5,7 @@ use warren_proto::amqp10::{self, Begin, Frame, FrameKind, Performative, conditio
 
 use super::End;
 use super::running::Running;
+use super::transport::take_frames;
 use crate::fault::Fault;
 use crate::session::Session;
 
@@ -12,7 +13,7 @@ impl Running {
     /// Handles every complete frame that has arrived.
     pub(super) async fn handle_frames(&mut self) -> Result<(), End> {
         self.note_activity();
-        let (buffer, framing) = self.transport.take_frames(self.cx.settings.max_frame_size);
+        let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
         let mut rest = &buffer[..];
         while self.handle_until_begin(&mut rest, &buffer)? {
             // Waits for other nodes only if the user has a limit on channels.

@@ -7,20 +7,22 @@ mod running;
 mod sasl;
 mod transport;
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
 use tracing::info;
 use warren_broker::Broker;
+use warren_connection::websocket::CloseStatus;
+use warren_connection::{OpenConnection, Transport};
 use warren_net::{Handler, Socket};
 
 use crate::fault::Fault;
 use crate::settings::Settings;
 use running::Running;
-use transport::Transport;
 
 /// Why a connection ends.
-enum End {
+pub enum End {
     /// The client sent `close`.
     Closed,
     /// The client is sent this error.
@@ -43,20 +45,24 @@ where
 /// Serves sockets whose SASL protocol header has been read.
 pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
     let settings = Arc::new(settings);
-    Handler::new(move |socket| {
-        // The phases are boxed, so that an idle connection's task holds the state of its loop alone.
-        let opening = Box::pin(handshake(socket, Arc::clone(&broker), Arc::clone(&settings)));
-        async move {
-            let Some(mut running) = opening.await else { return };
-            let Err(end) = running.run().await;
-            Box::pin(running.close(end)).await;
-        }
-    })
+    Handler::new(move |socket| warren_connection::serve(handshake(socket, Arc::clone(&broker), Arc::clone(&settings))))
+}
+
+impl OpenConnection for Running {
+    type End = End;
+
+    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+        self.work()
+    }
+
+    async fn close(mut self: Box<Self>, end: End) {
+        self.finish(end).await;
+    }
 }
 
 async fn handshake(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
-    let (peer, deadline) = (socket.peer_addr(), socket.opened_at() + settings.handshake_timeout);
-    let mut transport = Transport::new(socket);
+    let mut transport = Transport::new(socket, &transport::OPTIONS);
+    let (peer, deadline) = (transport.peer_addr(), transport.login_deadline(settings.handshake_timeout));
     let negotiate = async {
         let login = sasl::authenticate(&mut transport, &broker, &settings).await?;
         open::open(&mut transport, login, &broker, &settings).await
@@ -68,6 +74,6 @@ async fn handshake(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>)
         Ok(Err(End::Closed)) => {}
         Err(_) => info!(%peer, "handshake timed out"),
     }
-    transport.shut_down().await;
+    transport.close(CloseStatus::ProtocolError).await;
     None
 }

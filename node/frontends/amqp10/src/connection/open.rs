@@ -1,21 +1,20 @@
 //! Negotiates and admits a connection (section 2.4.1).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use warren_broker::access::Principal;
-use warren_broker::limits::Admission;
 use warren_broker::{Broker, ConnectionInfo, identity};
+use warren_connection::{Admitted, Refusal, Transport, admit};
 use warren_proto::amqp10::{
     AMQP_HEADER, Close, Encoded, FrameKind, MIN_MAX_FRAME_SIZE, Open, Performative, Unrepresentable, condition,
     write_frame,
 };
+use warren_proto::egress::FrameSink;
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::End;
 use super::sasl::Login;
-use super::transport::Transport;
+use super::transport::{await_close, flush, read_frame, read_protocol_header};
 use crate::fault::Fault;
 use crate::settings::Settings;
 
@@ -28,7 +27,7 @@ pub struct Opened {
     /// The silence after which the client gives up.
     pub idle_timeout: Option<Duration>,
     /// Counts the connection against limits until it is registered.
-    pub admission: Admission,
+    pub admission: Admitted,
 }
 
 /// A client whose `open` is faulty gets `open` and then `close`, so that it can report the reason.
@@ -41,8 +40,9 @@ pub async fn open(
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
-    let header = transport.read_protocol_header().await?;
-    transport.write_all(&AMQP_HEADER[..]).await?;
+    let header = read_protocol_header(transport).await?;
+    transport.output.buffer().extend_from_slice(&AMQP_HEADER);
+    flush(transport).await?;
     if header[..] != AMQP_HEADER {
         return Err(Fault::new(condition::FRAMING_ERROR, "expected the AMQP protocol header after SASL").into());
     }
@@ -50,14 +50,14 @@ pub async fn open(
     if matches!(opened, Err(End::NotAdmitted(_))) {
         return opened;
     }
-    let mut out = BytesMut::new();
-    write_open(&mut out, opened.as_ref().ok().map(|opened| opened.info.channel_max), broker, settings);
+    let out = transport.output.buffer();
+    write_open(out, opened.as_ref().ok().map(|opened| opened.info.channel_max), broker, settings);
     if let Err(End::Error(fault)) = &opened {
-        write_frame(&mut out, 0, &Close { error: Some(fault.error()) });
+        write_frame(out, 0, &Close { error: Some(fault.error()) });
     }
-    transport.write_all(out).await?;
+    flush(transport).await?;
     if opened.is_err() {
-        transport.await_close(settings.initial_frame_max).await;
+        await_close(transport, settings.initial_frame_max).await;
     }
     opened
 }
@@ -68,14 +68,14 @@ async fn negotiate(
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
-    let frame = transport.read_frame(FrameKind::Amqp, settings.initial_frame_max).await?;
+    let frame = read_frame(transport, FrameKind::Amqp, settings.initial_frame_max).await?;
     let (Performative::Open(open), _) = Performative::decode(&frame)? else {
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
     // Older nodes can neither read these messages nor take credit.
     broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
-    let admission = admit(&login.user, vhost, broker, settings).await.map_err(End::NotAdmitted)?;
+    let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
     if frame_max < MIN_MAX_FRAME_SIZE {
         let text = format!("max-frame-size {frame_max} is below the minimum of {MIN_MAX_FRAME_SIZE}");
@@ -89,37 +89,24 @@ async fn negotiate(
     warren_broker::field_json::check_depth(&properties)
         .map_err(|error| Fault::invalid(format!("invalid connection properties: {error}")))?;
     let info = ConnectionInfo {
-        user: login.user.name.to_string(),
-        vhost: vhost.to_owned(),
-        protocol: "AMQP 1.0",
-        peer: transport.socket.peer_addr(),
-        local: transport.socket.local_addr(),
-        tls: transport.socket.tls_info().map(Box::new),
         container_id: Some(open.container_id.to_owned()),
         client_name: properties.get("connection_name").and_then(FieldValue::as_str).map(str::to_owned),
         client_properties: properties.to_bytes(),
         channel_max: open.channel_max.unwrap_or(u16::MAX).min(settings.tuning.max_sessions - 1),
         frame_max,
         heartbeat: settings.heartbeat,
-        auth_mechanism: login.mechanism.to_owned(),
-        traffic: Arc::clone(&transport.traffic),
+        ..transport.connection_info("AMQP 1.0", &login.user.name, vhost, login.mechanism)
     };
     let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
     Ok(Opened { login, info, idle_timeout, admission })
 }
 
-async fn admit(user: &Principal, vhost: &str, broker: &Broker, settings: &Settings) -> Result<Admission, Fault> {
-    if let Some(limit) = settings.max_connections.filter(|limit| broker.connections().len() >= *limit) {
-        return Err(Fault::new(
-            condition::RESOURCE_LIMIT_EXCEEDED,
-            format!("node connection limit ({limit}) is reached"),
-        ));
-    }
-    broker.check_vhost_access(user, vhost).map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
-    broker
-        .admit_connection(&user.name, vhost)
-        .await
-        .map_err(|error| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error))
+fn not_admitted(refusal: Refusal) -> End {
+    let condition = match refusal {
+        Refusal::VhostAccess(_) => condition::UNAUTHORIZED_ACCESS,
+        Refusal::NodeLimit { .. } | Refusal::NoSlot | Refusal::ClusterLimit(_) => condition::RESOURCE_LIMIT_EXCEEDED,
+    };
+    End::NotAdmitted(Fault::new(condition, refusal))
 }
 
 fn write_open(out: &mut BytesMut, channel_max: Option<u16>, broker: &Broker, settings: &Settings) {

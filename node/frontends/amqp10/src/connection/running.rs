@@ -8,17 +8,15 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
-use warren_broker::access::{Revoked, Watch};
-use warren_broker::intake::Inflow;
-use warren_broker::queue_rpc::registry::Sessions;
+use warren_broker::access::Revoked;
 use warren_broker::{Broker, EventReceiver, Hold, SessionEvent, operations};
+use warren_connection::{Registration, Transport};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
-use warren_proto::amqp091::FrameSink as _;
+use warren_proto::egress::FrameSink as _;
 use warren_proto::ids::SessionRef;
 
 use super::End;
 use super::open::Opened;
-use super::transport::Transport;
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::session::{Io, Session};
@@ -43,7 +41,8 @@ const MAX_UNSENT: usize = 16 << 20;
 const MAX_OPERATIONS: usize = 4096;
 
 pub struct Running {
-    pub(super) transport: Transport,
+    /// First, so that the connection is unlisted before its socket closes.
+    pub(super) registration: Registration,
     pub(super) cx: Arc<Context>,
     pub(super) io: Io,
     /// By channel. `None` from the broker's `end` until the client's.
@@ -53,8 +52,6 @@ pub struct Running {
     pub(super) alarm: bool,
     events: EventReceiver,
     idle_timeout: Option<Duration>,
-    access: Watch,
-    inflow: Inflow,
     /// Time to the next tick; zero if something has happened since the last.
     pause: Duration,
 }
@@ -63,10 +60,8 @@ impl Running {
     pub fn new(transport: Transport, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { login, info, idle_timeout, admission } = opened;
         tracing::info!(peer = %info.peer, user = info.user, vhost = info.vhost, container_id = info.container_id, "AMQP 1.0 connection opened");
-        let connection = broker.connections().add(info);
-        drop(admission);
-        let (sender, events) = Sessions::channel(broker.entry_reader());
-        broker.sessions().connect(connection.id, sender.clone());
+        let (registration, sender, events) = admission.register(&broker, info);
+        let connection = Arc::clone(registration.connection());
         let vhost = connection.info.vhost.as_str().into();
         let cx = Context {
             broker,
@@ -79,21 +74,19 @@ impl Running {
             refused_token: Default::default(),
         };
         Running {
-            transport,
+            registration,
             cx: Arc::new(cx),
-            io: Io::default(),
+            io: Io::new(transport),
             sessions: FxHashMap::default(),
             touched: Vec::new(),
             alarm: false,
             events,
             idle_timeout,
-            access: Watch::default(),
-            inflow: Inflow::default(),
             pause: Duration::ZERO,
         }
     }
 
-    pub(super) async fn run(&mut self) -> Result<Infallible, End> {
+    pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
         let mut alarms = self.cx.broker.alarms().changes();
         self.alarm = !alarms.borrow_and_update().is_empty();
@@ -103,30 +96,33 @@ impl Running {
             self.check_access()?;
             self.flush()?;
             let (reading, due) = (self.apply_back_pressure(), self.next_tick());
-            self.inflow.check_progress(reading).map_err(|why| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, why))?;
+            self.io
+                .transport
+                .check_progress(reading)
+                .map_err(|why| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, why))?;
             if due < timer.deadline() {
                 timer.as_mut().reset(due);
             }
             // Socket readiness does not yield to other tasks by itself.
-            tokio::task::consume_budget().await;
-            let socket = &self.transport.socket;
+            self.io.transport.cooperate().await;
+            let transport = &self.io.transport;
             tokio::select! {
-                ready = async { if reading { socket.readable().await } else { socket.closed().await } } => {
+                ready = transport.readable(reading) => {
                     ready.map_err(End::Lost)?;
-                    self.transport.try_read()?;
+                    self.io.transport.try_read().map_err(End::Lost)?;
                     self.handle_frames().await?;
                 }
-                ready = socket.writable(), if !self.io.egress.is_empty() => ready.map_err(End::Lost)?,
+                ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event)?,
                 Some((session, completion)) = self.io.operations.next() => {
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
                 Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
-                () = self.inflow.retry() => {}
+                () = transport.intake_retry() => {}
                 () = &mut timer => {
                     if is_due(self.deadlines()[1]) {
                         // After a stall of this process, the timer can win against frames that wait in the socket.
-                        self.transport.try_read()?;
+                        self.io.transport.try_read().map_err(End::Lost)?;
                         self.handle_frames().await?;
                     }
                     self.tick()?;
@@ -196,7 +192,7 @@ impl Running {
                 }
                 SessionEvent::Close(reason) => return Err(self.forced(reason)),
             }
-            let has_room = left > 0 && self.io.egress.len() < FLUSH_AT;
+            let has_room = left > 0 && self.io.transport.output.len() < FLUSH_AT;
             let Some(next) = has_room.then(|| self.events.try_recv()).flatten() else { break };
             event = next;
         }
@@ -209,15 +205,15 @@ impl Running {
                 session.flush(&mut self.io);
             }
         }
-        self.transport.try_write(&mut self.io.egress)
+        self.io.transport.try_write().map(drop).map_err(End::Lost)
     }
 
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self) -> bool {
-        let unsent = self.io.egress.len();
+        let unsent = self.io.transport.output.len();
         self.events.pause_deliveries(unsent >= HIGH_WATER);
-        let incomplete = self.cx.partial_bytes.load(Relaxed) + self.transport.buffered_bytes();
-        let admitted = self.inflow.admit(&self.cx.broker.sessions().budget().intake, incomplete);
+        let assembling = self.cx.partial_bytes.load(Relaxed);
+        let admitted = self.io.transport.admit_input(&self.cx.broker.sessions().budget().intake, assembling, true);
         // Credit counts messages, so it is no bound on memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted
@@ -226,7 +222,7 @@ impl Running {
         self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
         if held {
             // The client's silence is not its fault.
-            self.transport.last_read = Instant::now();
+            self.io.transport.last_read = Instant::now();
         }
         !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size
     }
@@ -237,7 +233,7 @@ impl Running {
             self.flush()?;
             return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, error).into());
         }
-        let changed = match self.access.poll(&self.cx.broker, &self.cx.caller.user, &self.cx.caller.vhost) {
+        let changed = match self.registration.check_access(&self.cx.caller) {
             Ok(changed) => changed,
             Err(why @ Revoked::Expired) => return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, why).into()),
             Err(Revoked::Closed(reason)) => return Err(self.forced(reason)),
@@ -252,13 +248,15 @@ impl Running {
     fn deadlines(&self) -> [Option<Instant>; 2] {
         let silence = Duration::from_secs(self.cx.settings.heartbeat.into());
         [
-            self.idle_timeout.filter(|_| self.io.egress.is_empty()).map(|idle| self.transport.last_write + idle / 2),
-            (!silence.is_zero()).then(|| self.transport.last_read + silence),
+            self.idle_timeout
+                .filter(|_| self.io.transport.output.is_empty())
+                .map(|idle| self.io.transport.last_write() + idle / 2),
+            (!silence.is_zero()).then(|| self.io.transport.last_read + silence),
         ]
     }
 
     fn next_tick(&self) -> Instant {
-        let expiry = self.access.deadline();
+        let expiry = self.registration.access_expiry();
         self.deadlines().into_iter().flatten().chain(expiry).fold(Instant::now() + self.pause.max(TICK), Instant::min)
     }
 
@@ -269,7 +267,7 @@ impl Running {
             return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, text).into());
         }
         if beat {
-            self.io.egress.buffer().extend_from_slice(&EMPTY_FRAME);
+            self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME);
         }
         self.with_all(Session::tick);
         self.flush()?;
@@ -279,7 +277,6 @@ impl Running {
         }
         let has_links = self.live().any(|(_, session)| session.has_links());
         self.pause = if has_links { (self.pause * 2).min(LINK_TICK) } else { IDLE_TICK };
-        self.transport.shrink();
         self.io.shrink();
         self.sessions.values_mut().flatten().for_each(|session| session.shrink());
         Ok(())

@@ -23,8 +23,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::FxHashMap;
 use warren_broker::{Channel, ChannelFigures, Output, Publisher};
+use warren_connection::Transport;
 use warren_proto::amqp10::{Begin, Encode, Flow, Performative, Role, condition, write_frame};
-use warren_proto::amqp091::{Egress, FrameSink};
+use warren_proto::egress::FrameSink;
 use warren_proto::ids::{GroupId, SessionRef};
 
 use crate::context::Context;
@@ -38,9 +39,8 @@ use pairs::Pair;
 use windows::{LinkFlow, Windows};
 
 /// Where the sessions of a connection put their effects, and the buffers that they share.
-#[derive(Default)]
 pub struct Io {
-    pub egress: Egress,
+    pub transport: Transport,
     /// What sessions wait for.
     pub operations: FuturesUnordered<BoxFuture<'static, (SessionRef, Completion)>>,
     /// Memory for the heads of messages.
@@ -49,15 +49,17 @@ pub struct Io {
 }
 
 impl Io {
+    pub fn new(transport: Transport) -> Self {
+        Io { transport, operations: FuturesUnordered::new(), arena: BytesMut::new(), outputs: Vec::new() }
+    }
+
     pub fn send(&mut self, channel: u16, performative: &impl Encode) {
-        write_frame(self.egress.buffer(), channel, performative);
+        write_frame(self.transport.output.buffer(), channel, performative);
     }
 
     /// Frees the buffers of an idle connection.
     pub fn shrink(&mut self) {
-        if self.egress.is_empty() {
-            self.egress = Egress::new();
-        }
+        self.transport.shrink();
         (self.arena, self.outputs) = Default::default();
     }
 }

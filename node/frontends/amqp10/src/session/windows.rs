@@ -9,7 +9,7 @@ use warren_broker::{Session as Queues, Settlement};
 use warren_proto::amqp10::{
     Begin, Binary, DeliveryCount, DeliveryId, Encoded, Flow, Symbol, Transfer, TransferId, condition, write_transfer,
 };
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 
 use super::Io;
 use crate::context::Context;
@@ -288,18 +288,19 @@ impl Windows {
                 ..Transfer::default()
             };
             let remaining = prefix.remaining() + body.len();
-            let fits = write_transfer(io.egress.buffer(), self.channel, &transfer, remaining, self.max_frame_size);
+            let fits =
+                write_transfer(io.transport.output.buffer(), self.channel, &transfer, remaining, self.max_frame_size);
             let of_prefix = fits.min(prefix.remaining());
-            io.egress.buffer().extend_from_slice(&prefix.chunk()[..of_prefix]);
+            io.transport.output.buffer().extend_from_slice(&prefix.chunk()[..of_prefix]);
             if fits == remaining {
-                io.egress.put_body(body);
+                io.transport.output.put_body(body);
                 if let Some(tag) = tag.filter(|_| settled) {
                     let _ = queues.settle(tag, false, Settlement::Ack);
                 }
                 return true;
             }
             prefix.advance(of_prefix);
-            io.egress.put_body(&body.split_to(fits - of_prefix));
+            io.transport.output.put_body(&body.split_to(fits - of_prefix));
         }
         false
     }
