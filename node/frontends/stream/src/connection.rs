@@ -6,23 +6,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use warren_broker::access::{Permission, Revoked, Watch};
-use warren_broker::intake::Inflow;
-use warren_broker::session::registry::Sessions;
+use warren_broker::access::{Permission, Revoked};
 use warren_broker::stats::{Protocol, Recorder};
-use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent};
+use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent, operations};
+use warren_connection::{OpenConnection, Registration, Slots, close_text};
 use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
 
 use crate::context::Context;
-use crate::handshake::{Handshake, out_of_order, reauthenticate};
+use crate::handshake::{Handshake, Opened, out_of_order, reauthenticate};
 use crate::publish::Publishers;
 use crate::subscribe::Subscriptions;
 use crate::subscription::Notice;
-use crate::transport::{End, Transport};
+use crate::transport::{End, Wire};
 use crate::{Settings, calls};
 
 /// Unwritten bytes above which no chunk is taken from subscriptions.
@@ -39,44 +38,53 @@ const IDLE_TICK: Duration = Duration::from_millis(500);
 
 /// Serves the sockets of stream listeners.
 pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
-    let slots = settings.tuning.max_connections.map_or(usize::MAX, |limit| limit as usize).min(Semaphore::MAX_PERMITS);
-    let (settings, slots) = (Arc::new(settings), Arc::new(Semaphore::new(slots)));
-    Handler::new(move |socket| serve(socket, Arc::clone(&broker), Arc::clone(&settings), Arc::clone(&slots)))
+    let slots = Arc::new(Slots::new(settings.tuning.max_connections.map_or(usize::MAX, |limit| limit as usize)));
+    let settings = Arc::new(settings);
+    Handler::new(move |socket| {
+        warren_connection::serve(open(socket, Arc::clone(&broker), Arc::clone(&settings), Arc::clone(&slots)))
+    })
 }
 
-async fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>, slots: Arc<Semaphore>) {
-    let (peer, deadline) = (socket.peer_addr(), socket.opened_at() + settings.handshake_timeout);
-    let mut transport = Transport::new(socket, settings.initial_frame_max as usize, Arc::clone(broker.stats()));
-    let handshake = Box::pin(Handshake { transport: &mut transport, broker, settings, slots }.run());
-    let opened = tokio::time::timeout_at(deadline, handshake).await;
+async fn open(
+    socket: Socket,
+    broker: Arc<Broker>,
+    settings: Arc<Settings>,
+    slots: Arc<Slots>,
+) -> Option<Box<Connection>> {
+    let mut wire = Wire::new(socket, settings.initial_frame_max as usize, Arc::clone(broker.stats()));
+    let (peer, deadline) = (wire.transport.peer_addr(), wire.transport.login_deadline(settings.handshake_timeout));
+    let handshake = Handshake { wire: &mut wire, broker: &broker, settings: &settings, slots: &slots };
+    let opened = tokio::time::timeout_at(deadline, handshake.run()).await;
     match opened {
-        Ok(Ok((cx, _slot))) => {
-            tracing::info!(%peer, user = &*cx.caller.user.name, vhost = &*cx.caller.vhost, "stream connection opened");
-            let mut connection = Connection::new(cx, transport);
-            let Err(end) = connection.run().await;
-            tracing::info!(%peer, reason = end.to_string(), "stream connection closed");
-            return connection.close(end).await;
+        Ok(Ok(opened)) => {
+            let connection = Box::new(Connection::new(wire, opened, broker, settings));
+            let caller = &connection.cx.caller;
+            tracing::info!(%peer, user = &*caller.user.name, vhost = &*caller.vhost, "stream connection opened");
+            return Some(connection);
         }
         Ok(Err(End::Refused(_, reason))) => tracing::warn!(%peer, reason, "stream connection refused"),
         Ok(Err(end)) => tracing::debug!(%peer, %end, "connection lost during the handshake"),
         Err(_) => tracing::info!(%peer, "handshake timed out"),
     }
-    transport.close().await;
+    wire.close().await;
+    None
 }
 
-/// Removes the connection from the broker, also after a panic.
-struct Registered(Arc<Context>);
+impl OpenConnection for Connection {
+    type End = End;
 
-impl Drop for Registered {
-    fn drop(&mut self) {
-        self.0.broker.connections().remove(self.0.connection.id);
-        self.0.broker.sessions().disconnect(self.0.connection.id);
+    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+        self.work()
+    }
+
+    fn close(self: Box<Self>, end: End) -> impl Future<Output = ()> + Send {
+        self.finish(end)
     }
 }
 
 pub struct Connection {
     pub cx: Arc<Context>,
-    pub transport: Transport,
+    pub wire: Wire,
     pub session: Session,
     pub recorder: Recorder,
     pub publishers: Publishers,
@@ -86,21 +94,22 @@ pub struct Connection {
     calls: JoinSet<FrameWriter>,
     /// A request that has to wait. Nothing is read meanwhile.
     held: Option<Request>,
-    inflow: Inflow,
-    access: Watch,
     /// Of the metadata, when the streams in use were last checked.
     generation: u64,
-    _registered: Registered,
+    registration: Registration,
 }
 
 impl Connection {
-    fn new(cx: Context, transport: Transport) -> Self {
-        let cx = Arc::new(cx);
-        let (sender, events) = Sessions::channel(cx.broker.entry_reader());
-        cx.broker.sessions().connect(cx.connection.id, sender.clone());
+    fn new(wire: Wire, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+        let Opened { user, info, admission } = opened;
+        let (registration, sender, events) = admission.register(&broker, info);
+        let connection = Arc::clone(registration.connection());
+        let caller =
+            operations::Context { user, vhost: connection.info.vhost.as_str().into(), connection: connection.id };
+        let cx = Arc::new(Context { broker, settings, caller, connection });
         let (notify, notices) = mpsc::channel(NOTICES);
         Connection {
-            transport,
+            wire,
             session: Session::open(cx.broker.router(), sender),
             recorder: Recorder::new(cx.broker.stats(), Protocol::Stream, &cx.caller.vhost, None),
             publishers: Publishers::default(),
@@ -109,18 +118,16 @@ impl Connection {
             notices,
             calls: JoinSet::new(),
             held: None,
-            inflow: Inflow::default(),
-            access: Watch::default(),
             generation: 0,
-            _registered: Registered(Arc::clone(&cx)),
+            registration,
             cx,
         }
     }
 
-    async fn run(&mut self) -> Result<Infallible, End> {
+    async fn work(&mut self) -> Result<Infallible, End> {
         let mut ticked = Instant::now();
         loop {
-            tokio::task::coop::consume_budget().await;
+            self.wire.transport.cooperate().await;
             self.check_access()?;
             self.session.flush();
             self.write_confirms();
@@ -128,23 +135,25 @@ impl Connection {
             self.session.flush();
             self.write_confirms();
             self.recorder.flush();
-            let incomplete = if self.held.is_none() { self.transport.buffered_bytes() } else { 0 };
-            let admitted = self.inflow.admit(&self.cx.broker.sessions().budget().intake, incomplete);
-            self.inflow.check_progress(admitted).map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
-            let delivers = self.transport.output.len() < DELIVERY_BACKLOG;
+            let intake = &self.cx.broker.sessions().budget().intake;
+            let admitted = self.wire.transport.admit_input(intake, 0, self.held.is_none());
+            self.wire
+                .transport
+                .check_progress(admitted)
+                .map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
+            let delivers = self.wire.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {
-                result = self.transport.exchange(admitted && self.held.is_none()) => result?,
-                () = self.inflow.retry() => {}
+                result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
                 Some(event) = self.events.recv() => self.event(event)?,
                 Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
-                Some(response) = self.calls.join_next() => self.transport.send(response.map_err(io::Error::from)?),
+                Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
                 () = tokio::time::sleep_until(tick.into()) => {
                     ticked = Instant::now();
                     self.tick()?;
                 }
             }
-            while self.transport.output.len() < DELIVERY_BACKLOG
+            while self.wire.transport.output.len() < DELIVERY_BACKLOG
                 && let Ok(notice) = self.notices.try_recv()
             {
                 self.notice(notice);
@@ -153,9 +162,9 @@ impl Connection {
     }
 
     async fn take_requests(&mut self) -> Result<(), End> {
-        while let Some(request) = self.held.take().map_or_else(|| self.transport.buffered(), |held| Ok(Some(held)))? {
+        while let Some(request) = self.held.take().map_or_else(|| self.wire.buffered(), |held| Ok(Some(held)))? {
             let hold = match request {
-                _ if self.transport.output.len() > RESPONSE_BACKLOG => Hold::Queues,
+                _ if self.wire.transport.output.len() > RESPONSE_BACKLOG => Hold::Queues,
                 Request::Publish { .. } => self.publish_hold(),
                 Request::Call { .. } if self.calls.len() >= MAX_CALLS => Hold::Queues,
                 Request::StoreOffset { .. } if self.session.pending_commands() >= MAX_PENDING_OFFSETS => Hold::Queues,
@@ -212,7 +221,7 @@ impl Connection {
                 return Ok(());
             }
         };
-        self.transport.send(response.code(outcome.err().unwrap_or(Code::Ok)));
+        self.wire.send(response.code(outcome.err().unwrap_or(Code::Ok)));
         end.map_or(Ok(()), Err)
     }
 
@@ -229,18 +238,18 @@ impl Connection {
     fn tick(&mut self) -> Result<(), End> {
         self.session.tick(&mut Vec::new());
         self.recorder.set_consumers(self.subscriptions.by_id.len());
-        let (transport, heartbeat) =
-            (&mut self.transport, Duration::from_secs(self.cx.connection.info.heartbeat.into()));
-        transport.shrink();
+        let heartbeat = Duration::from_secs(self.cx.connection.info.heartbeat.into());
+        self.wire.transport.shrink();
         if heartbeat.is_zero() {
             return Ok(());
         }
-        if transport.output.is_empty() && transport.last_write.elapsed() >= heartbeat / 2 {
-            transport.send(FrameWriter::new(key::HEARTBEAT));
+        if self.wire.transport.output.is_empty() && self.wire.transport.last_write().elapsed() >= heartbeat / 2 {
+            self.wire.send(FrameWriter::new(key::HEARTBEAT));
         }
-        if self.held.is_some() || self.inflow.is_waiting() {
+        let transport = &mut self.wire.transport;
+        if self.held.is_some() || transport.is_throttled() {
             // Its heartbeats are not read, so taking ours counts instead.
-            transport.last_read = transport.last_read.max(transport.last_write);
+            transport.last_read = transport.last_read.max(transport.last_write());
         }
         if transport.last_read.elapsed() > heartbeat * 3 {
             Err(io::Error::other("missed heartbeats").into())
@@ -252,11 +261,10 @@ impl Connection {
     /// Ends the use of streams that are deleted or no longer permitted.
     fn check_access(&mut self) -> Result<(), End> {
         let (cx, metadata) = (&self.cx, self.cx.broker.metadata());
-        let changed =
-            self.access.poll(&cx.broker, &cx.caller.user, &cx.caller.vhost).map_err(|revoked| match revoked {
-                Revoked::Expired => End::Refused(Code::AuthenticationFailure, revoked.to_string()),
-                Revoked::Closed(reason) => forced(reason),
-            })?;
+        let changed = self.registration.check_access(&cx.caller).map_err(|revoked| match revoked {
+            Revoked::Expired => End::Refused(Code::AuthenticationFailure, revoked.to_string()),
+            Revoked::Closed(reason) => forced(reason),
+        })?;
         let generation = metadata.projections().generation();
         if std::mem::replace(&mut self.generation, generation) == generation && !changed {
             return Ok(());
@@ -276,10 +284,11 @@ impl Connection {
     pub fn leave_stream(&mut self, stream: &str) {
         self.publishers.by_id.retain(|_, publisher| &*publisher.target.name != stream);
         self.subscriptions.by_id.retain(|_, handle| &*handle.target.name != stream);
-        self.transport.send(FrameWriter::new(key::METADATA_UPDATE).code(Code::StreamNotAvailable).string(stream));
+        self.wire.send(FrameWriter::new(key::METADATA_UPDATE).code(Code::StreamNotAvailable).string(stream));
     }
 
-    async fn close(mut self, end: End) {
+    async fn finish(mut self: Box<Self>, end: End) {
+        tracing::info!(peer = %self.cx.connection.info.peer, reason = end.to_string(), "stream connection closed");
         drop(self.session.close());
         drop((self.publishers, self.subscriptions));
         // A super stream is not left half created.
@@ -287,17 +296,12 @@ impl Connection {
         // RabbitMQ sends `Close` only for a frame that it cannot take, and some clients crash on it. For any other
         // reason it just closes the socket, and they reconnect.
         if let End::Refused(code @ (Code::UnknownFrame | Code::FrameTooLarge), reason) = end {
-            self.transport.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
+            self.wire.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
         }
-        self.transport.close().await;
+        self.wire.close().await;
     }
 }
 
 fn forced(reason: CloseReason) -> End {
-    let text = match reason {
-        CloseReason::Shutdown => "the node is shutting down".to_owned(),
-        CloseReason::Operator(text) => text,
-        CloseReason::VhostDeleted(vhost) => format!("vhost '{vhost}' is deleted"),
-    };
-    End::Refused(Code::Ok, text)
+    End::Refused(Code::Ok, close_text(&reason))
 }

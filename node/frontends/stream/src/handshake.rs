@@ -3,77 +3,69 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use warren_broker::access::{Client, Principal};
-use warren_broker::limits::Admission;
+use warren_broker::access::Principal;
 use warren_broker::stats::Protocol;
-use warren_broker::{Broker, BrokerError, ConnectionInfo, identity, operations};
+use warren_broker::{Broker, ConnectionInfo, identity};
+use warren_connection::{Admitted, LoginAttempt, PlainResponse, Refusal, Slots, admit};
 use warren_proto::stream::{Call, Code, FrameWriter, Properties, Request, key};
 use warren_proto::table::FieldTable;
 
 use crate::context::Context;
-use crate::transport::{End, Transport};
+use crate::transport::{End, Wire};
 use crate::{Mechanism, Settings};
 
 /// Bytes of a `Publish` frame besides its one message, at most.
 const PUBLISH_OVERHEAD: usize = 1 << 16;
 
 pub struct Handshake<'a> {
-    pub transport: &'a mut Transport,
-    pub broker: Arc<Broker>,
-    pub settings: Arc<Settings>,
-    /// One for each connection that the node may have.
-    pub slots: Arc<Semaphore>,
+    pub wire: &'a mut Wire,
+    pub broker: &'a Broker,
+    pub settings: &'a Settings,
+    pub slots: &'a Slots,
+}
+
+/// A client whose `Open` has succeeded.
+pub struct Opened {
+    pub user: Arc<Principal>,
+    pub info: ConnectionInfo,
+    pub admission: Admitted,
 }
 
 impl Handshake<'_> {
-    /// Returns once the connection is registered with the broker.
-    pub async fn run(mut self) -> Result<(Context, OwnedSemaphorePermit), End> {
+    /// The response to `Open` is left in the output.
+    pub async fn run(mut self) -> Result<Opened, End> {
         let (properties, user, auth_mechanism) = self.log_in().await?;
         let (frame_max, heartbeat, correlation, vhost) = self.tune().await?;
         let (admitted, response) = (self.admit(&user, &vhost).await, FrameWriter::response(key::OPEN, correlation));
-        let (_admission, slot) = match admitted {
-            Ok(admitted) => admitted,
-            Err(error) => {
-                self.transport.send(response.code(Code::VirtualHostAccessFailure).map(&[]));
-                return Err(End::Refused(Code::VirtualHostAccessFailure, error.to_string()));
+        let admission = match admitted {
+            Ok(admission) => admission,
+            Err(end) => {
+                self.wire.send(response.code(Code::VirtualHostAccessFailure).map(&[]));
+                return Err(end);
             }
         };
-        let Handshake { transport, broker, settings, .. } = self;
-        let (tls, local) = (transport.socket.tls_info().map(Box::new), transport.socket.local_addr());
-        let endpoint = broker.router().streams().endpoint(broker.me(), tls.is_some()).await;
-        let (host, port) = endpoint.map_or((local.ip().to_string(), local.port()), |at| (at.host, at.port));
-        transport
-            .send(response.code(Code::Ok).map(&[("advertised_host", &host), ("advertised_port", &port.to_string())]));
-        transport.frame_max =
-            if frame_max == 0 { settings.max_message_size + PUBLISH_OVERHEAD } else { frame_max as usize };
-        let connection = broker.connections().add(ConnectionInfo {
-            user: user.name.to_string(),
-            vhost: vhost.clone(),
-            protocol: "stream",
-            peer: transport.socket.peer_addr(),
-            local,
-            tls,
+        let Handshake { wire, broker, settings, .. } = self;
+        let info = ConnectionInfo {
             client_name: properties.get("connection_name").cloned(),
-            container_id: None,
             client_properties: properties
                 .into_iter()
                 .fold(FieldTable::new(), |table, (k, v)| table.with(&k, v))
                 .to_bytes(),
-            channel_max: 0,
             frame_max,
             heartbeat: heartbeat.try_into().unwrap_or(u16::MAX),
-            auth_mechanism,
-            traffic: Arc::clone(&transport.traffic),
-        });
-        let caller = operations::Context { user, vhost: vhost.into(), connection: connection.id };
-        Ok((Context { broker, settings, caller, connection }, slot))
+            ..wire.transport.connection_info("stream", &user.name, &vhost, &auth_mechanism)
+        };
+        let endpoint = broker.router().streams().endpoint(broker.me(), info.tls.is_some()).await;
+        let (host, port) = endpoint.map_or((info.local.ip().to_string(), info.local.port()), |at| (at.host, at.port));
+        wire.send(response.code(Code::Ok).map(&[("advertised_host", &host), ("advertised_port", &port.to_string())]));
+        wire.frame_max = if frame_max == 0 { settings.max_message_size + PUBLISH_OVERHEAD } else { frame_max as usize };
+        Ok(Opened { user, info, admission })
     }
 
     async fn log_in(&mut self) -> Result<(Properties, Arc<Principal>, String), End> {
         let mut properties = Properties::new();
         loop {
-            let Request::Call { key, correlation, call } = self.transport.request().await? else {
+            let Request::Call { key, correlation, call } = self.wire.request().await? else {
                 return Err(out_of_order());
             };
             let reply = FrameWriter::response(key, correlation);
@@ -87,24 +79,20 @@ impl Handshake<'_> {
                     .array(self.settings.mechanisms.iter().map(Mechanism::name), FrameWriter::string),
                 Call::SaslAuthenticate { mechanism, response } => {
                     let user = self.authenticate(&mechanism, &response).await;
-                    let claimed = plain(&response).map_or("", |(name, _)| name);
-                    let name = user.as_ref().map_or(claimed, |user| &*user.name);
-                    self.broker.stats().login(
-                        Protocol::Stream,
-                        self.transport.socket.peer_addr().ip(),
-                        name,
-                        user.is_ok(),
-                    );
+                    let attempt = LoginAttempt {
+                        protocol: Protocol::Stream,
+                        claimed: PlainResponse::parse(&response).map_or("", |plain| plain.user),
+                        user: user.as_deref().ok(),
+                        failure_delay: self.settings.auth_failure_delay,
+                    };
+                    attempt.finish(self.broker, &self.wire.transport).await;
                     let code = if let Err(End::Refused(code, _)) = &user { *code } else { Code::Ok };
-                    if code != Code::Ok {
-                        tokio::time::sleep(self.settings.auth_failure_delay).await;
-                    }
-                    self.transport.send(reply.code(code));
+                    self.wire.send(reply.code(code));
                     return Ok((properties, user?, mechanism));
                 }
                 _ => return Err(out_of_order()),
             };
-            self.transport.send(reply);
+            self.wire.send(reply);
         }
     }
 
@@ -123,19 +111,18 @@ impl Handshake<'_> {
 
     async fn authenticate(&self, mechanism: &str, response: &[u8]) -> Result<Arc<Principal>, End> {
         let refused = |code, text: &str| End::Refused(code, text.to_owned());
-        let client = Client::of(&self.transport.socket);
+        let peer = self.wire.transport.peer();
         let user = match self.settings.mechanisms.iter().find(|offered| offered.name() == mechanism) {
             None => return Err(refused(Code::SaslMechanismNotSupported, "the mechanism is not offered")),
             Some(Mechanism::Plain) => {
-                let (user, password) =
-                    plain(response).ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
-                self.broker.authenticate(user, password, client).await
+                let PlainResponse { user, password, .. } = PlainResponse::parse(response)
+                    .ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
+                self.broker.authenticate(user, password, peer.client()).await
             }
             Some(Mechanism::External(from)) => {
-                let certificate = self.transport.socket.peer_certificate();
                 let certificate =
-                    certificate.ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
-                self.broker.authenticate_certificate(&certificate, *from, client).await
+                    peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
+                self.broker.authenticate_certificate(certificate, *from, peer.client()).await
             }
         };
         user.map_err(|error| End::Refused(Code::AuthenticationFailure, error.to_string()))
@@ -144,9 +131,9 @@ impl Handshake<'_> {
     /// Returns the frame size and heartbeat, and the correlation and virtual host of `Open`.
     async fn tune(&mut self) -> Result<(u32, u32, u32, String), End> {
         let (mut frame_max, mut heartbeat) = (self.settings.tuning.frame_max, self.settings.tuning.heartbeat.into());
-        self.transport.send(FrameWriter::new(key::TUNE).u32(frame_max).u32(heartbeat));
+        self.wire.send(FrameWriter::new(key::TUNE).u32(frame_max).u32(heartbeat));
         loop {
-            match self.transport.request().await? {
+            match self.wire.request().await? {
                 Request::Tune { frame_max: size, heartbeat: seconds } => {
                     frame_max = [frame_max, size].into_iter().filter(|size| *size > 0).min().unwrap_or(0);
                     heartbeat = seconds;
@@ -160,12 +147,14 @@ impl Handshake<'_> {
         }
     }
 
-    async fn admit(&self, user: &Principal, vhost: &str) -> Result<(Admission, OwnedSemaphorePermit), BrokerError> {
-        self.broker.feature_flags().require_warren_0_2("the stream protocol")?;
-        self.broker.check_vhost_access(user, vhost)?;
-        let slot = Arc::clone(&self.slots).try_acquire_owned();
-        let slot = slot.map_err(|_| BrokerError::NotAllowed("stream.max_connections is reached".into()))?;
-        Ok((self.broker.admit_connection(&user.name, vhost).await?, slot))
+    async fn admit(&self, user: &Principal, vhost: &str) -> Result<Admitted, End> {
+        let refused = |text| End::Refused(Code::VirtualHostAccessFailure, text);
+        let supported = self.broker.feature_flags().require_warren_0_2("the stream protocol");
+        supported.map_err(|error| refused(error.to_string()))?;
+        admit(self.broker, user, vhost, None, Some(self.slots)).await.map_err(|refusal| match refusal {
+            Refusal::NoSlot => refused("stream.max_connections is reached".to_owned()),
+            other => refused(other.to_string()),
+        })
     }
 }
 
@@ -173,18 +162,12 @@ pub fn out_of_order() -> End {
     End::Refused(Code::UnknownFrame, "command is not allowed at this point".into())
 }
 
-/// Reads `[authzid] NUL user NUL password` (RFC 4616).
-fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
-    let mut parts = response.splitn(3, |byte| *byte == 0).skip(1);
-    Some((std::str::from_utf8(parts.next()?).ok()?, parts.next()?))
-}
-
 /// Takes a new secret on an open connection.
 pub fn reauthenticate(cx: &Context, mechanism: &str, response: &[u8]) -> Result<(), Code> {
     if mechanism != cx.connection.info.auth_mechanism {
         return Err(Code::SaslCannotChangeMechanism);
     }
-    let (user, secret) = plain(response).ok_or(Code::SaslError)?;
+    let PlainResponse { user, password: secret, .. } = PlainResponse::parse(response).ok_or(Code::SaslError)?;
     // A token names its user itself.
     if cx.caller.user.is_internal() && user != &*cx.caller.user.name {
         return Err(Code::SaslCannotChangeUsername);

@@ -106,7 +106,7 @@ impl Connection {
     pub fn publish(&mut self, id: u8, filtered: bool, mut body: Bytes) {
         let mut entries = PublishedEntries { rest: &body, filtered };
         let Some(publisher) = self.publishers.by_id.get_mut(&id) else {
-            return self.transport.send(publish_error(
+            return self.wire.send(publish_error(
                 id,
                 entries.map(|entry| entry.id).collect(),
                 Code::PublisherDoesNotExist,
@@ -125,7 +125,7 @@ impl Connection {
         body.truncate(valid);
         publisher.count(ids.len() + refused.len(), 0, refused.len());
         if !refused.is_empty() {
-            self.transport.send(publish_error(id, refused, Code::PreconditionFailed));
+            self.wire.send(publish_error(id, refused, Code::PreconditionFailed));
         }
         let (count, head) = (ids.len() as u64, frame_head(&publisher.reference, filtered));
         let message = QueuedMessage { head, body, ..QueuedMessage::default() };
@@ -163,11 +163,11 @@ impl Connection {
             self.recorder.add(Metric::Confirm, count);
             let duplicates = if publisher.reference.is_empty() { Vec::new() } else { split_duplicates(&mut ids) };
             for ids in [ids, duplicates].into_iter().filter(|ids| !ids.is_empty()) {
-                self.transport.send(FrameWriter::new(key::PUBLISH_CONFIRM).u8(id).array(ids, FrameWriter::u64));
+                self.wire.send(FrameWriter::new(key::PUBLISH_CONFIRM).u8(id).array(ids, FrameWriter::u64));
             }
         } else {
             publisher.count(0, 0, ids.len());
-            self.transport.send(publish_error(id, ids, Code::StreamNotAvailable));
+            self.wire.send(publish_error(id, ids, Code::StreamNotAvailable));
         }
     }
 }

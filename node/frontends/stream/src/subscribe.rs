@@ -10,7 +10,7 @@ use warren_broker::stats::Metric;
 use warren_broker::stream::{ClientRole, ListedClient};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::FrameSink;
+use warren_proto::egress::FrameSink;
 use warren_proto::peer::StreamConsumer;
 use warren_proto::stream::{ChunkFilter, Code, FrameWriter, OffsetSpec, Properties, RESPONSE, key};
 
@@ -144,12 +144,12 @@ impl Connection {
     pub fn credit(&mut self, id: u8, credit: u16) {
         let refusal = |code| FrameWriter::new(key::CREDIT | RESPONSE).code(code).u8(id);
         let Some(handle) = self.subscriptions.by_id.get(&id) else {
-            return self.transport.send(refusal(Code::SubscriptionIdDoesNotExist));
+            return self.wire.send(refusal(Code::SubscriptionIdDoesNotExist));
         };
         handle.credit.add_permits(credit.into());
         handle.list(0..0);
         if !handle.active {
-            self.transport.send(refusal(Code::PreconditionFailed));
+            self.wire.send(refusal(Code::PreconditionFailed));
         }
     }
 
@@ -181,7 +181,7 @@ impl Connection {
         };
         match event {
             Event::Subscribed { correlation, code } => {
-                self.transport.send(FrameWriter::response(key::SUBSCRIBE, correlation).code(code));
+                self.wire.send(FrameWriter::response(key::SUBSCRIBE, correlation).code(code));
                 if code != Code::Ok {
                     self.subscriptions.by_id.remove(&id);
                 }
@@ -191,8 +191,8 @@ impl Connection {
                     true => (FrameWriter::versioned(key::DELIVER, 2).u8(id).u64(committed), chunk.delivered()),
                     false => (FrameWriter::new(key::DELIVER).u8(id), chunk.delivered()),
                 };
-                self.transport.output.put_body(&head.finish_before(bytes.len()));
-                self.transport.output.put_body(&bytes);
+                self.wire.transport.output.put_body(&head.finish_before(bytes.len()));
+                self.wire.transport.output.put_body(&bytes);
                 handle.list(chunk.first_offset()..chunk.next_offset());
                 self.recorder.add_at(&handle.target, Metric::DeliverNoAck, chunk.next_offset() - chunk.first_offset());
                 // One chunk of sub-batches can fill the recorder's 32 bits.
@@ -201,7 +201,7 @@ impl Connection {
             Event::Update { active, reply } => {
                 (handle.active, handle.updated) = (active, Some(reply));
                 handle.list(0..0);
-                self.transport.send(FrameWriter::new(key::CONSUMER_UPDATE).u32(serial).u8(id).u8(active.into()));
+                self.wire.send(FrameWriter::new(key::CONSUMER_UPDATE).u32(serial).u8(id).u8(active.into()));
             }
             Event::Ended => {
                 let stream = Arc::clone(&handle.target.name);
