@@ -4,7 +4,8 @@
 //! their broker sessions. Everything that one read of the socket brought is one batch: publishes go to each queue as one
 //! request, answers as ranges, confirms as few frames, output with one vectored write.
 //!
-//! The codec is `warren_proto::amqp091`, what is behind it `warren_broker`; this crate translates.
+//! The codec is `warren_proto::amqp091`, what is behind it `warren_broker`; this crate translates. The transport
+//! and the life cycle of a connection are `warren_connection`.
 
 mod channel;
 mod connection;

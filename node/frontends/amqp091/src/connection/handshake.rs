@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::{debug, info, warn};
 use warren_broker::access::Principal;
-use warren_broker::limits::Admission;
 use warren_broker::{Broker, identity};
+use warren_connection::{Admitted, Refusal, admit};
 use warren_proto::amqp091::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FrameKind,
     Method, ProtocolError, ReplyCode, Tuning,
@@ -35,7 +35,7 @@ pub struct Opened {
     /// What the client said of itself.
     pub client: ClientProperties,
     /// Has it count until it is registered.
-    pub admission: Admission,
+    pub admission: Admitted,
 }
 
 /// What a client said of itself in `connection.start-ok`.
@@ -107,7 +107,8 @@ pub async fn handshake(link: &mut Link, broker: &Arc<Broker>, settings: &Setting
 }
 
 async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
-    let offered = Mechanism::offered(settings, link.socket().peer_certificate().is_some());
+    let peer = link.transport.peer();
+    let offered = Mechanism::offered(settings, peer.certificate().is_some());
     link.send(0, &start(settings, &offered).into());
     link.flush().await?;
     let start_ok = match method(link).await? {
@@ -115,7 +116,7 @@ async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -
         other => return Err(out_of_turn(&other)),
     };
     let client = ClientProperties::read(&start_ok.client_properties);
-    let (mechanism, user) = login(broker, settings, link.socket(), &offered, &start_ok, &client).await?;
+    let (mechanism, user) = login(broker, settings, &link.transport, &peer, &offered, &start_ok, &client).await?;
 
     warren_broker::field_json::check_depth(&start_ok.client_properties)
         .map_err(|error| ProtocolError::new(ReplyCode::SyntaxError, format!("invalid client properties: {error}")))?;
@@ -132,7 +133,7 @@ async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -
         other => return Err(out_of_turn(&other)),
     };
     let vhost = open.virtual_host.to_string();
-    let admission = admit(broker, settings, &user, &vhost).await.map_err(|e| e.in_method(ConnectionOpen::IDS))?;
+    let admission = admit(broker, &user, &vhost, settings.max_connections, None).await.map_err(not_admitted)?;
     link.send(0, &ConnectionOpenOk::default().into());
     link.flush().await?;
     Ok(Opened { user, vhost, mechanism, tuning, client, admission })
@@ -190,21 +191,14 @@ async fn refuse(link: &mut Link, error: &ProtocolError) -> Result<(), LinkError>
     Ok(())
 }
 
-/// The checks of `connection.open`, in order: the node's limit, the virtual host, its limit and the user's.
-async fn admit(
-    broker: &Arc<Broker>,
-    settings: &Settings,
-    user: &Principal,
-    vhost: &str,
-) -> Result<Admission, ProtocolError> {
-    if let Some(limit) = settings.max_connections
-        && broker.connections().len() >= limit
-    {
-        let text = format!("connection refused: node connection limit ({limit}) is reached");
-        return Err(ProtocolError::new(ReplyCode::NotAllowed, text));
-    }
-    broker.check_vhost_access(user, vhost).map_err(|error| from_broker(error).on_connection())?;
-    broker.admit_connection(&user.name, vhost).await.map_err(|error| from_broker(error).on_connection())
+fn not_admitted(refusal: Refusal) -> ProtocolError {
+    let error = match refusal {
+        Refusal::NodeLimit { .. } | Refusal::NoSlot => {
+            ProtocolError::new(ReplyCode::NotAllowed, format!("connection refused: {refusal}"))
+        }
+        Refusal::VhostAccess(error) | Refusal::ClusterLimit(error) => from_broker(error).on_connection(),
+    };
+    error.in_method(ConnectionOpen::IDS)
 }
 
 fn start(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {

@@ -1,15 +1,13 @@
-//! A connection's socket with its two buffers, limits and heartbeats.
+//! AMQP 0-9-1 on the shared transport: frames, their limits and heartbeats.
 
 use std::future::Future;
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use tokio::io::AsyncWriteExt;
-use warren_broker::Traffic;
+use bytes::Bytes;
+use warren_connection::websocket::CloseStatus;
+use warren_connection::{Transport, TransportOptions};
 use warren_env::time::Instant;
 use warren_net::Socket;
 use warren_proto::amqp091::{
@@ -17,7 +15,6 @@ use warren_proto::amqp091::{
 };
 
 use super::heartbeat::Heartbeat;
-use super::inbound::Inbound;
 
 /// Unsent output at which deliveries pause. One message can exceed it.
 pub const HIGH_WATER: usize = 1 << 20;
@@ -29,34 +26,32 @@ pub const FLUSH_AT: usize = 64 << 10;
 /// Unparsed input that is still read while parsing waits, so that a lost peer and a closed socket are noticed. A larger
 /// frame is read to its end; what was negotiated bounds it.
 const READ_AHEAD: usize = 256 << 10;
-/// Parts of one vectored write.
-const IO_SLICES: usize = 64;
-/// How long a peer may take to close its end after the last words.
-const PARTING: Duration = Duration::from_secs(1);
 /// How long a client that has got `connection.close-ok` may take to close the socket.
 const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A socket that reads and writes frames.
+const OPTIONS: TransportOptions = TransportOptions {
+    min_read: 2 << 10,
+    max_read: 128 << 10,
+    read_headroom: 2,
+    large_frame: 128 << 10,
+    close_timeout: Duration::from_secs(1),
+};
+
+/// A transport that reads and writes frames.
 pub struct Link {
-    socket: Socket,
-    inbound: Inbound,
-    /// Where frames are written; [`Link::try_flush`] sends them.
-    pub egress: Egress,
-    /// An upper bound on the bytes of deliveries in `egress`.
+    /// Frames are written to its output; [`Link::try_flush`] sends them. It is muted once the peer is gone.
+    pub transport: Transport,
+    /// An upper bound on the bytes of deliveries in the output.
     unsent_deliveries: usize,
     limits: FrameLimits,
     /// Nothing is read, whatever room there is.
     paused: bool,
     /// The same, but what the peer sent before it closed the socket is still read afterwards.
     pub throttled: bool,
-    /// The peer is gone: nothing is read or written any more.
-    ended: bool,
     /// `connection.close-ok` was sent, so closing the socket is up to the client.
     client_closes: bool,
     /// Heartbeats, once they are agreed.
     pub heartbeat: Heartbeat,
-    /// What went through the socket.
-    pub traffic: Arc<Traffic>,
 }
 
 /// Why a connection ended without a goodbye.
@@ -79,29 +74,22 @@ pub enum Wake {
     Received,
     /// Output was written.
     Wrote,
+    /// The node's budget may have room for more input.
+    Budget,
 }
 
 impl Link {
     /// A link with the limits that hold before tuning.
     pub fn new(socket: Socket, frame_max: u32) -> Self {
         Link {
-            socket,
-            inbound: Inbound::default(),
-            egress: Egress::new(),
+            transport: Transport::new(socket, &OPTIONS),
             unsent_deliveries: 0,
             limits: FrameLimits::new(frame_max),
             paused: false,
             throttled: false,
-            ended: false,
             client_closes: false,
             heartbeat: Heartbeat::new(0, Instant::now()),
-            traffic: Arc::default(),
         }
-    }
-
-    /// The socket, for its addresses and TLS details.
-    pub fn socket(&self) -> &Socket {
-        &self.socket
     }
 
     /// Applies what was negotiated.
@@ -118,7 +106,10 @@ impl Link {
     /// Whether anything is read: it is not paused, and there is room to read ahead.
     pub fn can_read(&self) -> bool {
         let unread = self.unread();
-        !self.paused && !self.throttled && !self.ended && (unread.len() < READ_AHEAD || self.limits.needs_more(unread))
+        !self.paused
+            && !self.throttled
+            && !self.transport.is_muted()
+            && (unread.len() < READ_AHEAD || self.limits.needs_more(unread))
     }
 
     /// Reads nothing from now on, or goes on reading. Meanwhile the peer's silence means nothing, and heartbeats are sent.
@@ -128,100 +119,83 @@ impl Link {
 
     /// The peer is gone. What it sent before can still be taken, and output goes nowhere.
     pub fn end(&mut self) {
-        self.ended = true;
+        self.transport.mute();
     }
 
     /// Whether the peer has read so little that deliveries should pause.
     pub fn is_clogged(&self) -> bool {
-        self.egress.len() >= HIGH_WATER
+        self.transport.output.len() >= HIGH_WATER
     }
 
     /// Whether the peer has left so many replies unread that its requests should wait.
     pub fn is_full(&self) -> bool {
-        self.egress.len() >= self.unsent_deliveries + MAX_UNSENT_REPLIES
+        self.transport.output.len() >= self.unsent_deliveries + MAX_UNSENT_REPLIES
     }
 
     /// Appends output that does not count towards [`is_full`](Self::is_full).
     pub fn write_deliveries<T>(&mut self, write: impl FnOnce(&mut Egress) -> T) -> T {
-        let before = self.egress.len();
-        let result = write(&mut self.egress);
-        self.unsent_deliveries += self.egress.len() - before;
+        let before = self.transport.output.len();
+        let result = write(&mut self.transport.output);
+        self.unsent_deliveries += self.transport.output.len() - before;
         result
     }
 
     /// Takes the whole frames that were received, as one buffer.
     pub fn take_frames(&mut self) -> Option<Bytes> {
-        match self.limits.whole_frames(self.inbound.bytes()) {
-            0 => None,
-            whole => Some(self.inbound.take(whole)),
+        let whole = self.limits.whole_frames(&self.transport.input);
+        if whole == 0 {
+            return None;
         }
+        let frames = self.transport.input.split_to(whole).freeze();
+        self.transport.took(whole);
+        Some(frames)
     }
 
-    /// Waits until bytes arrive (unless read-ahead is full) or output was written. Cancel safe. No buffer is held
-    /// while nothing arrives.
+    /// Waits until bytes arrive (unless read-ahead is full), output was written, or the budget should be asked again.
+    /// Cancel safe. No buffer is held while nothing arrives.
     pub async fn wait(&mut self) -> Result<Wake, LinkError> {
         loop {
-            let (can_read, has_output) = (self.can_read(), !self.egress.is_empty());
+            let (can_read, has_output) = (self.can_read(), !self.transport.output.is_empty());
+            let awaits_hangup = self.paused && !self.transport.is_muted();
             tokio::select! {
-                ready = self.socket.readable(), if can_read => {
+                ready = self.transport.readable(can_read), if can_read || awaits_hangup => {
                     ready?;
+                    if !can_read {
+                        // What the peer sent before it closed is not awaited any more.
+                        return Err(LinkError::Eof);
+                    }
                     if self.try_read()? {
                         return Ok(Wake::Received);
                     }
                 }
-                ready = self.socket.writable(), if has_output => {
+                ready = self.transport.writable(), if has_output => {
                     ready?;
                     self.try_flush()?;
                     return Ok(Wake::Wrote);
                 }
-                // What the peer sent before it closed is not awaited any more.
-                closed = self.socket.closed(), if self.paused && !self.ended => {
-                    closed?;
-                    return Err(LinkError::Eof);
-                }
-                // Neither can be waited for: whoever calls has something else to wait for.
-                () = std::future::pending(), if !can_read && !has_output && (!self.paused || self.ended) => {}
+                () = self.transport.intake_retry() => return Ok(Wake::Budget),
             }
         }
     }
 
     /// Reads once. False if nothing was there after all.
     fn try_read(&mut self) -> Result<bool, LinkError> {
-        match self.socket.try_read_buf(self.inbound.with_room()) {
-            Ok(0) => Err(LinkError::Eof),
-            Ok(n) => {
-                self.inbound.adapt(n);
+        match self.transport.try_read() {
+            Ok(true) => {
                 self.heartbeat.received();
-                self.traffic.read(n);
                 Ok(true)
             }
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(LinkError::Eof),
+            result => Ok(result?),
         }
     }
 
     /// Writes as much output as the socket takes now.
     pub fn try_flush(&mut self) -> Result<(), LinkError> {
-        if self.ended {
-            self.egress.advance(self.egress.len());
+        if self.transport.try_write()? > 0 {
+            self.heartbeat.wrote();
         }
-        while !self.egress.is_empty() {
-            let mut slices = [IoSlice::new(&[]); IO_SLICES];
-            let filled = self.egress.chunks_vectored(&mut slices);
-            match self.socket.try_write_vectored(&slices[..filled]) {
-                Ok(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
-                Ok(n) => {
-                    self.egress.advance(n);
-                    self.heartbeat.wrote();
-                    self.traffic.wrote(n);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        self.unsent_deliveries = self.unsent_deliveries.min(self.egress.len());
-        self.traffic.pending.store(self.egress.len() as u64, Ordering::Relaxed);
+        self.unsent_deliveries = self.unsent_deliveries.min(self.transport.output.len());
         Ok(())
     }
 
@@ -231,8 +205,8 @@ impl Link {
         if due.peer_lost {
             return Err(LinkError::PeerLost);
         }
-        if due.send && self.egress.is_empty() {
-            write_heartbeat(self.egress.buffer());
+        if due.send && self.transport.output.is_empty() {
+            write_heartbeat(self.transport.output.buffer());
             self.try_flush()?;
             self.heartbeat.sent();
         }
@@ -245,11 +219,11 @@ impl Link {
         let mut slow = pin!(slow);
         loop {
             let deadline = self.heartbeat.deadline();
-            let has_output = !self.egress.is_empty();
+            let has_output = !self.transport.output.is_empty();
             tokio::select! {
                 biased;
                 done = &mut slow => return Ok(done),
-                ready = self.socket.writable(), if has_output => {
+                ready = self.transport.writable(), if has_output => {
                     ready?;
                     self.try_flush()?;
                 }
@@ -264,13 +238,13 @@ impl Link {
 
     /// Bytes that were received and not taken.
     pub fn unread(&self) -> &[u8] {
-        self.inbound.bytes()
+        &self.transport.input
     }
 
     /// Reads one frame; for the handshake, where one is answered at a time. Heartbeats are skipped.
     pub async fn read_frame(&mut self) -> Result<Result<Frame, ProtocolError>, LinkError> {
         loop {
-            match self.inbound.next_frame(&self.limits) {
+            match self.limits.decode(&mut self.transport.input) {
                 Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {}
                 Ok(Some(frame)) => return Ok(Ok(frame)),
                 Ok(None) => {
@@ -283,7 +257,7 @@ impl Link {
 
     /// Appends a method.
     pub fn send(&mut self, channel: u16, method: &Method) {
-        method.write_frame(channel, self.egress.buffer());
+        method.write_frame(channel, self.transport.output.buffer());
     }
 
     /// Replies to the client's `connection.close`.
@@ -295,47 +269,18 @@ impl Link {
     /// Writes all output, waiting for the peer to take it.
     pub async fn flush(&mut self) -> Result<(), LinkError> {
         self.try_flush()?;
-        while !self.egress.is_empty() {
-            self.socket.writable().await?;
-            self.try_flush()?;
-        }
-        Ok(())
-    }
-
-    /// Gives memory back; called when the connection has been quiet for a while.
-    pub fn rest(&mut self) {
-        self.inbound.rest();
-        if self.egress.is_empty() {
-            self.egress = Egress::new();
-        }
+        Ok(self.transport.flush().await?)
     }
 
     /// Closes the socket in order. A client that asked to close goes first: some report an end of file as an error if
     /// they see it while they still handle `connection.close-ok`.
     pub async fn part(&mut self) {
-        if self.client_closes && self.discard_until_closed(CLIENT_CLOSE_TIMEOUT).await {
+        if self.client_closes
+            && tokio::time::timeout(CLIENT_CLOSE_TIMEOUT, self.transport.discard_input()).await.is_ok()
+        {
             return;
         }
-        if let Ok(Ok(())) = tokio::time::timeout(PARTING, self.socket.shutdown()).await {
-            // Unread input would make the kernel send a reset, which can overtake the last frames.
-            self.discard_until_closed(PARTING).await;
-        }
-    }
-
-    /// Drops input until the peer closes its end. False on timeout.
-    async fn discard_until_closed(&mut self, timeout: Duration) -> bool {
-        let discard = async {
-            self.inbound = Inbound::default();
-            while !self.ended && self.wait().await.is_ok() {
-                self.inbound = Inbound::default();
-            }
-        };
-        tokio::time::timeout(timeout, discard).await.is_ok()
-    }
-
-    /// Makes the kernel drop the connection at once when the link is dropped, with what it has not sent.
-    pub fn abort(&self) {
-        self.socket.abort();
+        self.transport.close(CloseStatus::Normal).await;
     }
 }
 

@@ -1,12 +1,13 @@
 //! SASL: the mechanisms that a client is offered, and the check of its response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tracing::warn;
-use warren_broker::access::{Client, Principal};
+use warren_broker::access::Principal;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
-use warren_net::Socket;
+use warren_connection::{LoginAttempt, Peer, Transport};
 use warren_proto::amqp091::{ConnectionStartOk, Credentials, ProtocolError, ReplyCode};
 
 use super::handshake::{ClientProperties, Failed};
@@ -51,35 +52,44 @@ impl Mechanism {
 pub(super) async fn login(
     broker: &Broker,
     settings: &Settings,
-    socket: &Socket,
+    transport: &Transport,
+    peer: &Peer,
     offered: &[Mechanism],
     start_ok: &ConnectionStartOk,
     client: &ClientProperties,
 ) -> Result<(Mechanism, Arc<Principal>), Failed> {
-    let (peer, name) = (socket.peer_addr(), start_ok.mechanism.as_str());
-    if let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) {
-        let attempt = authenticate(broker, settings, socket, mechanism, &start_ok.response).await;
-        let user =
-            attempt.as_ref().map_or("", |(claimed, user)| user.as_ref().map_or(claimed.as_str(), |user| &*user.name));
-        broker.stats().login(Protocol::Amqp091, peer.ip(), user, matches!(attempt, Some((_, Ok(_)))));
-        match attempt {
-            Some((_, Ok(user))) => return Ok((mechanism, user)),
-            Some((user, Err(error))) => {
-                warn!(%peer, user, mechanism = name, error = error.to_string(), "login refused");
-                if client.authentication_failure_close {
-                    let text = format!(
-                        "Login was refused using authentication mechanism {name}. For details see the broker logfile."
-                    );
-                    return Err(ProtocolError::new(ReplyCode::AccessRefused, text).on_connection().into());
-                }
-            }
-            None => warn!(%peer, mechanism = name, "client sent an authentication response that cannot be read"),
+    let name = start_ok.mechanism.as_str();
+    let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) else {
+        warn!(peer = %peer.address, mechanism = name, "client asked for an authentication mechanism that is not offered");
+        tokio::time::sleep(settings.auth_failure_delay).await;
+        return Err(Failed::Login);
+    };
+    let checked = authenticate(broker, settings, peer, mechanism, &start_ok.response).await;
+    let (claimed, user) = match &checked {
+        Some((claimed, Ok(user))) => (claimed.as_str(), Some(user)),
+        Some((user, Err(error))) => {
+            warn!(peer = %peer.address, user, mechanism = name, error = error.to_string(), "login refused");
+            (user.as_str(), None)
         }
-    } else {
-        warn!(%peer, mechanism = name, "client asked for an authentication mechanism that is not offered");
+        None => {
+            warn!(peer = %peer.address, mechanism = name, "client sent an authentication response that cannot be read");
+            ("", None)
+        }
+    };
+    // A client that asks to be told of a refusal is told at once.
+    let is_told = client.authentication_failure_close && checked.is_some();
+    let failure_delay = if is_told { Duration::ZERO } else { settings.auth_failure_delay };
+    let attempt = LoginAttempt { protocol: Protocol::Amqp091, claimed, user: user.map(Arc::as_ref), failure_delay };
+    attempt.finish(broker, transport).await;
+    match user {
+        Some(user) => Ok((mechanism, Arc::clone(user))),
+        None if is_told => {
+            let text =
+                format!("Login was refused using authentication mechanism {name}. For details see the broker logfile.");
+            Err(ProtocolError::new(ReplyCode::AccessRefused, text).on_connection().into())
+        }
+        None => Err(Failed::Login),
     }
-    tokio::time::sleep(settings.auth_failure_delay).await;
-    Err(Failed::Login)
 }
 
 /// The name that a client claimed, and the result of checking it.
@@ -89,11 +99,11 @@ type Attempt = (String, Result<Arc<Principal>, BrokerError>);
 async fn authenticate(
     broker: &Broker,
     settings: &Settings,
-    socket: &Socket,
+    peer: &Peer,
     mechanism: Mechanism,
     response: &[u8],
 ) -> Option<Attempt> {
-    let client = Client::of(socket);
+    let client = peer.client();
     let Credentials { user, password } = match mechanism {
         Mechanism::Plain => Credentials::from_plain(response)?,
         Mechanism::AmqPlain => Credentials::from_amqplain(response)?,
@@ -102,8 +112,8 @@ async fn authenticate(
             Credentials { user: &login.user, password: login.password.as_bytes() }
         }
         Mechanism::External => {
-            let certificate = socket.peer_certificate()?;
-            let result = broker.authenticate_certificate(&certificate, settings.login_from, client).await;
+            let certificate = peer.certificate()?;
+            let result = broker.authenticate_certificate(certificate, settings.login_from, client).await;
             return Some((certificate.subject(), result));
         }
     };

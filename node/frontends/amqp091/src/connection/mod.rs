@@ -3,7 +3,6 @@
 mod blocked;
 pub mod handshake;
 mod heartbeat;
-mod inbound;
 mod link;
 pub mod login;
 mod running;
@@ -21,57 +20,40 @@ use handshake::{Opened, handshake};
 use link::{Link, LinkError};
 use running::Running;
 
-/// The two ends of a socket.
-#[derive(Debug, Clone, Copy)]
-pub struct Ends {
-    /// The client's address.
-    pub peer: SocketAddr,
-    /// This node's address.
-    pub local: SocketAddr,
-}
-
 /// Serves clients whose protocol header has been read.
 pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
     let settings = Arc::new(settings);
-    Handler::new(move |socket| serve(socket, Arc::clone(&broker), Arc::clone(&settings)))
+    Handler::new(move |socket| warren_connection::serve(open(socket, Arc::clone(&broker), Arc::clone(&settings))))
 }
 
-/// Serves a client until it or the node ends the connection.
-fn serve(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> impl Future<Output = ()> + Send {
-    let peer = socket.peer_addr();
-    // Boxed, so that an open connection does not keep room for it.
-    let opening = Box::pin(open(socket, broker, settings));
-    async move {
-        let Some(running) = opening.await else { return };
-        match running.run().await {
-            Ok(()) => info!(%peer, "connection closed"),
-            Err(LinkError::Eof) => info!(%peer, "client closed the socket without saying goodbye"),
-            Err(error) => info!(%peer, %error, "connection lost"),
-        }
+fn log_end(peer: SocketAddr, outcome: Result<(), LinkError>) {
+    match outcome {
+        Ok(()) => info!(%peer, "connection closed"),
+        Err(LinkError::Eof) => info!(%peer, "client closed the socket without saying goodbye"),
+        Err(error) => info!(%peer, %error, "connection lost"),
     }
 }
 
 async fn open(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
-    let ends = Ends { peer: socket.peer_addr(), local: socket.local_addr() };
-    let deadline = socket.opened_at() + settings.handshake_timeout;
     let mut link = Link::new(socket, settings.initial_frame_max);
-    link.traffic.read(HEADER_0_9_1.len());
+    let (peer, deadline) = (link.transport.peer_addr(), link.transport.login_deadline(settings.handshake_timeout));
+    link.transport.traffic().read(HEADER_0_9_1.len());
     let opening = handshake(&mut link, &broker, &settings);
     let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
-            failed.log(ends.peer);
+            failed.log(peer);
             return None;
         }
         Err(_) => {
-            info!(peer = %ends.peer, "connection dropped: the handshake took too long");
-            link.abort();
+            info!(%peer, "connection dropped: the handshake took too long");
+            link.transport.abort();
             return None;
         }
     };
     let Opened { user, vhost, .. } = &opened;
-    info!(peer = %ends.peer, user = %user.name, vhost, name = opened.client.name, "connection opened");
-    Some(Box::new(Running::new(link, opened, ends, broker, settings)))
+    info!(%peer, user = %user.name, vhost, name = opened.client.name, "connection opened");
+    Some(Box::new(Running::new(link, opened, broker, settings)))
 }
 
 /// What the client is told when the connection ends with an error.

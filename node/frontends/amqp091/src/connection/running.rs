@@ -8,6 +8,7 @@ mod input;
 mod parked;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
-use warren_broker::access::Watch;
 use warren_broker::alarms::Resources;
-use warren_broker::intake::Inflow;
-use warren_broker::{Broker, Connection, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
+use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
+use warren_connection::{OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames, Method,
@@ -28,7 +28,6 @@ use warren_proto::amqp091::{
 };
 use warren_proto::ids::SessionRef;
 
-use super::Ends;
 use super::blocked::{self, Blocked};
 use super::handshake::Opened;
 use super::link::{FLUSH_AT, Link, LinkError, Wake};
@@ -55,7 +54,7 @@ enum Slot {
 }
 
 /// How the connection is to end.
-enum End {
+pub enum End {
     /// The client said goodbye.
     ClosedByClient,
     /// Something has to be told first.
@@ -80,8 +79,7 @@ impl From<ProtocolError> for End {
 pub struct Running {
     link: Link,
     context: Arc<Context>,
-    registered: Arc<Connection>,
-    access: Watch,
+    registration: Registration,
     events: EventReceiver,
     sender: EventSender,
     channels: FxHashMap<u16, Slot>,
@@ -105,7 +103,6 @@ pub struct Running {
     held: Option<(Frame, Frames)>,
     /// Channels with an incomplete message, oldest first.
     assembling: Vec<u16>,
-    inflow: Inflow,
     /// Channels that the current batch touched.
     touched: Vec<u16>,
     /// Channels of which a queue wants no more publishes for now.
@@ -133,41 +130,42 @@ pub struct Running {
     peer: std::net::SocketAddr,
 }
 
+impl OpenConnection for Running {
+    type End = End;
+
+    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+        self.work()
+    }
+
+    async fn close(self: Box<Self>, end: End) {
+        super::log_end(self.peer, self.finish(end).await);
+    }
+}
+
 impl Running {
     /// Registers the connection.
-    pub fn new(link: Link, opened: Opened, ends: Ends, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+    pub fn new(link: Link, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { user, vhost, mechanism, tuning, client, admission } = opened;
-        let registered = broker.connections().add(ConnectionInfo {
-            user: user.name.to_string(),
-            vhost: vhost.clone(),
-            protocol: "AMQP 0-9-1",
-            peer: ends.peer,
-            local: ends.local,
-            tls: link.socket().tls_info().map(Box::new),
+        let info = ConnectionInfo {
             client_name: client.name,
-            container_id: None,
             client_properties: client.encoded,
             channel_max: tuning.channel_max,
             frame_max: tuning.frame_max,
             heartbeat: tuning.heartbeat,
-            auth_mechanism: mechanism.name().to_owned(),
-            traffic: Arc::clone(&link.traffic),
-        });
-        // Registered, it counts by itself.
-        drop(admission);
-        let (sender, events) = warren_broker::session::registry::Sessions::channel(broker.entry_reader());
-        broker.sessions().connect(registered.id, sender.clone());
+            ..link.transport.connection_info("AMQP 0-9-1", &user.name, &vhost, mechanism.name())
+        };
+        let (peer, (registration, sender, events)) = (info.peer, admission.register(&broker, info));
+        let connection = registration.connection().id;
         Running {
             link,
             context: Arc::new(Context {
-                caller: operations::Context { user, vhost: vhost.as_str().into(), connection: registered.id },
+                caller: operations::Context { user, vhost: vhost.as_str().into(), connection },
                 broker,
                 settings,
                 frame_max: tuning.frame_max,
                 cancel_notify: client.consumer_cancel_notify,
             }),
-            registered,
-            access: Watch::default(),
+            registration,
             events,
             sender,
             channels: FxHashMap::default(),
@@ -182,7 +180,6 @@ impl Running {
             heartbeat: tuning.heartbeat,
             held: None,
             assembling: Vec::new(),
-            inflow: Inflow::default(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
             short: Resources::NONE,
@@ -196,20 +193,11 @@ impl Running {
             arena: BytesMut::new(),
             outputs: Vec::new(),
             faulty: Vec::new(),
-            peer: ends.peer,
+            peer,
         }
     }
 
-    /// Runs until the connection ends, and ends what was on it.
-    pub async fn run(mut self: Box<Self>) -> Result<(), LinkError> {
-        let end = match self.work().await {
-            Ok(never) => match never {},
-            Err(end) => end,
-        };
-        Box::pin(self.close(end)).await
-    }
-
-    async fn work(&mut self) -> Result<std::convert::Infallible, End> {
+    async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = Box::pin(tokio::time::sleep(TICK));
         let mut armed = None;
         // What came behind `connection.open` in one packet.
@@ -231,6 +219,7 @@ impl Running {
                         self.received()?;
                     }
                     Ok(Wake::Wrote) => self.resume()?,
+                    Ok(Wake::Budget) => {}
                     // What it sent before counts, also what waits for busy channels.
                     Err(error) if self.has_unfinished_methods() => {
                         self.link.end();
@@ -254,7 +243,6 @@ impl Running {
                     self.resume()?;
                 }
                 () = blocked::over(&mut self.blocked) => self.resume()?,
-                () = self.inflow.retry() => {}
                 () = timer.as_mut() => {
                     self.tick()?;
                     self.end_faulty()?;
@@ -275,8 +263,10 @@ impl Running {
             (false, false) => IDLE,
         };
         let next = Instant::now() + pause;
-        let due =
-            [self.link.heartbeat.deadline(), self.access.deadline()].into_iter().flatten().fold(next, Instant::min);
+        let due = [self.link.heartbeat.deadline(), self.registration.access_expiry()]
+            .into_iter()
+            .flatten()
+            .fold(next, Instant::min);
         if armed.is_some_and(|at| at <= due) {
             return armed;
         }
@@ -311,7 +301,7 @@ impl Running {
         if self.arena.capacity() == 0 {
             self.arena.reserve(ARENA);
         }
-        match channel.frame(frame, &self.context, &mut self.arena, &mut self.link.egress) {
+        match channel.frame(frame, &self.context, &mut self.arena, &mut self.link.transport.output) {
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }
@@ -392,13 +382,13 @@ impl Running {
             let error = ProtocolError::new(ReplyCode::NotAllowed, text).on_connection();
             return Err(error.in_method(ChannelOpen::IDS).into());
         }
-        let channel = Channel::open(number, &self.context, self.sender.clone(), &self.registered);
+        let channel = Channel::open(number, &self.context, self.sender.clone(), self.registration.connection());
         self.sessions.insert(channel.session_id(), number);
         self.channels.insert(number, Slot::Open(Box::new(channel)));
         if self.context.broker.limits_channels_of(&self.context.caller.user.name) {
             return self.begin(number, open.into());
         }
-        ChannelOpenOk::default().write_frame(number, self.link.egress.buffer());
+        ChannelOpenOk::default().write_frame(number, self.link.transport.output.buffer());
         Ok(())
     }
 
@@ -410,7 +400,7 @@ impl Running {
                     self.channels.remove(&frame.channel);
                 }
                 Some(ChannelClose::IDS) => {
-                    ChannelCloseOk::default().write_frame(frame.channel, self.link.egress.buffer());
+                    ChannelCloseOk::default().write_frame(frame.channel, self.link.transport.output.buffer());
                 }
                 _ => {}
             }
@@ -443,7 +433,7 @@ impl Running {
     fn end_batch(&mut self) -> Result<(), End> {
         for number in self.touched.drain(..) {
             if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
-                channel.end_batch(&self.context, &mut self.link.egress);
+                channel.end_batch(&self.context, &mut self.link.transport.output);
                 if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
                     self.assembling.push(number);
                 }
@@ -469,7 +459,7 @@ impl Running {
                 && channel.needs_tick()
             {
                 // Written also if nothing is awaited any more: time may have resolved publishes.
-                if let Err(error) = channel.tick(&self.context, &mut self.link.egress, &mut self.outputs) {
+                if let Err(error) = channel.tick(&self.context, &mut self.link.transport.output, &mut self.outputs) {
                     self.faulty.push((*number, error));
                 }
                 self.active |= channel.is_waiting();
@@ -482,7 +472,7 @@ impl Running {
             false => TICK,
         };
         if quiet {
-            self.link.rest();
+            self.link.transport.shrink();
             self.arena = BytesMut::new();
             self.outputs = Vec::new();
         }

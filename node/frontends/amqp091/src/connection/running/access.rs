@@ -11,8 +11,7 @@ impl Running {
     /// Closes the connection if its token has expired or its user or virtual host is deleted, and cancels consumers that
     /// may no longer read.
     pub(super) fn check_access(&mut self) -> Result<(), End> {
-        let caller = &self.context.caller;
-        let changed = self.access.poll(&self.context.broker, &caller.user, &caller.vhost).map_err(|why| match why {
+        let changed = self.registration.check_access(&self.context.caller).map_err(|why| match why {
             Revoked::Expired => ProtocolError::new(ReplyCode::ConnectionForced, why.to_string()),
             Revoked::Closed(reason) => forced(&reason),
         })?;
@@ -41,7 +40,7 @@ impl Running {
             Some(Slot::Open(channel)) => {
                 self.active = true;
                 self.touched.push(number);
-                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.link.egress) {
+                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.link.transport.output) {
                     return self.fault(number, error);
                 }
             }

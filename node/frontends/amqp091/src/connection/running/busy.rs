@@ -165,7 +165,7 @@ impl Running {
         let busy = Busy { failed: error.is_some(), ..Busy::default() };
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
         self.unpark(number);
-        self.registered.close_channel(number);
+        self.registration.connection().close_channel(number);
         self.sessions.retain(|_, of| *of != number);
         self.blocking.remove(&number);
         self.note_holding();
@@ -214,7 +214,7 @@ impl Running {
     }
 
     fn answer(&mut self, number: u16, answer: Answer) {
-        let egress = &mut self.link.egress;
+        let egress = &mut self.link.transport.output;
         match answer {
             Answer::Silence => {}
             Answer::Method(method) => method.write_frame(number, egress.buffer()),
@@ -248,7 +248,7 @@ impl Running {
 
     /// A channel's session has ended.
     fn closed(&mut self, number: u16, error: Option<ProtocolError>) {
-        let out = self.link.egress.buffer();
+        let out = self.link.transport.output.buffer();
         let Some(error) = error else {
             ChannelCloseOk::default().write_frame(number, out);
             return;
@@ -287,7 +287,7 @@ impl Running {
                 self.backlog -= size(&frame);
                 handled += size(&frame);
                 self.frame(frame)?;
-                if handled >= BATCH || (self.link.egress.len() >= FLUSH_AT && !self.link.is_clogged()) {
+                if handled >= BATCH || (self.link.transport.output.len() >= FLUSH_AT && !self.link.is_clogged()) {
                     // As much as one read brings: then what holds publishes is looked at anew.
                     self.end_batch()?;
                     handled = 0;

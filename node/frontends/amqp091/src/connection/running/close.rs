@@ -1,12 +1,12 @@
 //! Ends a connection: its sessions, the close handshake and the socket.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 use tracing::info;
 use warren_broker::CloseReason;
+use warren_connection::close_text;
 use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolError, ReplyCode};
 
 use super::{End, Running, Slot, method_of};
@@ -21,12 +21,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Running {
     /// Ends the channels, then runs the close handshake for a bounded time.
-    pub(super) async fn close(mut self, end: End) -> Result<(), LinkError> {
+    pub(super) async fn finish(mut self: Box<Self>, end: End) -> Result<(), LinkError> {
         let outcome = self.close_handshake(end).await;
-        self.context.broker.sessions().disconnect(self.registered.id);
+        self.registration.release_drain();
         match &outcome {
-            Ok(()) if self.link.egress.is_empty() => self.link.part().await,
-            Ok(()) | Err(LinkError::PeerLost) => self.link.abort(),
+            Ok(()) if self.link.transport.output.is_empty() => self.link.part().await,
+            Ok(()) | Err(LinkError::PeerLost) => self.link.transport.abort(),
             Err(LinkError::Eof | LinkError::Io(_)) => {}
         }
         outcome
@@ -36,7 +36,7 @@ impl Running {
         // The client's reply comes behind what it published.
         self.link.pause(false);
         self.link.throttled = false;
-        self.inflow.release();
+        self.link.transport.release_intake();
         // In a task of its own: it must finish even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
         let end = match end {
@@ -77,8 +77,7 @@ impl Running {
         let mut ended: Vec<_> = channels.map(Channel::close).collect();
         // Without their slots they end, and give their channels back at once.
         let mut operations = std::mem::take(&mut self.operations);
-        let broker = Arc::clone(&self.context.broker);
-        let id = self.registered.id;
+        let unlist = self.registration.unlist();
         async move {
             let all = async {
                 while let Some(done) = operations.next().await {
@@ -89,8 +88,7 @@ impl Running {
                 }
             };
             let _ = timeout(TEARDOWN_TIMEOUT, all).await;
-            broker.delete_exclusive_queues(id).await;
-            broker.connections().remove(id);
+            unlist.await;
         }
     }
 
@@ -106,11 +104,11 @@ impl Running {
         if let Ok(outcome) = timeout(READ_TIMEOUT, read_close_ok(&mut self.link, unreadable)).await {
             return outcome;
         }
-        if unreadable || !self.link.egress.is_empty() {
+        if unreadable || !self.link.transport.output.is_empty() {
             return Ok(());
         }
         // A busy client can still find the reason in its socket, but the node no longer waits for it.
-        self.context.broker.sessions().disconnect(self.registered.id);
+        self.registration.release_drain();
         let rest = self.close_timeout().saturating_sub(READ_TIMEOUT);
         timeout(rest, read_close_ok(&mut self.link, false)).await.unwrap_or(Ok(()))
     }
@@ -144,8 +142,7 @@ fn ends_handshake(frame: &Frame, link: &mut Link) -> bool {
 pub(super) fn forced(reason: &CloseReason) -> ProtocolError {
     let text = match reason {
         CloseReason::Shutdown => "broker forced connection closure with reason 'shutdown'".to_owned(),
-        CloseReason::Operator(text) => text.clone(),
-        CloseReason::VhostDeleted(vhost) => format!("vhost '{vhost}' is deleted"),
+        CloseReason::Operator(_) | CloseReason::VhostDeleted(_) => close_text(reason),
     };
     ProtocolError::new(ReplyCode::ConnectionForced, text)
 }

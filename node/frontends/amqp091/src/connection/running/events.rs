@@ -72,7 +72,7 @@ impl Running {
 
     pub(super) fn more_events(&mut self) -> Result<(), End> {
         for _ in 1..EVENTS_PER_BATCH {
-            if self.link.egress.len() >= FLUSH_AT {
+            if self.link.transport.output.len() >= FLUSH_AT {
                 break;
             }
             match self.events.try_recv() {

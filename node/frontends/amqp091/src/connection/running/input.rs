@@ -58,10 +58,10 @@ impl Running {
         });
         // Behind held frames, unread bytes are read-ahead and not one large frame.
         let parsing = self.held.is_none() && self.late.is_empty();
-        let frame = if parsing { self.link.unread().len() } else { 0 };
         let intake = &self.context.broker.sessions().budget().intake;
-        let throttled = !self.inflow.admit(intake, bodies + frame);
-        let progress = self.inflow.check_progress(parsing && self.link.can_read());
+        let throttled = !self.link.transport.admit_input(intake, bodies, parsing);
+        let reading = parsing && self.link.can_read();
+        let progress = self.link.transport.check_progress(reading);
         progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
         if bodies as u64 > self.context.settings.max_message_size
             && intake.is_overdrawn()
@@ -130,7 +130,7 @@ impl Running {
                 break;
             }
             self.frame(frame)?;
-            if self.link.egress.len() >= FLUSH_AT && !self.link.is_clogged() {
+            if self.link.transport.output.len() >= FLUSH_AT && !self.link.is_clogged() {
                 self.link.try_flush()?;
             }
         }
@@ -147,7 +147,7 @@ impl Running {
         };
         if hold != self.hold {
             self.hold = hold;
-            self.registered.set_hold(hold);
+            self.registration.connection().set_hold(hold);
         }
     }
 }
