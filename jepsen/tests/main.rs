@@ -6,7 +6,7 @@ mod host_proxy;
 mod host_tap;
 mod loopback;
 mod metadata;
-mod nemesis;
 mod place;
 mod queues;
+mod real_faults;
 mod without_root;
