@@ -71,18 +71,6 @@ impl FaultyDisk {
     }
 }
 
-/// Why this machine cannot mount file systems; `None` where it can.
-pub fn mounts_are_refused() -> Option<String> {
-    const MAY_MOUNT: u64 = 1 << 21;
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let rights = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap_or("0");
-    if u64::from_str_radix(rights.trim(), 16).unwrap_or(0) & MAY_MOUNT == 0 {
-        return Some("mounting a file system needs root".to_owned());
-    }
-    let loops = Path::new("/dev/loop-control");
-    (!loops.exists()).then(|| format!("there is no {}", loops.display()))
-}
-
 /// An ext4 of its own in a file, mounted through a loop device until it is dropped.
 pub(crate) struct LoopDisk {
     mounted_on: PathBuf,

@@ -6,7 +6,7 @@
 //! written in Rust need on top of lapin.
 //!
 //! With [`Setup::faulty_disks`] a node's disk fails when a test says so; with [`Setup::own_disks`] it is a file system of its
-//! own, which can be frozen and filled up. That needs root: see [`mounts_are_refused`].
+//! own, which can be frozen and filled up. That needs root and loop devices.
 //!
 //! The `warren` binary is `$WARREN_BIN`, else the one beside the test's own profile folder. When a test fails, the
 //! cluster's folder with its logs stays, and its path is printed.
@@ -18,18 +18,16 @@ mod load;
 mod netns;
 mod node;
 mod ports;
-mod privileges;
 pub mod process;
 mod program;
 pub mod table_files;
 
 pub use cluster::{Cluster, Setup, tested_binary, warren_binary};
-pub use disk::{DiskFault, compile_preload, mounts_are_refused};
+pub use disk::{DiskFault, compile_preload};
 pub use load::Load;
 pub use netns::isolated;
 pub use node::{Node, Stop};
 pub use ports::Claim;
-pub use privileges::{namespaces_are_refused, skipped};
 pub use program::{Program, Running, Verdict, clients_folder};
 
 use std::time::{Duration, Instant};

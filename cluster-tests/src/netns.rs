@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 const ISOLATED: &str = "WARREN_TEST_ISOLATED";
 
 /// Whether this process was started by [`isolated`].
-pub(crate) fn is_isolated() -> bool {
+fn is_isolated() -> bool {
     std::env::var_os(ISOLATED).is_some()
 }
 
 /// Runs the current test again in a new network namespace, where it calls `body`.
-/// Fails if [namespaces are refused](crate::namespaces_are_refused).
+/// Fails where user namespaces are forbidden.
 pub fn isolated(body: fn()) {
     if is_isolated() {
         return body();

@@ -9,9 +9,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{
-    Claim, Cluster, Node, Program, Setup, Stop, amqp, namespaces_are_refused, runtime, skipped, wait_for, warren_binary,
-};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -131,9 +129,6 @@ fn only_the_kubernetes_seed_forms_the_cluster() {
 
 #[test]
 fn discovery_follows_host_names_as_they_change() {
-    if skipped(namespaces_are_refused()) {
-        return;
-    }
     Program::python("discovery.py").arg("--ports", 5672).arg("--binary", warren_binary().display()).pass();
 }
 

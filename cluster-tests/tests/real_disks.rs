@@ -1,12 +1,11 @@
-//! Real file systems that stand still or are full. They need root, to mount them; without it each test says that it was
-//! skipped.
+//! Real file systems that stand still or are full. They need root, to mount them.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use lapin::Channel;
-use warren_cluster_tests::{Cluster, Load, Setup, amqp, mounts_are_refused, runtime, skipped, wait_for};
+use warren_cluster_tests::{Cluster, Load, Setup, amqp, runtime, wait_for};
 
 /// The exit status of a node that stopped since its log cannot be written.
 const LOG_FAILED: i32 = 74;
@@ -37,9 +36,6 @@ fn raft_state(cluster: &Cluster, queue: &str, index: usize) -> Option<String> {
 
 #[test]
 fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_the_thaw() {
-    if skipped(mounts_are_refused()) {
-        return;
-    }
     let mut cluster = Setup::new().own_disks(256).start(3);
     let (queue, runtime) = ("frozen", runtime());
     runtime.block_on(async {
@@ -77,9 +73,6 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
 
 #[test]
 fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
-    if skipped(mounts_are_refused()) {
-        return;
-    }
     // It gives up the process after six times that.
     let mut cluster = Setup::new().line("raft.disk_stall_timeout = 2s").own_disks(256).start(3);
     let (queue, runtime) = ("frozen-for-good", runtime());
@@ -125,9 +118,6 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
 
 #[test]
 fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_more() {
-    if skipped(mounts_are_refused()) {
-        return;
-    }
     let mut cluster = Setup::new().own_disks(256).start(3);
     let (queue, runtime) = ("little-room", runtime());
     let (_connection, channel) = runtime.block_on(async {
@@ -159,9 +149,6 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
 
 #[test]
 fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confirmed() {
-    if skipped(mounts_are_refused()) {
-        return;
-    }
     // No alarm stops the publishers before the disks are full.
     let mut cluster = Setup::new().line("disk_free_limit.absolute = 0").own_disks(64).start(3);
     let load = Load::start(&cluster, "filling");

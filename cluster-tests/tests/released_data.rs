@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Setup, Stop, isolated, namespaces_are_refused, skipped, wait_for};
+use warren_cluster_tests::{Cluster, Program, Setup, Stop, isolated, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
@@ -56,9 +56,6 @@ fn check_listings(release: &str, cluster: &Cluster) {
 
 #[test]
 fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
-    if skipped(namespaces_are_refused()) {
-        return;
-    }
     // There the stored ports collide with nothing.
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
@@ -97,9 +94,7 @@ fn check_data_of_0_2(prepare: fn(&mut Cluster)) {
 
 #[test]
 fn data_of_0_2_is_whole() {
-    if !skipped(namespaces_are_refused()) {
-        isolated(|| check_data_of_0_2(|_| {}));
-    }
+    isolated(|| check_data_of_0_2(|_| {}));
 }
 
 #[test]
@@ -111,7 +106,5 @@ fn data_of_0_2_is_whole_after_all_feature_flags_are_enabled() {
             cluster.restart(index);
         }
     }
-    if !skipped(namespaces_are_refused()) {
-        isolated(|| check_data_of_0_2(enable_all_and_restart));
-    }
+    isolated(|| check_data_of_0_2(enable_all_and_restart));
 }

@@ -73,10 +73,8 @@ fn operators_manage_consumer_groups() {
 }
 
 #[test]
+#[ignore = "slow: part of make test-full"]
 fn idle_streams_cost_little() {
-    if std::env::var_os("WARREN_TEST_FULL_SIZE").is_none() {
-        return println!("SKIPPED: needs WARREN_TEST_FULL_SIZE");
-    }
     suite("idle");
 }
 

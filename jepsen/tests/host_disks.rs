@@ -12,14 +12,6 @@ use warren_jepsen::host::image::{FileSystem, ImageDisk};
 use warren_jepsen::host::runs::Claim;
 use warren_jepsen::host::{Ability, Disk, DiskFault, clean, fault};
 
-use crate::place;
-
-/// Whether the test can run here; says so if it cannot.
-fn skipped(test: &str) -> bool {
-    let able = nix::unistd::geteuid().is_root() && Path::new("/dev/loop-control").exists();
-    place::skipped(test, able, "mounting images needs root and /dev/loop-control")
-}
-
 /// Removes everything of a run at the end of a test, even if it fails.
 struct Run(Claim);
 
@@ -79,23 +71,16 @@ async fn loses_what_was_not_synced(system: FileSystem) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ext4_without_power_keeps_what_was_synced_and_nothing_else() {
-    if !skipped("ext4_without_power_keeps_what_was_synced_and_nothing_else") {
-        loses_what_was_not_synced(FileSystem::Ext4).await;
-    }
+    loses_what_was_not_synced(FileSystem::Ext4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn xfs_without_power_keeps_what_was_synced_and_nothing_else() {
-    if !skipped("xfs_without_power_keeps_what_was_synced_and_nothing_else") {
-        loses_what_was_not_synced(FileSystem::Xfs).await;
-    }
+    loses_what_was_not_synced(FileSystem::Xfs).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them() {
-    if skipped("a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them") {
-        return;
-    }
     let run = Run::new();
     for (node, system) in [(0, FileSystem::Ext4), (1, FileSystem::Xfs)] {
         let disk = ImageDisk::create(run.0.run, node, system, None).unwrap();
@@ -136,29 +121,33 @@ fn sync_on(disk: &dyn Disk) -> (Output, Duration) {
     (command.output().unwrap(), began.elapsed())
 }
 
+async fn syncs_are_slow_or_fail_once(disk: &dyn Disk) {
+    let (output, took) = sync_on(disk);
+    assert!(output.status.success(), "{output:?} {took:?}");
+    disk.set_fault(Some(DiskFault::SlowSync(Duration::from_millis(400)))).await.unwrap();
+    let (output, took) = sync_on(disk);
+    assert!(output.status.success() && took >= Duration::from_millis(400), "{output:?} {took:?}");
+    disk.set_fault(Some(DiskFault::FailNextSync)).await.unwrap();
+    assert!(disk.fault_is_pending());
+    let (output, _) = sync_on(disk);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("Input/output error"), "{output:?}");
+    assert!(!disk.fault_is_pending());
+    let (output, took) = sync_on(disk);
+    assert!(output.status.success(), "{output:?} {took:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn syncs_are_slow_or_fail_once_as_the_library_is_told() {
     let run = Run::new();
-    let library = run.library();
-    let mut disks: Vec<Box<dyn Disk>> =
-        vec![Box::new(FolderDisk::create(run.0.run, &run.0.run.folder(), 0, Some(library.clone())).unwrap())];
-    if !skipped("the part with images of syncs_are_slow_or_fail_once_as_the_library_is_told") {
-        disks.push(Box::new(ImageDisk::create(run.0.run, 1, FileSystem::Ext4, Some(library)).unwrap()));
-    }
-    for disk in &disks {
-        let (output, took) = sync_on(&**disk);
-        assert!(output.status.success(), "{output:?} {took:?}");
-        disk.set_fault(Some(DiskFault::SlowSync(Duration::from_millis(400)))).await.unwrap();
-        let (output, took) = sync_on(&**disk);
-        assert!(output.status.success() && took >= Duration::from_millis(400), "{output:?} {took:?}");
-        disk.set_fault(Some(DiskFault::FailNextSync)).await.unwrap();
-        assert!(disk.fault_is_pending());
-        let (output, _) = sync_on(&**disk);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("Input/output error"), "{output:?}");
-        assert!(!disk.fault_is_pending());
-        let (output, took) = sync_on(&**disk);
-        assert!(output.status.success(), "{output:?} {took:?}");
-    }
+    let disk = FolderDisk::create(run.0.run, &run.0.run.folder(), 0, Some(run.library())).unwrap();
+    syncs_are_slow_or_fail_once(&disk).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ext4_syncs_are_slow_or_fail_once_as_the_library_is_told() {
+    let run = Run::new();
+    let disk = ImageDisk::create(run.0.run, 1, FileSystem::Ext4, Some(run.library())).unwrap();
+    syncs_are_slow_or_fail_once(&disk).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,12 +10,7 @@ use warren_jepsen::host::runs::{Claim, RunId};
 use warren_jepsen::host::{Cut, Links, Network, Wanted, clean, open};
 use warren_jepsen::options::{DiskKind, NetKind};
 
-use crate::place::{self, Run, failing};
-
-/// Whether the test can run here; says so if it cannot.
-fn skipped(test: &str) -> bool {
-    place::skipped(test, nix::unistd::geteuid().is_root(), "network namespaces need root")
-}
+use crate::place::{Run, failing};
 
 /// What is left of a run: namespaces, links, mounts, images behind loop devices.
 fn left(run: RunId) -> Vec<String> {
@@ -31,9 +26,6 @@ fn left(run: RunId) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_hosts_of_five_nodes_leave_nothing_behind() {
-    if skipped("twenty_hosts_of_five_nodes_leave_nothing_behind") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let wanted = Wanted { net: NetKind::Netns, disk: DiskKind::Ext4, nodes: 5, folder: folder.path().to_owned() };
     for _ in 0..20 {
@@ -53,9 +45,6 @@ async fn twenty_hosts_of_five_nodes_leave_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
-    if skipped("exactly_what_is_cut_fails_in_exactly_that_direction") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = NetnsNetwork::create(run.0.run, 3).unwrap();
     for how in [Cut::Drop, Cut::Reject] {
@@ -96,9 +85,6 @@ fn connect_from(network: &NetnsNetwork, from: usize, to: usize) -> (String, Dura
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_that_refuse_each_other_get_connection_refused() {
-    if skipped("two_nodes_that_refuse_each_other_get_connection_refused") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     assert_eq!(connect_from(&network, 0, 1).0, "");
@@ -113,9 +99,6 @@ async fn two_nodes_that_refuse_each_other_get_connection_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_bandwidth_and_resets_have_their_effects() {
-    if skipped("loss_bandwidth_and_resets_have_their_effects") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     let listener = TcpListener::bind((run.0.run.harness(), 0)).unwrap();

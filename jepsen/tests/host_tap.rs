@@ -2,7 +2,6 @@
 
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -10,13 +9,7 @@ use warren_jepsen::host::runs::Claim;
 use warren_jepsen::host::tap::TapNetwork;
 use warren_jepsen::host::{Cut, Link, Links, Network, Shape, clean};
 
-use crate::place::{self, Run, failing};
-
-/// Whether the test can run here; says so if it cannot.
-fn skipped(test: &str) -> bool {
-    let able = nix::unistd::geteuid().is_root() && Path::new("/dev/net/tun").exists();
-    place::skipped(test, able, "a switch of one's own needs root and /dev/net/tun")
-}
+use crate::place::{Run, failing};
 
 fn shaped(pairs: &[(usize, usize)], shape: Shape) -> Links {
     let mut links = Links::default();
@@ -78,9 +71,6 @@ fn median(mut times: Vec<f64>) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delay_of_20_ms_each_way_makes_a_round_trip_of_40() {
-    if skipped("a_delay_of_20_ms_each_way_makes_a_round_trip_of_40") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 3).unwrap();
     let both = [(0, 1), (1, 0)];
@@ -102,9 +92,6 @@ async fn a_delay_of_20_ms_each_way_makes_a_round_trip_of_40() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
-    if skipped("exactly_what_is_cut_fails_in_exactly_that_direction") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 5).unwrap();
     assert_eq!(failing(&network.probe().await.unwrap()), []);
@@ -150,9 +137,6 @@ fn datagrams(network: &TapNetwork, from: usize, to: usize) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_are_lost_doubled_overtaken_and_damaged_as_often_as_asked_for() {
-    if skipped("frames_are_lost_doubled_overtaken_and_damaged_as_often_as_asked_for") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 2).unwrap();
     let try_shape = async |shape| {
@@ -175,9 +159,6 @@ async fn frames_are_lost_doubled_overtaken_and_damaged_as_often_as_asked_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_switch_carries_bulk_traffic_intact() {
-    if skipped("the_switch_carries_bulk_traffic_intact") {
-        return;
-    }
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 2).unwrap();
     let _echo = Echo::start(&network, 0);

@@ -42,24 +42,15 @@ struct Ground {
 }
 
 impl Ground {
-    /// None, with the reason said, where this cannot be done.
-    async fn lay_out(line: &str) -> Option<Ground> {
-        let Some(program) = program().filter(|_| host::is_root()) else {
-            eprintln!("SKIPPED: needs root and the program warren-tested");
-            return None;
-        };
+    async fn lay_out(line: &str) -> Ground {
+        assert!(host::is_root(), "network namespaces and images need root");
+        let program = program().expect("`make build` builds warren-tested");
         let folder = tempfile::tempdir().unwrap();
         let options = Line::parse_from(["run", "--bin", program.to_str().unwrap()].into_iter().chain(line.split(' ')));
         let options = options.options;
         let nodes = options.nodes + if nemesis::joins(&options) { SPARE } else { 0 };
         let wanted = Wanted { net: options.net, disk: options.disk, nodes, folder: folder.path().to_owned() };
-        let host = match host::open(&wanted).await {
-            Ok(host) => host,
-            Err(error) => {
-                eprintln!("SKIPPED: {error}");
-                return None;
-            }
-        };
+        let host = host::open(&wanted).await.unwrap();
         let tls = || require_peer_tls(folder.path(), &*host.network, nodes).unwrap();
         let settings = Settings {
             binary: program,
@@ -75,7 +66,7 @@ impl Ground {
         nemesis::prepare(&ground.context).unwrap();
         ground.context.cluster.start(Duration::from_secs(60)).await.unwrap();
         ground.declare("jepsen.queue.0").await;
-        Some(ground)
+        ground
     }
 
     async fn declare(&self, name: &str) {
@@ -192,7 +183,7 @@ fn partition(form: Form, front: Option<Aim>, how: Cut) -> Partition {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn faults_of_processes_disks_and_clocks_have_their_effects_and_end() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis clock --recovery-limit 90").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis clock --recovery-limit 90").await;
     let all = Target { aim: Aim::All, order: vec![0, 1, 2], exact: true };
     let jump = ClockStep { ahead_ms: 3_600_000, rate: 1.0, lasts_ms: 0 };
     let drift = ClockStep { ahead_ms: 0, rate: 2.0, lasts_ms: 0 };
@@ -225,7 +216,7 @@ async fn faults_of_processes_disks_and_clocks_have_their_effects_and_end() {
 /// Nodes that start with their clocks an hour ahead leave that in their logs, whose time never goes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn declarations_are_taken_and_messages_expire_after_clocks_were_an_hour_ahead() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis clock").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis clock").await;
     let target = Target { aim: Aim::All, order: vec![0, 1, 2], exact: true };
     let steps = vec![ClockStep { ahead_ms: 3_600_000, rate: 1.0, lasts_ms: 0 }];
     let clock = ground.carry_out(vec![("clock", 15, Fault::Clock { target, steps })]);
@@ -243,7 +234,7 @@ async fn declarations_are_taken_and_messages_expire_after_clocks_were_an_hour_ah
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_seen_by_probes_and_one_that_is_flushed_is_found_out() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis partition-halves").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis partition-halves").await;
     let blips = vec![Blip { cut_ms: 900, pause_ms: 300 }, Blip { cut_ms: 200, pause_ms: 300 }];
     let effects = ground
         .carry_out(vec![
@@ -274,7 +265,7 @@ async fn partitions_are_seen_by_probes_and_one_that_is_flushed_is_found_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_another_node() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis kill,pause").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis kill,pause").await;
     let lasts = Duration::from_secs(4);
     let planned = |id: &str, at, fault| Planned {
         id: id.to_owned(),
@@ -314,7 +305,7 @@ async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_anothe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis member --recovery-limit 90").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis member --recovery-limit 90").await;
     let order = vec![2, 1, 0];
     let wish = |change| Fault::Member { wishes: vec![change], order: vec![3, 2, 4, 1, 0] };
     let effects = ground
@@ -347,7 +338,7 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_catches_up_before_the_next_is_wiped_and_a_failed_sync_ends_a_node() {
-    let Some(ground) = Ground::lay_out("--nodes 3 --nemesis wipe --recovery-limit 90").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --nemesis wipe --recovery-limit 90").await;
     let effects = ground.carry_out(vec![("disk-eio", 6, Fault::DiskFailure { target: leader() })]).await;
     assert!(matches!(effects["disk-eio"], Effect::Effective | Effect::Without(_)), "{effects:?}");
     let effects = ground
@@ -367,7 +358,7 @@ async fn a_wiped_node_catches_up_before_the_next_is_wiped_and_a_failed_sync_ends
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_cut_from_the_metadata_leader_is_served_through_a_relay_until_the_link_heals() {
     const LIMIT: Duration = Duration::from_secs(60);
-    let Some(ground) = Ground::lay_out("--nodes 3 --peer-tls").await else { return };
+    let ground = Ground::lay_out("--nodes 3 --peer-tls").await;
     let cluster = &ground.context.cluster;
     let await_relayed = async |expected: Value| {
         let deadline = Instant::now() + LIMIT;

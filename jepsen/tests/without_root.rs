@@ -1,7 +1,6 @@
 //! A whole run by a user who is not root: networks in a user namespace of its own, data in memory.
 
 use std::fs;
-use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -19,18 +18,12 @@ fn lend(program: &Path, folder: &Path) {
     fs::set_permissions(copy, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Not with `eprintln`, whose lines nobody sees of a test that passes.
-fn skipped(why: &str) {
-    let _ = writeln!(io::stderr(), "SKIPPED: {why}");
-}
-
 #[test]
 fn a_partition_is_seen_and_survived_without_root() {
     let harness = Path::new(env!("CARGO_BIN_EXE_warren-jepsen"));
     let tested = harness.with_file_name("warren-tested");
-    if !nix::unistd::geteuid().is_root() || !tested.exists() {
-        return skipped("another user is needed, which root can become, and the program warren-tested");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "only root can become another user");
+    assert!(tested.exists(), "`make build` builds warren-tested");
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
     [harness, &tested].into_iter().for_each(|program| lend(program, folder.path()));
@@ -44,9 +37,6 @@ fn a_partition_is_seen_and_survived_without_root() {
     let output = command.output().unwrap();
     let told = [output.stdout, output.stderr].concat();
     let told = String::from_utf8_lossy(&told);
-    if output.status.code() == Some(77) {
-        return skipped(&told);
-    }
     assert!(output.status.success(), "{}: {told}", output.status);
     let journal = fs::read_to_string(folder.path().join("store/latest/net.jsonl")).unwrap();
     let lines: Vec<Value> = journal.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

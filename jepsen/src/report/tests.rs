@@ -105,7 +105,8 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
 
 fn chromium() -> Option<PathBuf> {
     let paths: Vec<PathBuf> = env::split_paths(&env::var_os("PATH")?).collect();
-    let names = ["chromium", "chromium-browser", "google-chrome"];
+    let chosen = env::var("CHROMIUM").unwrap_or_else(|_| "chromium".to_owned());
+    let names = [chosen.as_str(), "chromium-browser", "google-chrome"];
     names.iter().flat_map(|name| paths.iter().map(move |path| path.join(name))).find(|path| path.is_file())
 }
 
@@ -123,10 +124,7 @@ fn rendered(browser: &Path, page: &Path) -> String {
 
 #[test]
 fn a_browser_shows_the_pages() {
-    let Some(browser) = chromium() else {
-        eprintln!("SKIPPED: there is no Chromium");
-        return;
-    };
+    let browser = chromium().expect("`make setup` installs Chromium");
     let folder = folder();
     write(folder.path()).unwrap();
     let index = rendered(&browser, &folder.path().join("index.html"));
