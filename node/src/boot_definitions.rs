@@ -8,7 +8,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use warren_broker::Broker;
 use warren_broker::definitions::export::IMPORTED_HASH;
-use warren_broker::definitions::{Count, Document, ImportError};
+use warren_broker::definitions::{Count, Document, Fault, ImportError};
 use warren_metastore::records::GlobalParameter;
 
 use crate::config::settings::{self, DefinitionsHash};
@@ -20,6 +20,17 @@ const MAX_FILE: u64 = 192 << 20;
 /// Files of a folder, at most.
 const MAX_FILES: usize = 10_000;
 
+/// Why the definitions cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: std::io::Error },
+    #[error("{}: {error}", path.display())]
+    InvalidDocument { path: PathBuf, error: Fault },
+    #[error("{}: more than {MAX_FILES} files", directory.display())]
+    TooManyFiles { directory: PathBuf },
+}
+
 /// Documents that were read and can be imported.
 pub struct Definitions {
     documents: Vec<(PathBuf, Document)>,
@@ -29,7 +40,7 @@ pub struct Definitions {
 
 impl Definitions {
     /// Reads all files; `None` where none are configured. Anything that cannot be read is an error.
-    pub fn read(settings: &settings::Definitions) -> Result<Option<Self>, String> {
+    pub fn read(settings: &settings::Definitions) -> Result<Option<Self>, ReadError> {
         if settings.paths.is_empty() {
             return Ok(None);
         }
@@ -37,10 +48,10 @@ impl Definitions {
         let mut documents = Vec::new();
         for path in settings.paths.iter().map(|path| files(path)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten()
         {
-            let wrong = |why: String| format!("{}: {why}", path.display());
-            let text = read(&path).map_err(|error| wrong(error.to_string()))?;
+            let text = read(&path).map_err(|error| ReadError::Io { path: path.clone(), error })?;
             hasher.update(&text);
-            let document = Document::parse(&text).map_err(|fault| wrong(fault.to_string()))?;
+            let document =
+                Document::parse(&text).map_err(|error| ReadError::InvalidDocument { path: path.clone(), error })?;
             documents.push((path, document));
         }
         Ok(Some(Definitions { documents, hash: hasher.finish() }))
@@ -92,8 +103,8 @@ impl Definitions {
 }
 
 /// A file itself, or the `.json` files of a folder in the order of their names.
-fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
-    let wrong = |error: std::io::Error| format!("{}: {error}", path.display());
+fn files(path: &Path) -> Result<Vec<PathBuf>, ReadError> {
+    let wrong = |error| ReadError::Io { path: path.to_owned(), error };
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -105,7 +116,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
         }
     }
     if found.len() > MAX_FILES {
-        return Err(format!("{}: more than {MAX_FILES} files", path.display()));
+        return Err(ReadError::TooManyFiles { directory: path.to_owned() });
     }
     found.sort();
     Ok(found)
@@ -190,7 +201,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("broken.json");
         std::fs::write(&file, "{").unwrap();
-        let why = Definitions::read(&settings(folder.path())).err().unwrap();
+        let why = Definitions::read(&settings(folder.path())).err().unwrap().to_string();
         assert!(why.contains("broken.json"), "{why}");
         let none = settings::Definitions { paths: Vec::new(), ..settings(folder.path()) };
         assert!(Definitions::read(&none).unwrap().is_none());

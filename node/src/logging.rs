@@ -134,14 +134,14 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
     // Only tests start it twice in a process.
     let _ = tracing::subscriber::set_global_default(subscriber);
     let settings = log.clone();
-    let set = move |level: LogLevel| {
+    let set = move |level: LogLevel| -> Result<(), reload::Error> {
         let all = |output: &LogOutput| filter(&settings, &LogOutput { level, ..output.clone() });
         // An output that is not used has no layer whose level could be set.
         if settings.console.enabled {
-            console_level.reload(all(&settings.console)).map_err(|error| error.to_string())?;
+            console_level.reload(all(&settings.console))?;
         }
         if settings.file.enabled {
-            file_level.reload(all(&settings.file)).map_err(|error| error.to_string())?;
+            file_level.reload(all(&settings.file))?;
         }
         Ok(())
     };
@@ -149,14 +149,23 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
     Ok(file)
 }
 
-type SetLevel = Box<dyn Fn(LogLevel) -> Result<(), String> + Send + Sync>;
+/// Why the log level was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum SetLevelError {
+    #[error("logging was not started")]
+    NotStarted,
+    #[error(transparent)]
+    Reload(reload::Error),
+}
+
+type SetLevel = Box<dyn Fn(LogLevel) -> Result<(), reload::Error> + Send + Sync>;
 
 /// Changes the level of all outputs, once logging was started.
 static SET_LEVEL: OnceLock<SetLevel> = OnceLock::new();
 
 /// From now on, all outputs have this level; those of single categories stay as they are configured.
-pub fn set_level(level: LogLevel) -> Result<(), String> {
-    SET_LEVEL.get().ok_or_else(|| "logging was not started".to_owned())?(level)
+pub fn set_level(level: LogLevel) -> Result<(), SetLevelError> {
+    SET_LEVEL.get().ok_or(SetLevelError::NotStarted)?(level).map_err(SetLevelError::Reload)
 }
 
 /// Whether any output takes the node's general warnings.

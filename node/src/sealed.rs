@@ -15,6 +15,23 @@ const SALT: usize = 16;
 const NONCE: usize = 12;
 const ROUNDS: u32 = 600_000;
 
+/// Why a value cannot be decrypted, in either form.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecryptError {
+    #[error("missing prefix {TAG}")]
+    MissingPrefix,
+    #[error("invalid base64: {0}")]
+    InvalidBase64(base64::DecodeError),
+    #[error("the ciphertext is truncated")]
+    Truncated,
+    /// A value in Warren's form does not match its authentication tag, or is not UTF-8.
+    #[error("wrong passphrase, or the ciphertext is corrupt")]
+    AuthenticationFailed,
+    /// A value in RabbitMQ's form, which has no such tag, did not decrypt to an Erlang term.
+    #[error("wrong passphrase, cipher, hash or number of iterations")]
+    NotATerm,
+}
+
 /// Whether a value is in this form.
 pub fn is_sealed(value: &str) -> bool {
     value.starts_with(TAG)
@@ -29,14 +46,14 @@ pub fn seal(value: &str, passphrase: &str, random: [u8; SALT + NONCE]) -> String
 }
 
 /// The value, or why there is none.
-pub fn open(sealed: &str, passphrase: &str) -> Result<String, String> {
-    let text = sealed.trim().strip_prefix(TAG).ok_or("missing prefix v2:")?;
-    let bytes = STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))?;
-    let (salt, rest) = bytes.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
-    let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or("the ciphertext is truncated")?;
+pub fn open(sealed: &str, passphrase: &str) -> Result<String, DecryptError> {
+    let text = sealed.trim().strip_prefix(TAG).ok_or(DecryptError::MissingPrefix)?;
+    let bytes = STANDARD.decode(text).map_err(DecryptError::InvalidBase64)?;
+    let (salt, rest) = bytes.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
+    let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or(DecryptError::Truncated)?;
     let value = cipher(passphrase, salt).decrypt(Nonce::from_slice(nonce), sealed);
     let value = value.ok().and_then(|value| String::from_utf8(value).ok());
-    value.ok_or_else(|| "wrong passphrase, or the ciphertext is corrupt".to_owned())
+    value.ok_or(DecryptError::AuthenticationFailed)
 }
 
 fn cipher(passphrase: &str, salt: &[u8]) -> Aes256Gcm {
@@ -54,7 +71,8 @@ mod tests {
         let sealed = seal("päss", "key", [7; SALT + NONCE]);
         assert!(is_sealed(&sealed));
         assert_eq!(open(&sealed, "key").unwrap(), "päss");
-        assert!(open(&sealed, "other").is_err());
+        assert_eq!(open(&sealed, "other"), Err(DecryptError::AuthenticationFailed));
+        assert_eq!(open("AAAA", "key").unwrap_err().to_string(), "missing prefix v2:");
         let mut bytes = STANDARD.decode(&sealed[TAG.len()..]).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         assert!(open(&format!("{TAG}{}", STANDARD.encode(&bytes)), "key").is_err());

@@ -11,7 +11,7 @@ use cbc::{Decryptor, Encryptor};
 use pbkdf2::pbkdf2_hmac;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
-use crate::sealed;
+use crate::sealed::{self, DecryptError};
 
 /// Octets of the salt and of the initialisation vector.
 const SALT: usize = 16;
@@ -42,6 +42,17 @@ pub struct Scheme {
     iterations: u32,
 }
 
+/// Why the settings name no [`Scheme`].
+#[derive(Debug, thiserror::Error)]
+pub enum SchemeError {
+    #[error("unsupported cipher {name}: expected one of aes_128_cbc, aes_192_cbc, aes_256_cbc")]
+    UnsupportedCipher { name: String },
+    #[error("unsupported hash {name}: expected one of sha224, sha256, sha384, sha512")]
+    UnsupportedHash { name: String },
+    #[error("`{text}` iterations: not a number from 1 to {MAX_ITERATIONS}")]
+    InvalidIterations { text: String },
+}
+
 impl Default for Scheme {
     fn default() -> Self {
         Scheme { cipher: Cipher::Aes128, hash: Hash::Sha256, iterations: 1 }
@@ -50,7 +61,7 @@ impl Default for Scheme {
 
 impl Scheme {
     /// A scheme of names and a number; what is empty is that of RabbitMQ.
-    pub fn new(cipher: &str, hash: &str, iterations: &str) -> Result<Self, String> {
+    pub fn new(cipher: &str, hash: &str, iterations: &str) -> Result<Self, SchemeError> {
         let default = Scheme::default();
         Ok(Scheme {
             cipher: match cipher {
@@ -58,11 +69,7 @@ impl Scheme {
                 "aes_128_cbc" | "aes_cbc128" => Cipher::Aes128,
                 "aes_192_cbc" => Cipher::Aes192,
                 "aes_256_cbc" | "aes_cbc256" => Cipher::Aes256,
-                other => {
-                    return Err(format!(
-                        "unsupported cipher {other}: expected one of aes_128_cbc, aes_192_cbc, aes_256_cbc"
-                    ));
-                }
+                other => return Err(SchemeError::UnsupportedCipher { name: other.to_owned() }),
             },
             hash: match hash {
                 "" => default.hash,
@@ -70,15 +77,13 @@ impl Scheme {
                 "sha256" => Hash::Sha256,
                 "sha384" => Hash::Sha384,
                 "sha512" => Hash::Sha512,
-                other => {
-                    return Err(format!("unsupported hash {other}: expected one of sha224, sha256, sha384, sha512"));
-                }
+                other => return Err(SchemeError::UnsupportedHash { name: other.to_owned() }),
             },
             iterations: match iterations {
                 "" => default.iterations,
                 number => match number.parse() {
                     Ok(iterations @ 1..=MAX_ITERATIONS) => iterations,
-                    _ => return Err(format!("`{number}` iterations: not a number from 1 to {MAX_ITERATIONS}")),
+                    _ => return Err(SchemeError::InvalidIterations { text: number.to_owned() }),
                 },
             },
         })
@@ -122,7 +127,7 @@ impl Scheme {
     }
 
     /// The text of a value of a configuration file, in this scheme or in [Warren's own form](sealed), which says itself how it is read.
-    pub fn decrypt_value(&self, encrypted: &str, passphrase: &str) -> Result<String, String> {
+    pub fn decrypt_value(&self, encrypted: &str, passphrase: &str) -> Result<String, DecryptError> {
         match sealed::is_sealed(encrypted) {
             true => sealed::open(encrypted, passphrase),
             false => self.decrypt(encrypted, passphrase).map(|term| term.text()),
@@ -130,10 +135,10 @@ impl Scheme {
     }
 
     /// The value of an encrypted form.
-    pub fn decrypt(&self, encrypted: &str, passphrase: &str) -> Result<Term, String> {
-        let bytes = STANDARD.decode(encrypted.trim()).map_err(|error| format!("invalid base64: {error}"))?;
-        let (salt, rest) = bytes.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
-        let (iv, payload) = rest.split_at_checked(SALT).ok_or("the ciphertext is truncated")?;
+    pub fn decrypt(&self, encrypted: &str, passphrase: &str) -> Result<Term, DecryptError> {
+        let bytes = STANDARD.decode(encrypted.trim()).map_err(DecryptError::InvalidBase64)?;
+        let (salt, rest) = bytes.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
+        let (iv, payload) = rest.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
         let key = self.key(passphrase, salt);
         fn run<C: KeyIvInit + BlockDecryptMut>(key: &[u8], iv: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
             C::new_from_slices(key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(payload).ok()
@@ -144,7 +149,7 @@ impl Scheme {
             Cipher::Aes256 => run::<Decryptor<Aes256>>(&key, iv, payload),
         };
         let decrypted = decrypted.and_then(|payload| Term::decode(&payload));
-        decrypted.ok_or_else(|| "wrong passphrase, cipher, hash or number of iterations".to_owned())
+        decrypted.ok_or(DecryptError::NotATerm)
     }
 }
 
@@ -282,7 +287,7 @@ mod tests {
 
     #[test]
     fn what_is_not_available_is_named() {
-        assert!(Scheme::new("des3_cbc", "", "").unwrap_err().contains("des3_cbc"));
+        assert!(Scheme::new("des3_cbc", "", "").unwrap_err().to_string().contains("des3_cbc"));
         assert!(Scheme::new("", "md5", "").is_err());
         assert!(Scheme::new("", "", "0").is_err());
     }

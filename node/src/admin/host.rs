@@ -20,7 +20,7 @@ pub fn set_log_level(request: &Request) -> Outcome {
         Error::new(Code::Invalid, format!("level {word} is not supported. Try one of {known}"))
     };
     let level = log_level(word).map_err(unknown)?;
-    logging::set_level(level).map_err(|why| Error::new(Code::Internal, why))?;
+    logging::set_level(level).map_err(|error| Error::new(Code::Internal, error.to_string()))?;
     tracing::info!(level = word, "log level set");
     done()
 }

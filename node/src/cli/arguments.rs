@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::error::UsageError;
 use super::format::Formatter;
 
 /// Options of all commands.
@@ -146,12 +147,8 @@ pub fn takes_value(option: &str) -> bool {
     OPTIONS.iter().any(|(long, _, value)| *long == option && *value)
 }
 
-/// What is wrong with the arguments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wrong(pub String);
-
 /// Reads the words after the tool's name.
-pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Wrong> {
+pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, UsageError> {
     let mut arguments = Arguments::default();
     let mut bad = Vec::new();
     let mut rest = words.into_iter();
@@ -176,8 +173,9 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Wrong
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (word.clone(), None),
         };
-        let mut value =
-            || attached.clone().or_else(|| rest.next()).ok_or_else(|| Wrong(format!("{name} needs a value")));
+        let mut value = || {
+            attached.clone().or_else(|| rest.next()).ok_or_else(|| UsageError::MissingValue { option: name.clone() })
+        };
         if !global(&mut arguments.globals, &name, attached.as_deref(), &mut value)? {
             match OPTIONS.iter().find(|(long, short, _)| is_option(&name, long, *short)) {
                 Some((long, _, true)) => {
@@ -194,11 +192,7 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Wrong
             }
         }
     }
-    if bad.is_empty() {
-        Ok(arguments)
-    } else {
-        Err(Wrong(format!("Invalid options for this command: {}", bad.join(", "))))
-    }
+    if bad.is_empty() { Ok(arguments) } else { Err(UsageError::UnknownOptions { options: bad }) }
 }
 
 fn is_option(word: &str, long: &str, short: Option<char>) -> bool {
@@ -211,8 +205,8 @@ fn global(
     globals: &mut Globals,
     name: &str,
     attached: Option<&str>,
-    value: &mut dyn FnMut() -> Result<String, Wrong>,
-) -> Result<bool, Wrong> {
+    value: &mut dyn FnMut() -> Result<String, UsageError>,
+) -> Result<bool, UsageError> {
     let on = attached != Some("false");
     match name.replace('_', "-").as_str() {
         "-n" | "--node" => globals.node = Some(value()?),
@@ -230,7 +224,7 @@ fn global(
                 None => value()? != "false",
             };
         }
-        "--formatter" => globals.formatter = Some(Formatter::parse(&value()?).map_err(Wrong)?),
+        "--formatter" => globals.formatter = Some(Formatter::parse(&value()?)?),
         "--dry-run" => globals.dry_run = on,
         "-l" | "--longnames" => globals.long_names = on,
         "--erlang-cookie" => globals.secret = Some(value()?),
@@ -244,29 +238,29 @@ fn global(
 }
 
 /// Whole seconds, or `infinity`.
-fn timeout(text: &str) -> Result<Option<Duration>, Wrong> {
+fn timeout(text: &str) -> Result<Option<Duration>, UsageError> {
     // A century is as good as infinity, and can be added to a clock.
     const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
     match text {
         "infinity" => Ok(Some(FOREVER)),
         _ => match text.parse::<u64>() {
             Ok(seconds) => Ok(Some(Duration::from_secs(seconds).min(FOREVER))),
-            Err(_) => Err(Wrong(format!("--timeout: `{text}` is not a number of seconds"))),
+            Err(_) => Err(UsageError::InvalidTimeout { text: text.to_owned() }),
         },
     }
 }
 
 /// Columns, as separate words or joined by commas; those that do not exist are an error that names them.
-pub fn columns(words: &[String], known: &[&str], default: &[&str]) -> Result<Vec<String>, Wrong> {
+pub fn columns(words: &[String], known: &[&str], default: &[&str]) -> Result<Vec<String>, UsageError> {
     let asked: Vec<String> = words
         .iter()
         .flat_map(|word| word.split([',', ' ']))
         .filter(|name| !name.is_empty())
         .map(str::to_owned)
         .collect();
-    let unknown: Vec<&str> = asked.iter().map(String::as_str).filter(|name| !known.contains(name)).collect();
+    let unknown: Vec<String> = asked.iter().filter(|name| !known.contains(&name.as_str())).cloned().collect();
     if !unknown.is_empty() {
-        return Err(Wrong(format!("Info key(s) {} are not supported", unknown.join(", "))));
+        return Err(UsageError::UnknownColumns { columns: unknown });
     }
     if asked.is_empty() {
         return Ok(default.iter().map(|name| (*name).to_owned()).collect());
@@ -284,8 +278,8 @@ pub fn columns(words: &[String], known: &[&str], default: &[&str]) -> Result<Vec
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Result<Arguments, String> {
-        parse(line.split_whitespace().map(str::to_owned)).map_err(|Wrong(why)| why)
+    fn read(line: &str) -> Result<Arguments, UsageError> {
+        parse(line.split_whitespace().map(str::to_owned))
     }
 
     #[test]
@@ -302,7 +296,7 @@ mod tests {
 
     #[test]
     fn unknown_options_are_all_named() {
-        let why = read("list_queues --nope -z").unwrap_err();
+        let why = read("list_queues --nope -z").unwrap_err().to_string();
         assert!(why.contains("--nope") && why.contains("-z"), "{why}");
         assert!(read("status -t soon").is_err());
         assert!(read("status --node").is_err());
@@ -329,7 +323,7 @@ mod tests {
         let words = ["messages,name".to_owned(), "type".to_owned(), "name".to_owned()];
         assert_eq!(columns(&words, &["name", "messages", "type"], &["name"]).unwrap(), ["messages", "name", "type"]);
         assert_eq!(columns(&[], &["name"], &["name"]).unwrap(), ["name"]);
-        let Wrong(why) = columns(&["bogus".to_owned()], &["name"], &["name"]).unwrap_err();
+        let why = columns(&["bogus".to_owned()], &["name"], &["name"]).unwrap_err().to_string();
         assert!(why.contains("bogus"));
     }
 }

@@ -94,7 +94,8 @@ impl Cluster<'_> {
             secret_file: cookie_file.clone(),
             ..Globals::default()
         };
-        let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Unavailable)?;
+        let target = Target::new(&globals, &Environment::new(&environment::process))
+            .map_err(|error| Unavailable(error.to_string()))?;
         let node = target.node.as_str();
         let request = Request {
             node: node.to_owned(),

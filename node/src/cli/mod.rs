@@ -9,6 +9,7 @@ mod commands;
 mod connectivity;
 mod definitions;
 mod document;
+mod error;
 mod force_boot;
 mod format;
 mod limits;
@@ -34,8 +35,9 @@ use warren_management::{Code, Error};
 use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 use crate::output::print;
-use arguments::{Arguments, Globals, Wrong};
+use arguments::{Arguments, Globals};
 use commands::{Command, Kind};
+use error::{InputError, UsageError};
 use format::Formatter;
 use target::{Answer, Failure, Target};
 pub use tool::Tool;
@@ -85,7 +87,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
     let words = words.into_iter().map(expand);
     let arguments = match arguments::parse(words) {
         Ok(arguments) => arguments,
-        Err(Wrong(why)) => return usage::wrong(None, &why),
+        Err(error) => return usage::wrong(None, &error.to_string()),
     };
     let Some(name) = arguments.command.clone() else {
         return usage::tool(tool, arguments.globals.help);
@@ -100,7 +102,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
     match Call::new(command, arguments) {
         Ok(call) if call.globals.dry_run => call.rehearse(),
         Ok(call) => call.run(tool),
-        Err(Refused::Usage(why)) => usage::wrong(Some(command), &why),
+        Err(Refused::Usage(error)) => usage::wrong(Some(command), &error.to_string()),
         Err(Refused::Data(why)) => {
             complain!("Error:\n{why}");
             Exit::Data
@@ -110,13 +112,13 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
 
 /// Arguments that were not accepted.
 enum Refused {
-    Usage(String),
-    Data(String),
+    Usage(UsageError),
+    Data(InputError),
 }
 
-impl From<Wrong> for Refused {
-    fn from(Wrong(why): Wrong) -> Self {
-        Refused::Usage(why)
+impl From<UsageError> for Refused {
+    fn from(error: UsageError) -> Self {
+        Refused::Usage(error)
     }
 }
 
@@ -132,25 +134,23 @@ impl Call {
         }
         for (name, value) in options {
             if !command.options.contains(&name) {
-                return Err(Refused::Usage(format!("Invalid options for this command: --{name}")));
+                return Err(UsageError::UnknownOptions { options: vec![format!("--{name}")] }.into());
             }
             let value = if value == "true" { Value::Bool(true) } else { Value::String(value) };
             args.insert(name.to_owned(), value);
         }
         if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
-            let why = "--offline is not supported: removing a node needs a quorum of the metadata store";
-            return Err(Refused::Usage(why.to_owned()));
+            return Err(UsageError::OfflineRemoval.into());
         }
         if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
-            let why = "--ram is not supported: every node has its data on disk";
-            return Err(Refused::Usage(why.to_owned()));
+            return Err(UsageError::RamNode.into());
         }
         if let Some(missing) = REQUIRED.iter().find(|name| command.options.contains(name) && !args.contains_key(**name))
         {
-            return Err(Refused::Usage(format!("not enough arguments: --{missing} is required")));
+            return Err(UsageError::MissingOption { option: missing }.into());
         }
         let rest = bind(command, &words, &mut args)?;
-        alarms::limit(command.name, &mut args).map_err(|why| Refused::Usage(why.to_owned()))?;
+        alarms::limit(command.name, &mut args).map_err(|reason| UsageError::InvalidLimit { reason })?;
         if command.name == "add_signing_key" {
             let key = signing_key(&mut args).map_err(Refused::Data)?;
             args.insert("key".to_owned(), key);
@@ -160,7 +160,7 @@ impl Call {
                 let all = default.is_empty() || args.get("by-source") == Some(&Value::Bool(true));
                 arguments::columns(rest, columns, if all { columns } else { default })?
             }
-            _ if !rest.is_empty() => return Err(Refused::Usage("too many arguments".to_owned())),
+            _ if !rest.is_empty() => return Err(UsageError::TooManyArguments.into()),
             _ => Vec::new(),
         };
         for (name, value) in command.defaults {
@@ -169,7 +169,7 @@ impl Call {
         if let Some(Value::String(priority)) = args.get("priority")
             && priority.parse::<i64>().is_err()
         {
-            return Err(Refused::Usage(format!("Invalid options for this command: --priority : {priority}")));
+            return Err(UsageError::InvalidNumber { option: "priority", text: priority.clone() }.into());
         }
         for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
             .into_iter()
@@ -178,20 +178,20 @@ impl Call {
             if let Some(Value::String(text)) = args.get(name)
                 && text.parse::<u32>().is_err()
             {
-                return Err(Refused::Usage(format!("Invalid options for this command: --{name} : {text}")));
+                return Err(UsageError::InvalidNumber { option: name, text: text.clone() }.into());
             }
         }
         if let Some(Value::String(format)) = args.get("format")
             && command.name != "cipher_suites"
             && !format.eq_ignore_ascii_case("json")
         {
-            return Err(Refused::Usage(format!("the format `{format}` is not supported: definitions are JSON")));
+            return Err(UsageError::UnsupportedFormat { name: format.clone() }.into());
         }
         if let Some(Value::String(unit)) = args.get("unit")
             && !args.contains_key("within")
             && document::unit(unit).is_none()
         {
-            return Err(Refused::Usage(format!("unit `{unit}` is not supported")));
+            return Err(UsageError::UnsupportedUnit { name: unit.clone() }.into());
         }
         let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
         let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
@@ -539,13 +539,13 @@ impl Call {
 }
 
 /// Takes the key of `add_signing_key` from the option that has it. A file is read on this machine.
-fn signing_key(args: &mut Map<String, Value>) -> Result<Value, String> {
+fn signing_key(args: &mut Map<String, Value>) -> Result<Value, InputError> {
     match ["json", "pem", "pem-file"].map(|name| args.remove(name)) {
         [Some(key), None, None] | [None, Some(key), None] => Ok(key),
-        [None, None, Some(Value::String(file))] => {
-            std::fs::read_to_string(&file).map(Value::from).map_err(|error| format!("cannot read `{file}`: {error}"))
-        }
-        _ => Err("give the key with one of --json, --pem and --pem-file".to_owned()),
+        [None, None, Some(Value::String(file))] => std::fs::read_to_string(&file)
+            .map(Value::from)
+            .map_err(|error| InputError::UnreadableFile { path: file.into(), error }),
+        _ => Err(InputError::NoSingleSigningKey),
     }
 }
 
@@ -576,12 +576,12 @@ fn bind<'w>(command: &Command, words: &'w [String], args: &mut Map<String, Value
                 rest = after;
             }
             None if parameter.ends_with(['?', '<']) => {}
-            None => return Err(Refused::Usage("not enough arguments".to_owned())),
+            None => return Err(UsageError::NotEnoughArguments.into()),
         }
     }
     for name in ["user", "name", "queue"] {
         if args.get(name).is_some_and(|value| value.as_str() == Some("")) {
-            return Err(Refused::Data(format!("{name} cannot be an empty string")));
+            return Err(Refused::Data(InputError::EmptyArgument { name }));
         }
     }
     Ok(rest)

@@ -15,6 +15,7 @@ use warren_metastore::records::{HashingAlgorithm, User};
 use warren_raft::log_store::StoreError;
 
 use super::commands::Own;
+use super::error::InputError;
 use super::target::{Answer, Failure};
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
 use crate::config::environment::{self, Environment};
@@ -168,7 +169,7 @@ async fn wait(call: &Call) -> Exit {
                 complain!("Error:\n{why}");
                 return Exit::Data;
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         if left.is_zero() {
             let seconds = call.timeout.as_secs();
@@ -379,15 +380,18 @@ async fn shutdown(call: &Call) -> Exit {
     }
 }
 
-fn read_pid(file: &Path) -> Result<Pid, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("cannot read `{}`: {error}", file.display()))?;
-    parse_pid(&text).map_err(|why| format!("`{}`: {why}", file.display()))
+fn read_pid(file: &Path) -> Result<Pid, InputError> {
+    let text =
+        std::fs::read_to_string(file).map_err(|error| InputError::UnreadableFile { path: file.to_owned(), error })?;
+    pid_in(&text).ok_or_else(|| InputError::InvalidPidFile { path: file.to_owned(), text: text.trim().to_owned() })
 }
 
-fn parse_pid(text: &str) -> Result<Pid, String> {
-    let text = text.trim();
-    let pid = text.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
-    pid.ok_or_else(|| format!("`{text}` is not a process id"))
+fn parse_pid(text: &str) -> Result<Pid, InputError> {
+    pid_in(text).ok_or_else(|| InputError::InvalidPid { text: text.trim().to_owned() })
+}
+
+fn pid_in(text: &str) -> Option<Pid> {
+    text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
 /// Asks the process itself to stop, where it does not answer calls.

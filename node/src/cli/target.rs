@@ -11,6 +11,7 @@ use warren_net::{TlsConnector, TlsOptions};
 use warren_raft::transport::{CallError, CallTarget, client_call};
 
 use super::arguments::Globals;
+use super::error::InputError;
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
@@ -57,18 +58,19 @@ pub enum Failure {
 
 impl Target {
     /// The node that options and environment name.
-    pub fn new(globals: &Globals, environment: &Environment<'_>) -> Result<Self, String> {
+    pub fn new(globals: &Globals, environment: &Environment<'_>) -> Result<Self, InputError> {
         let long = globals.long_names || environment.flag("USE_LONGNAME");
         let name =
             globals.node.clone().or_else(|| environment.value("NODENAME")).unwrap_or_else(|| "rabbit".to_owned());
-        let node = NodeName::parse(&name, &environment::host_name(long))?;
+        let node = NodeName::parse(&name, &environment::host_name(long))
+            .map_err(|error| InputError::InvalidNodeName(error.into()))?;
         let overrides = Overrides { data_dir: globals.data_dir.clone(), ..Overrides::default() };
         let data_dir = config::data_dir(&overrides, environment);
         let secret = match (&globals.secret, &globals.secret_file) {
             (Some(secret), _) => Some(secret.clone()),
             (None, Some(file)) => {
                 let text = std::fs::read_to_string(file);
-                Some(text.map_err(|error| format!("cannot read `{}`: {error}", file.display()))?.trim().to_owned())
+                Some(text.map_err(|error| InputError::UnreadableFile { path: file.clone(), error })?.trim().to_owned())
             }
             (None, None) => environment.value("ERLANG_COOKIE"),
         };
@@ -152,14 +154,17 @@ impl Target {
 }
 
 /// The certificates for the peer port, if any `WARREN_CTL_TLS_*` variable is set.
-fn tls(environment: &Environment<'_>) -> Result<Option<TlsConnector>, String> {
+fn tls(environment: &Environment<'_>) -> Result<Option<TlsConnector>, InputError> {
     let mut options: Option<TlsOptions> = None;
     for key in ["cacertfile", "certfile", "keyfile", "password"] {
         if let Some((value, origin)) = environment.get(&format!("CTL_TLS_{}", key.to_uppercase())) {
-            options.get_or_insert_default().set(key, &value).map_err(|error| format!("{origin}: {error}"))?;
+            options
+                .get_or_insert_default()
+                .set(key, &value)
+                .map_err(|error| InputError::InvalidTlsVariable { origin, error: error.into() })?;
         }
     }
-    options.as_ref().map(TlsConnector::new).transpose().map_err(|error| format!("$WARREN_CTL_TLS_*: {error}"))
+    options.as_ref().map(TlsConnector::new).transpose().map_err(|error| InputError::UnusableTlsOptions(error.into()))
 }
 
 impl From<CallError> for Failure {

@@ -8,6 +8,8 @@ mod table;
 use serde_json::Value;
 use warren_management::wire::Row;
 
+use super::error::UsageError;
+
 /// A form of output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Formatter {
@@ -27,7 +29,7 @@ pub enum Formatter {
 
 impl Formatter {
     /// The formatter of a name.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self, UsageError> {
         match name {
             "table" => Ok(Formatter::Table),
             "pretty_table" => Ok(Formatter::PrettyTable),
@@ -35,9 +37,7 @@ impl Formatter {
             "json_stream" => Ok(Formatter::JsonStream),
             "csv" => Ok(Formatter::Csv),
             "string" => Ok(Formatter::Text),
-            _ => Err(format!(
-                "formatter `{name}` is not supported (table, pretty_table, json, json_stream, csv, string)"
-            )),
+            _ => Err(UsageError::UnsupportedFormatter { name: name.to_owned() }),
         }
     }
 
