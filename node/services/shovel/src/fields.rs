@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use warren_broker::uri_cipher::{UNDECRYPTABLE, is_encrypted};
-use warren_client::Uri;
+use warren_client::{Uri, UriError};
 use warren_proto::amqp091::{FieldTable, ShortStr};
 
 use crate::pump::AckMode;
@@ -132,14 +132,25 @@ impl Fields {
     }
 }
 
-fn parse_uri(text: &str) -> Result<Uri, String> {
+/// Why a URI of a definition is refused.
+#[derive(Debug, thiserror::Error)]
+enum InvalidUri {
+    #[error("{UNDECRYPTABLE}")]
+    Undecryptable,
+    #[error("'@', '/', '?' and '#' within a part of a URI must be percent-encoded")]
+    UnescapedDelimiter,
+    #[error(transparent)]
+    Syntax(#[from] UriError),
+}
+
+fn parse_uri(text: &str) -> Result<Uri, InvalidUri> {
     if is_encrypted(text) {
-        return Err(UNDECRYPTABLE.into());
+        return Err(InvalidUri::Undecryptable);
     }
     let uri = Uri::parse_lazy(text)?;
     // The user would be taken for the host, and the password shown as the port and virtual host.
     if uri.given.address && !uri.given.user && text.contains('@') {
-        return Err("'@', '/', '?' and '#' within a part of a URI must be percent-encoded".into());
+        return Err(InvalidUri::UnescapedDelimiter);
     }
     Ok(uri)
 }

@@ -30,7 +30,7 @@ pub use credentials::hide_credentials;
 pub use job::Kind;
 pub use rpc::{COMMAND, serve};
 pub use service::Service;
-pub use settings::Settings;
+pub use settings::{Settings, StaticShovelError};
 pub use shutdown::Shutdown;
 pub use status::Status;
 pub use tls::TlsDefaults;

@@ -236,7 +236,7 @@ fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<Strin
     } else if uri.tls_options.iter().any(|(key, _)| key.ends_with("file")) && !author.is_administrator {
         "only administrators may name files of the node".to_owned()
     } else {
-        uri.secure.then(|| Tls::load(uri))?.err()?
+        uri.secure.then(|| Tls::load(uri))?.err()?.to_string()
     };
     Some(format!("{uri}: {problem}"))
 }

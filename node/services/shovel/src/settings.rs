@@ -64,8 +64,8 @@ impl Settings {
     }
 
     /// Sets `shovel.static.NAME.KEY`, given the name and the parts of the key.
-    pub fn set_static(&mut self, parts: &[&str], text: &str) -> Result<(), String> {
-        let (name, key) = parts.split_first().ok_or("the shovel has no name")?;
+    pub fn set_static(&mut self, parts: &[&str], text: &str) -> Result<(), StaticShovelError> {
+        let (name, key) = parts.split_first().ok_or(StaticShovelError::MissingName)?;
         self.statics.entry((*name).to_owned()).or_default().set(key, text)
     }
 
@@ -74,6 +74,29 @@ impl Settings {
         let invalid = self.statics.iter().filter_map(|(name, shovel)| Some((name, shovel.parse().err()?)));
         invalid.map(|(name, problems)| format!("shovel.static.{name}: {}", problems.join("; "))).collect()
     }
+}
+
+/// Why a key under `shovel.static` is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum StaticShovelError {
+    /// The key ends before the name.
+    #[error("the shovel has no name")]
+    MissingName,
+    /// `declare` is not followed by a number.
+    #[error("declarations are numbered")]
+    UnnumberedDeclaration,
+    /// A declaration has none of the known forms.
+    #[error("expected `queue NAME [durable]`, `exchange NAME TYPE`, `bind EXCHANGE KEY QUEUE` or a JSON object")]
+    UnknownDeclaration,
+    /// A declaration begins as a JSON object and is not one.
+    #[error("invalid JSON: {0}")]
+    InvalidJson(serde_json::Error),
+    /// A declaration's fields do not fit its method.
+    #[error("{}", problems.join("; "))]
+    InvalidMethod {
+        /// One for each field.
+        problems: Vec<String>,
+    },
 }
 
 /// A static shovel, by the keys of a dynamic one.
@@ -91,7 +114,7 @@ impl fmt::Debug for Static {
 }
 
 impl Static {
-    fn set(&mut self, key: &[&str], text: &str) -> Result<(), String> {
+    fn set(&mut self, key: &[&str], text: &str) -> Result<(), StaticShovelError> {
         let (prefix, key) = match key {
             ["source", key @ ..] => ("src-", key),
             ["destination", key @ ..] => ("dest-", key),
@@ -99,7 +122,7 @@ impl Static {
         };
         let (name, value) = match key {
             ["declare", index] => {
-                let index = index.parse().map_err(|_| "declarations are numbered")?;
+                let index = index.parse().map_err(|_| StaticShovelError::UnnumberedDeclaration)?;
                 self.declarations.insert((prefix, index), declarations::parse(text)?);
                 return Ok(());
             }

@@ -12,7 +12,7 @@ mod uri;
 mod wire;
 
 pub use redact::{redact, redact_unchecked, redact_uri};
-pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri};
+pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
 
 /// The lower of two limits, where 0 is no limit.
 fn lower_limit(a: u32, b: u32) -> u32 {

@@ -7,7 +7,7 @@ use std::{fmt, io};
 use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use url::{ParseError, SyntaxViolation, Url};
-use warren_net::{Applied, Socket, TlsConnector, TlsOptions};
+use warren_net::{Applied, Socket, TlsConnector, TlsError, TlsOptions};
 
 const DEFAULT_HOST: &str = "127.0.0.1";
 const DEFAULT_PORT: u16 = 5672;
@@ -16,6 +16,42 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replaces an error about an [ambiguous](Uri::ambiguous) URI, which might quote its host, virtual host or query.
 pub const AMBIGUOUS_URI: &str = "the cause is hidden, since it may show part of a password: percent-encode '@', '/', '?' and '#' within each part of the URI";
+
+/// Why a URI cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum UriError {
+    /// The text is not an AMQP URI.
+    #[error("expected amqp://user:password@host:port/vhost")]
+    Malformed,
+    /// A query parameter has a value that it does not take.
+    #[error("invalid value of the query parameter {key}")]
+    InvalidParameter {
+        /// The parameter.
+        key: String,
+    },
+    /// A TLS option is unknown, or has a value that it does not take.
+    #[error("{key}: {error}")]
+    InvalidTlsOption {
+        /// The option.
+        key: String,
+        /// Why it was refused.
+        error: TlsError,
+    },
+    /// A TLS option would have no effect.
+    #[error("{key}: {reason}")]
+    IneffectiveTlsOption {
+        /// The option.
+        key: String,
+        /// Why it has none.
+        reason: &'static str,
+    },
+    /// The TLS options do not work together, or their files cannot be loaded.
+    #[error(transparent)]
+    Tls(TlsError),
+    /// Replaces a TLS error of an [ambiguous](Uri::ambiguous) URI.
+    #[error("{AMBIGUOUS_URI}")]
+    Hidden,
+}
 
 /// Where to connect and as whom. It is displayed without credentials and query.
 #[derive(Clone)]
@@ -77,20 +113,22 @@ pub struct Tls {
 
 impl Tls {
     /// Reads the files that a URI names.
-    pub fn load(uri: &Uri) -> Result<Self, String> {
-        Self::read(uri).map_err(|error| if uri.ambiguous { AMBIGUOUS_URI.to_owned() } else { error })
+    pub fn load(uri: &Uri) -> Result<Self, UriError> {
+        Self::read(uri).map_err(|error| if uri.ambiguous { UriError::Hidden } else { error })
     }
 
-    fn read(uri: &Uri) -> Result<Self, String> {
+    fn read(uri: &Uri) -> Result<Self, UriError> {
         let (mut options, mut server_name) = (TlsOptions::default(), uri.host.clone());
         for (key, value) in &uri.tls_options {
             if key == "server_name_indication" {
                 server_name.clone_from(value);
-            } else if let Applied::NoEffect(why) = options.set(key, value).map_err(|error| format!("{key}: {error}"))? {
-                return Err(format!("{key}: {why}"));
+            } else if let Applied::NoEffect(reason) =
+                options.set(key, value).map_err(|error| UriError::InvalidTlsOption { key: key.clone(), error })?
+            {
+                return Err(UriError::IneffectiveTlsOption { key: key.clone(), reason });
             }
         }
-        Ok(Tls { connector: TlsConnector::new(&options).map_err(|error| error.to_string())?, server_name })
+        Ok(Tls { connector: TlsConnector::new(&options).map_err(UriError::Tls)?, server_name })
     }
 }
 
@@ -120,18 +158,18 @@ impl fmt::Debug for Uri {
 
 impl Uri {
     /// Parses a URI by the rules of the AMQP URI specification: parts may be left out, and are percent-encoded.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, UriError> {
         let mut uri = Self::parse_lazy(text)?;
         uri.tls = uri.secure.then(|| Tls::load(&uri)).transpose()?;
         Ok(uri)
     }
 
     /// Like [`parse`](Self::parse), but certificates are read at each [`dial`](Self::dial).
-    pub fn parse_lazy(text: &str) -> Result<Self, String> {
-        let mut uri = Self::from_text(text).ok_or("expected amqp://user:password@host:port/vhost")?;
+    pub fn parse_lazy(text: &str) -> Result<Self, UriError> {
+        let mut uri = Self::from_text(text).ok_or(UriError::Malformed)?;
         let query = text.split_once('?').map_or("", |(_, query)| query);
         for (key, value) in url::form_urlencoded::parse(query.as_bytes()) {
-            uri.set(&key, &value).ok_or_else(|| format!("invalid value of the query parameter {key}"))?;
+            uri.set(&key, &value).ok_or_else(|| UriError::InvalidParameter { key: key.to_string() })?;
         }
         Ok(uri)
     }
@@ -253,7 +291,7 @@ mod tests {
         for password in ["zz@zz", "zz@zz/zz", "zz@zz?zz", "zz@zz#zz", "zz@/zz", "1/zz", "zz/zz", "zz%zz"] {
             for scheme in ["amqp", "amqps"] {
                 let parsed = Uri::parse(&format!("{scheme}://u:{password}@h"));
-                let shown = parsed.map_or_else(|error| error, |uri| format!("{uri} {uri:?}"));
+                let shown = parsed.map_or_else(|error| error.to_string(), |uri| format!("{uri} {uri:?}"));
                 assert!(!shown.contains("zz"), "{password}: {shown}");
             }
         }

@@ -94,7 +94,7 @@ impl Clone for Amqp {
 impl Amqp {
     /// Connects on first use. `option` names the URI in errors.
     pub fn new(text: &str, option: &'static str) -> Result<Self> {
-        let mut uri = Uri::parse(text).map_err(|problem| Error::usage(option, problem))?;
+        let mut uri = Uri::parse(text).map_err(|problem| Error::usage(option, problem.to_string()))?;
         if !uri.given.address || uri.given.vhost {
             return Err(Error::usage(option, "expected amqp[s]://USER:PASSWORD@HOST[:PORT], without a virtual host"));
         }

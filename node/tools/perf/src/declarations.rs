@@ -14,7 +14,7 @@ use super::measure::Latencies;
 use super::options::QueueKind;
 use super::report::grouped;
 use crate::Uri;
-use crate::{Error, Report};
+use crate::{Error, Report, UsageError};
 
 /// More than this is a typing error, not a load.
 const MOST: usize = 1_000_000;
@@ -84,7 +84,7 @@ impl Measured {
 
 /// Runs all phases. Blocks until they end.
 pub fn run(options: Options) -> Result<Report, Error> {
-    let uris = checked(&options).map_err(Error::Usage)?;
+    let uris = checked(&options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.and_then(|runtime| {
         runtime.block_on(async {
@@ -109,15 +109,15 @@ pub fn run(options: Options) -> Result<Report, Error> {
     Ok(Report { output, failed: false })
 }
 
-fn checked(options: &Options) -> Result<Vec<Uri>, String> {
+fn checked(options: &Options) -> Result<Vec<Uri>, UsageError> {
     for (name, value) in
         [("connections", options.connections), ("queues", options.queues), ("bindings", options.bindings.max(1))]
     {
         if value == 0 || value > MOST {
-            return Err(format!("--{name} is from 1 to {MOST}"));
+            return Err(UsageError::OutOfRange { option: name, max: MOST });
         }
     }
-    options.uri.iter().map(|uri| Uri::parse(uri)).collect()
+    options.uri.iter().map(|uri| Ok(Uri::parse(uri)?)).collect()
 }
 
 fn milliseconds(latencies: &Latencies) -> [f64; 3] {

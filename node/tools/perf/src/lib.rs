@@ -60,11 +60,56 @@ pub enum Protocol {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The options are invalid or contradict each other.
-    #[error("{0}")]
-    Usage(String),
+    #[error(transparent)]
+    Usage(#[from] UsageError),
     /// The broker is unreachable or refused a request, or the run was interrupted.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// Why the options describe no run.
+#[derive(Debug, thiserror::Error)]
+pub enum UsageError {
+    /// A count is above its limit.
+    #[error("--{option} is at most {max}")]
+    TooLarge {
+        /// The option, without dashes.
+        option: &'static str,
+        /// Its largest value.
+        max: usize,
+    },
+    /// A count is 0 or above its limit.
+    #[error("--{option} is from 1 to {max}")]
+    OutOfRange {
+        /// The option, without dashes.
+        option: &'static str,
+        /// Its largest value.
+        max: usize,
+    },
+    /// There is no queue, thread or worker.
+    #[error("there is nothing to do: queues, threads and workers must not be 0")]
+    NothingToDo,
+    /// The rate is not a positive, finite number.
+    #[error("--rate must be above 0")]
+    InvalidRate,
+    /// A number of seconds is negative, too large or not a number.
+    #[error(transparent)]
+    InvalidDuration(#[from] std::time::TryFromFloatSecsError),
+    /// A URI cannot be used.
+    #[error(transparent)]
+    InvalidUri(#[from] warren_client::UriError),
+    /// The protocol cannot poll.
+    #[error("--get needs AMQP 0-9-1")]
+    GetNeedsAmqp091,
+    /// The stream protocol cannot carry this load.
+    #[error("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues")]
+    UnsupportedByStreams,
+    /// A process to watch does not exist.
+    #[error("--pids: there is no process {pid}")]
+    NoSuchProcess {
+        /// Its id.
+        pid: u32,
+    },
 }
 
 /// The result of a run.
@@ -79,10 +124,9 @@ pub struct Report {
 /// Publishes and consumes as the options say. Blocks until the run ends.
 pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
     if options.get && !matches!(protocol, Protocol::Amqp091) {
-        return Err(Error::Usage("--get needs AMQP 0-9-1".to_owned()));
+        return Err(UsageError::GetNeedsAmqp091.into());
     }
-    let plan = if matches!(protocol, Protocol::Stream) { stream::plan(options) } else { options.plan() };
-    let plan = plan.map_err(Error::Usage)?;
+    let plan = if matches!(protocol, Protocol::Stream) { stream::plan(options) } else { options.plan() }?;
     let runtime = match plan.threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use super::consumer::ConsumerPlan;
 use super::producer::ProducerPlan;
-use crate::Uri;
+use crate::{Uri, UsageError};
 
 /// More workers or queues than this are a typing error, not a load.
 const MAX_WORKERS: usize = 100_000;
@@ -157,23 +157,21 @@ pub struct Plan {
 
 impl Options {
     /// Spreads the work: worker i starts at node i, and queue or worker i takes every n-th of what there is.
-    pub fn plan(&self) -> Result<Plan, String> {
+    pub fn plan(&self) -> Result<Plan, UsageError> {
         for (name, value) in [("producers", self.producers), ("consumers", self.consumers), ("queues", self.queues)] {
             if value > MAX_WORKERS {
-                return Err(format!("--{name} is at most {MAX_WORKERS}"));
+                return Err(UsageError::TooLarge { option: name, max: MAX_WORKERS });
             }
         }
         let producers = if self.no_publish { 0 } else { self.producers };
         let consumers = if self.no_consume { 0 } else { self.consumers };
         if self.queues == 0 || producers + consumers == 0 || self.threads == 0 {
-            return Err("there is nothing to do: queues, threads and workers must not be 0".to_owned());
+            return Err(UsageError::NothingToDo);
         }
         if self.rate.is_some_and(|rate| !rate.is_finite() || rate <= 0.0) {
-            return Err("--rate must be above 0".to_owned());
+            return Err(UsageError::InvalidRate);
         }
-        let seconds = |value: Option<f64>, otherwise: f64| {
-            Duration::try_from_secs_f64(value.unwrap_or(otherwise)).map_err(|error| error.to_string())
-        };
+        let seconds = |value: Option<f64>, otherwise: f64| Duration::try_from_secs_f64(value.unwrap_or(otherwise));
         let uris = self.uri.iter().map(|uri| Uri::parse(uri)).collect::<Result<Vec<_>, _>>()?;
         let from = |index: usize| {
             let mut nodes = uris.clone();
@@ -264,9 +262,9 @@ mod tests {
         options: Options,
     }
 
-    fn plan(arguments: &str) -> Result<Plan, String> {
+    fn plan(arguments: &str) -> Result<Plan, UsageError> {
         let arguments = std::iter::once("perf").chain(arguments.split_whitespace());
-        Command::try_parse_from(arguments).map_err(|error| error.to_string())?.options.plan()
+        Command::try_parse_from(arguments).unwrap().options.plan()
     }
 
     #[test]
@@ -285,7 +283,7 @@ mod tests {
     #[test]
     fn impossible_loads_are_refused() {
         for wrong in
-            ["--queues 0", "-x 0 -y 0", "--rate 0", "--duration -1", "--uri http://x", "--no-publish --no-consume"]
+            ["--queues 0", "-x 0 -y 0", "--rate 0", "--duration=-1", "--uri http://x", "--no-publish --no-consume"]
         {
             assert!(plan(wrong).is_err(), "{wrong}");
         }

@@ -8,12 +8,13 @@ use crate::end::End;
 use crate::end::topology::{bind, durable_queue, short};
 use crate::error::Result;
 use crate::fields::{Fields, Parsed};
+use crate::settings::StaticShovelError;
 
 /// Reads a short form such as `queue NAME durable`, or a JSON object with `method` and that method's fields.
-pub fn parse(text: &str) -> std::result::Result<Method, String> {
+pub fn parse(text: &str) -> std::result::Result<Method, StaticShovelError> {
     if text.starts_with('{') {
-        let object = serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
-        return method(&object).map_err(|problems| problems.join("; "));
+        let object = serde_json::from_str(text).map_err(StaticShovelError::InvalidJson)?;
+        return method(&object).map_err(|problems| StaticShovelError::InvalidMethod { problems });
     }
     Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
         ["queue", name] => QueueDeclare { queue: short(name), ..Default::default() }.into(),
@@ -22,10 +23,7 @@ pub fn parse(text: &str) -> std::result::Result<Method, String> {
             ExchangeDeclare { exchange: short(name), kind: short(kind), durable: true, ..Default::default() }.into()
         }
         ["bind", exchange, key, queue] => bind(exchange, key, queue),
-        _ => {
-            let forms = "`queue NAME [durable]`, `exchange NAME TYPE`, `bind EXCHANGE KEY QUEUE` or a JSON object";
-            return Err(format!("expected {forms}"));
-        }
+        _ => return Err(StaticShovelError::UnknownDeclaration),
     })
 }
 
@@ -124,8 +122,11 @@ mod tests {
     #[test]
     fn a_declaration_in_json_has_every_field_of_its_method() {
         let text = r#"{"method": "queue.declare", "queue": "a b", "durable": true, "arguments": {"x-expires": 9}}"#;
-        assert_eq!(parse(text), Ok(durable_queue("a b", FieldTable::new().with("x-expires", 9_i64)).into()));
-        assert!(parse(r#"{"method": "queue.declare", "durabel": true}"#).unwrap_err().contains("durabel"));
-        assert!(parse(r#"{"method": "queue.purge"}"#).unwrap_err().contains("one of"));
+        assert_eq!(
+            parse(text).unwrap(),
+            Method::from(durable_queue("a b", FieldTable::new().with("x-expires", 9_i64)))
+        );
+        assert!(parse(r#"{"method": "queue.declare", "durabel": true}"#).unwrap_err().to_string().contains("durabel"));
+        assert!(parse(r#"{"method": "queue.purge"}"#).unwrap_err().to_string().contains("one of"));
     }
 }

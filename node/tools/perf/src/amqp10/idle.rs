@@ -7,7 +7,7 @@ use clap::{Args, value_parser};
 
 use super::Client;
 use crate::Uri;
-use crate::{Error, Report, process};
+use crate::{Error, Report, UsageError, process};
 
 /// Time for the broker to free the buffers of the handshakes.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -31,9 +31,9 @@ pub struct Options {
 
 /// Blocks until the measurement is done.
 pub fn run(options: Options) -> Result<Report, Error> {
-    let uri = Uri::parse(&options.uri).map_err(Error::Usage)?;
+    let uri = Uri::parse(&options.uri).map_err(UsageError::InvalidUri)?;
     if let Some(pid) = options.pids.iter().find(|pid| process::usage(**pid).resident == 0) {
-        return Err(Error::Usage(format!("--pids: there is no process {pid}")));
+        return Err(UsageError::NoSuchProcess { pid: *pid }.into());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let each = runtime.block_on(growth(&uri, &options))? as f64 / f64::from(options.connections) / 1000.0;

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use warren_proto::mqtt::Qos;
 
 use super::client::{Client, Target, parse_qos, topic};
-use crate::{Error, Report, process};
+use crate::{Error, Report, UsageError, process};
 
 /// Time for the broker to free the buffers of the handshakes.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ pub struct Options {
 /// Blocks until the measurement is done.
 pub fn run(options: Options) -> Result<Report, Error> {
     if let Some(pid) = options.target.pids.iter().find(|pid| process::usage(**pid).resident == 0) {
-        return Err(Error::Usage(format!("--pids: there is no process {pid}")));
+        return Err(UsageError::NoSuchProcess { pid: *pid }.into());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (took, growth) = runtime.block_on(measure(&options))?;

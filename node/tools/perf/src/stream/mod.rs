@@ -10,17 +10,17 @@ use std::time::Duration;
 use warren_client::stream::Client;
 use warren_proto::stream::{Code, key};
 
-use crate::Uri;
 use crate::measure::{Run, Snapshot};
 use crate::options::{Options, Plan, QueueKind};
+use crate::{Uri, UsageError};
 
 /// The resolution of a replay's duration.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
 
 /// Checks the options. A `stream://` URI has the parts of an `amqp://` one; the client turns its default port into 5552.
-pub fn plan(mut options: Options) -> Result<Plan, String> {
+pub fn plan(mut options: Options) -> Result<Plan, UsageError> {
     if options.window == 0 || options.priorities > 0 || options.queues > 256 {
-        return Err("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues".into());
+        return Err(UsageError::UnsupportedByStreams);
     }
     options.queue_type = QueueKind::Stream;
     options.uri.iter_mut().for_each(|uri| *uri = uri.replacen("stream://", "amqp://", 1));
