@@ -29,8 +29,12 @@ pub fn decrypt(assignments: &mut Vec<Assignment>, problems: &mut Vec<Problem>) {
             problems.push(Problem::new(assignment.origin.clone(), format!("unknown key `{name}`")));
         }
     }
-    let how = passphrase(said("passphrase"))
-        .and_then(|passphrase| Ok((passphrase, Scheme::new(said("cipher"), said("hash"), said("iterations"))?)));
+    let how = passphrase(said("passphrase")).and_then(|passphrase| {
+        Ok((
+            passphrase,
+            Scheme::new(said("cipher"), said("hash"), said("iterations")).map_err(|error| error.to_string())?,
+        ))
+    });
     if let (Err(why), Some(assignment)) = (&how, decoder.first()) {
         problems.push(Problem::new(assignment.origin.clone(), why.clone()));
     }

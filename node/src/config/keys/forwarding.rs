@@ -18,9 +18,15 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("amqp_client|amqp10_client.ssl_options.cacertfile|crlfile|crl_check|depth", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.certfile|keyfile|password", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.versions|ciphers.*", outgoing_tls::option),
-    ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| d.settings.shovel.set_static(key, v)),
-    ("shovel.static.*.source|destination.*", |d, key, v| d.settings.shovel.set_static(key, v)),
-    ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| d.settings.shovel.set_static(key, v)),
+    ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(|error| error.to_string())
+    }),
+    ("shovel.static.*.source|destination.*", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(|error| error.to_string())
+    }),
+    ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(|error| error.to_string())
+    }),
     ("federation.exchanges|queues.connection_close_timeout", |d, key, v| {
         set(&mut shutdown(&mut d.settings.shovel, key).close_timeout, value::milliseconds(v))
     }),
