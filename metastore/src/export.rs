@@ -160,7 +160,7 @@ pub fn import<'t>(lines: impl IntoIterator<Item = &'t str>) -> Result<Vec<Write>
     let mut found = 0;
     for (line, text) in lines {
         found += 1;
-        let wrong = |why: String| ImportError::Line { line, why };
+        let wrong = |error: LineError| ImportError::Line { line, why: error.to_string() };
         let Some(node) = imported(text).map_err(wrong)? else { continue };
         // Watches on what lies beneath may be unmet as long as the node is being made, and only then; others need what
         // may come later.
@@ -187,17 +187,34 @@ pub fn import<'t>(lines: impl IntoIterator<Item = &'t str>) -> Result<Vec<Write>
     Ok(batches.done)
 }
 
+/// Why a line describes no node.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error(transparent)]
+    InvalidJson(#[from] serde_json::Error),
+    #[error("there is no path")]
+    MissingPath,
+    #[error(transparent)]
+    InvalidPath(#[from] TextError),
+    #[error("its payload was left out: it was exported without secrets")]
+    HiddenPayload,
+    #[error("its payload cannot be read")]
+    InvalidPayload,
+    #[error("its conditions cannot be read")]
+    InvalidConditions,
+}
+
 /// `None` for a node that its descendants bring along.
-fn imported(text: &str) -> Result<Option<Imported>, String> {
-    let value: Value = serde_json::from_str(text).map_err(|why| why.to_string())?;
-    let path = value["path"].as_str().ok_or("there is no path")?;
-    let path = Path::parse(path, &Path::new(Vec::new())).map_err(|why: TextError| why.to_string())?;
+fn imported(text: &str) -> Result<Option<Imported>, LineError> {
+    let value: Value = serde_json::from_str(text)?;
+    let path = value["path"].as_str().ok_or(LineError::MissingPath)?;
+    let path = Path::parse(path, &Path::new(Vec::new()))?;
     let number = |name: &str| value[name].as_u64().and_then(|number| u16::try_from(number).ok());
     let payload = match (number("kind"), number("schema"), value["payload"].as_str().map(unhex)) {
         (Some(kind), Some(schema), Some(Some(bytes))) => Some(Payload { kind, schema, bytes: bytes.into() }),
         (None, None, None) => None,
-        (Some(_), Some(_), None) => return Err("its payload was left out: it was exported without secrets".into()),
-        _ => return Err("its payload cannot be read".into()),
+        (Some(_), Some(_), None) => return Err(LineError::HiddenPayload),
+        _ => return Err(LineError::InvalidPayload),
     };
     let watches = match &value["keep"] {
         Value::Null => Vec::new(),
@@ -205,10 +222,10 @@ fn imported(text: &str) -> Result<Option<Imported>, String> {
         Value::String(word) if word == "placeholder" => Vec::new(),
         Value::String(stored) => {
             let keep = unhex(stored).and_then(|bytes| machine::restored_keep_while(&bytes));
-            let KeepWhile(watches) = keep.ok_or("its conditions cannot be read")?;
+            let KeepWhile(watches) = keep.ok_or(LineError::InvalidConditions)?;
             watches
         }
-        _ => return Err("its conditions cannot be read".into()),
+        _ => return Err(LineError::InvalidConditions),
     };
     Ok(Some(Imported { path, payload, watches }))
 }

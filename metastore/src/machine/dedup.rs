@@ -68,11 +68,9 @@ impl Dedups {
         self.replies.len()
     }
 
-    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+    /// Whether every remembered reply, and nothing else, is indexed by its deadline.
+    pub(crate) fn is_consistent(&self) -> bool {
         let indexed = |(id, r): (&RequestId, &Remembered)| self.by_deadline.contains(&(r.deadline_ms, *id));
-        if self.replies.len() != self.by_deadline.len() || !self.replies.iter().all(indexed) {
-            return Err("remembered replies and their deadlines differ".into());
-        }
-        Ok(())
+        self.replies.len() == self.by_deadline.len() && self.replies.iter().all(indexed)
     }
 }

@@ -271,7 +271,10 @@ impl Machine {
     /// What must hold in every state; the reason where it does not.
     pub fn check_invariants(&self) -> Result<(), String> {
         self.tree.check_invariants(self.applied)?;
-        self.dedups.check_invariants()
+        if !self.dedups.is_consistent() {
+            return Err("remembered replies and their deadlines differ".into());
+        }
+        Ok(())
     }
 }
 

@@ -83,7 +83,7 @@ impl Machine {
             return Err(RestoreError::Version(version));
         }
         let machine = Machine { version, ..content(input).ok_or(RestoreError::Content)? };
-        machine.tree.check_nodes(machine.applied).map_err(RestoreError::Unsound)?;
+        machine.tree.check_nodes(machine.applied).map_err(|error| RestoreError::Unsound(error.to_string()))?;
         Ok(machine)
     }
 

@@ -143,7 +143,7 @@ impl Tree {
 
     /// What must hold in every state that commands up to `newest` led to; the reason where it does not.
     pub fn check_invariants(&self, newest: Reference) -> Result<(), String> {
-        self.check_nodes(newest)?;
+        self.check_nodes(newest).map_err(|error| error.to_string())?;
         if self.index != self.rebuilt_index() {
             return Err("the watch index differs from one built from the tree".into());
         }
@@ -151,13 +151,23 @@ impl Tree {
     }
 
     /// The part of the invariants that a tree read from bytes could break; what is derived from its nodes is left out.
-    pub(crate) fn check_nodes(&self, newest: Reference) -> Result<(), String> {
+    pub(crate) fn check_nodes(&self, newest: Reference) -> Result<(), UnsoundTree> {
         let root = &self.root;
         if root.payload.is_some() || root.keep != Keep::Always || root.create_revision != Reference(0) {
-            return Err("the root is not a root".into());
+            return Err(UnsoundTree::Root);
         }
-        check_node(&mut Vec::new(), root, Reference(0), newest).map_err(|(at, why)| format!("{}: {why}", Path::new(at)))
+        check_node(&mut Vec::new(), root, Reference(0), newest)
+            .map_err(|(at, reason)| UnsoundTree::Node { path: Path::new(at), reason })
     }
+}
+
+/// Where a tree breaks its invariants.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnsoundTree {
+    #[error("the root is not a root")]
+    Root,
+    #[error("{path}: {reason}")]
+    Node { path: Path, reason: &'static str },
 }
 
 /// Checks a node whose parent was created at `earliest`, and all beneath it; where and why it is unsound.

@@ -1,17 +1,70 @@
 //! What must hold after every command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use warren_proto::ids::Reference;
+use warren_proto::ids::{Reference, SessionRef};
 
 use super::consumer::{Base, Kind};
 use super::messages::{Message, When};
 use super::state::Queue;
+use crate::consumer::ConsumerKey;
 use crate::consumers::Seated;
+
+/// An invariant that does not hold.
+#[derive(Debug, thiserror::Error)]
+enum Violation {
+    /// A running count differs from the recount. The values are of many types, so they are kept as they print.
+    #[error("{what}: {counted}, expected {expected}")]
+    Mismatch { what: &'static str, counted: String, expected: String },
+    #[error("{count} dead messages are kept")]
+    DeadMessagesKept { count: u64 },
+    #[error("counts of a message: {0:?}")]
+    MoreFailuresThanDeliveries(Message),
+    #[error("nobody holds it, but it must be answered: {0:?}")]
+    DeadlineWithoutConsumer(Message),
+    #[error("timers go off late: {expiry:?}, {deadline:?}")]
+    LateTimers { expiry: Option<u64>, deadline: Option<u64> },
+    #[error("ready message {reference:?} comes after {last:?}")]
+    OutOfOrder { reference: Reference, last: Reference },
+    #[error("message {0:?} is ready and not")]
+    ReadyAndElsewhere(Reference),
+    #[error("message {0:?} is in two places")]
+    InTwoPlaces(Reference),
+    #[error("message {newest:?} is newer than {applied:?}")]
+    FutureMessage { newest: Reference, applied: Reference },
+    #[error("consumer {0:?} waits for a turn in a queue that has none")]
+    WaitingWithoutSingleActive(ConsumerKey),
+    #[error("several consumers are active: {0:?}")]
+    SeveralActive(Vec<ConsumerKey>),
+    #[error("consumer {0:?} is twice in the service queue")]
+    TwiceInService(ConsumerKey),
+    #[error("ids of consumer {key:?}: {ids:?}, next {next}")]
+    InvalidIds { key: ConsumerKey, ids: Vec<u64>, next: u64 },
+    #[error("consumer {key:?} is newer than {applied:?}")]
+    FutureConsumer { key: ConsumerKey, applied: Reference },
+    #[error("consumer {0:?} has no reason to stay")]
+    FinishedConsumer(ConsumerKey),
+    #[error("timed out messages of consumer {key:?}: {ids:?}")]
+    InvalidTimedOut { key: ConsumerKey, ids: BTreeSet<u64> },
+    #[error("dequeue {key:?} holds {held} messages")]
+    InvalidDequeue { key: ConsumerKey, held: usize },
+    #[error("unknown consumers in the service queue: {0:?}")]
+    UnknownInService(BTreeMap<ConsumerKey, i32>),
+    #[error("the number of blocked enqueuers")]
+    BlockedEnqueuers,
+    #[error("session {0:?} has no reason to be known")]
+    UnusedSession(SessionRef),
+    #[error("session {0:?} is not known")]
+    UnknownSession(SessionRef),
+}
 
 impl Queue {
     /// Recounts everything. For tests and simulation: it takes time in proportion to the messages in the queue.
     pub fn check_invariants(&self) -> Result<(), String> {
+        self.check_all().map_err(|violation| violation.to_string())
+    }
+
+    fn check_all(&self) -> Result<(), Violation> {
         let lanes = self.check_single_place()?;
         self.check_counters(&lanes)?;
         self.check_counts()?;
@@ -31,7 +84,7 @@ impl Queue {
     }
 
     /// Messages and bytes equal the sums over the containers.
-    fn check_counters(&self, ready: &Lanes) -> Result<(), String> {
+    fn check_counters(&self, ready: &Lanes) -> Result<(), Violation> {
         let sum = |messages: &mut dyn Iterator<Item = &Message>| {
             messages.fold((0u64, 0u64), |(n, bytes), m| (n + 1, bytes + u64::from(m.size)))
         };
@@ -51,7 +104,7 @@ impl Queue {
         let returned_expiring = self.messages.returns().iter().filter(|m| m.expiry != When::NEVER).count() as u64;
         same("messages that expire", self.messages.expiring(), ready.expiring + returned_expiring)?;
         if dead.0 > 0 && !self.config.at_least_once() {
-            return Err(format!("{} dead messages are kept", dead.0));
+            return Err(Violation::DeadMessagesKept { count: dead.0 });
         }
         Ok(())
     }
@@ -73,24 +126,24 @@ impl Queue {
 
     /// No more deliveries of a message failed than there were; only what is held has a deadline, and the timers go off in
     /// time.
-    fn check_counts(&self) -> Result<(), String> {
+    fn check_counts(&self) -> Result<(), Violation> {
         if let Some(message) = self.scattered().find(|m| m.delivery_count > m.acquired_count) {
-            return Err(format!("counts of a message: {message:?}"));
+            return Err(Violation::MoreFailuresThanDeliveries(message.clone()));
         }
         let waiting = self.messages.returns().iter().chain(self.messages.delayed().values());
         if let Some(message) = waiting.chain(self.dlx.iter().map(|(_, m)| m)).find(|m| m.deadline != When::NEVER) {
-            return Err(format!("nobody holds it, but it must be answered: {message:?}"));
+            return Err(Violation::DeadlineWithoutConsumer(message.clone()));
         }
         let late = |due: Option<u64>, armed: Option<u64>| due.is_some_and(|due| armed.is_none_or(|armed| armed > due));
         if late(self.messages.next_due(), self.armed_expiry) || late(self.next_deadline(), self.armed_deadline) {
-            return Err(format!("timers go off late: {:?}, {:?}", self.armed_expiry, self.armed_deadline));
+            return Err(Violation::LateTimers { expiry: self.armed_expiry, deadline: self.armed_deadline });
         }
         Ok(())
     }
 
     /// A message is in one place, and was enqueued before now. What lies in the lanes is counted on the way: most
     /// messages do, and to look at one takes time.
-    fn check_single_place(&self) -> Result<Lanes, String> {
+    fn check_single_place(&self) -> Result<Lanes, Violation> {
         let mut places: Vec<_> = self.scattered().map(|m| m.reference).collect();
         let mut newest = places.iter().copied().max().unwrap_or_default();
         places.sort_unstable();
@@ -106,12 +159,12 @@ impl Queue {
                 lanes.bytes += u64::from(size);
                 lanes.expiring += u64::from(expiry != When::NEVER);
                 if reference <= last {
-                    return Err(format!("ready message {reference:?} comes after {last:?}"));
+                    return Err(Violation::OutOfOrder { reference, last });
                 }
                 last = reference;
                 while beside.next_if(|place| *place < reference).is_some() {}
                 if beside.peek() == Some(&reference) {
-                    return Err(format!("message {reference:?} is ready and not"));
+                    return Err(Violation::ReadyAndElsewhere(reference));
                 }
                 if !one_lane {
                     all.push(reference);
@@ -123,84 +176,80 @@ impl Queue {
         all.append(&mut places);
         all.sort_unstable();
         if let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("message {:?} is in two places", twice[0]));
+            return Err(Violation::InTwoPlaces(twice[0]));
         }
-        if newest > self.applied {
-            Err(format!("message {newest:?} is newer than {:?}", self.applied))
-        } else {
-            Ok(lanes)
-        }
+        if newest > self.applied { Err(Violation::FutureMessage { newest, applied: self.applied }) } else { Ok(lanes) }
     }
 
     /// One consumer of a single active queue is served at most; in other queues none waits or makes way.
-    fn check_single_active(&self) -> Result<(), String> {
+    fn check_single_active(&self) -> Result<(), Violation> {
         let served = self.consumers.iter().filter(|c| c.attached() && !c.waiting);
         if !self.config.single_active {
             return match self.consumers.iter().find(|c| c.waiting || c.base == Base::Quiescing) {
-                Some(c) => Err(format!("consumer {:?} waits for a turn in a queue that has none", c.seat.key)),
+                Some(c) => Err(Violation::WaitingWithoutSingleActive(c.seat.key)),
                 None => Ok(()),
             };
         }
         let active: Vec<_> = served.filter(|c| c.base == Base::Up && c.clear()).map(|c| c.seat.key).collect();
-        if active.len() > 1 { Err(format!("several consumers are active: {active:?}")) } else { Ok(()) }
+        if active.len() > 1 { Err(Violation::SeveralActive(active)) } else { Ok(()) }
     }
 
     /// Ids ascend below the next one; credit and names are consistent; the service queue holds those that are able.
-    fn check_consumers(&self) -> Result<(), String> {
+    fn check_consumers(&self) -> Result<(), Violation> {
         same("consumer names", self.consumers.names(), self.consumers.len())?;
         let mut in_service = BTreeMap::new();
         for (priority, key) in self.consumers.service().iter() {
             if in_service.insert(key, priority).is_some() {
-                return Err(format!("consumer {key:?} is twice in the service queue"));
+                return Err(Violation::TwiceInService(key));
             }
         }
         for c in self.consumers.iter() {
             let ids: Vec<_> = c.held.iter().map(|(id, _)| id).collect();
             if !ids.is_sorted_by(|a, b| a < b) || ids.last().is_some_and(|last| *last >= c.held.next_id()) {
-                return Err(format!("ids of consumer {:?}: {ids:?}, next {}", c.seat.key, c.held.next_id()));
+                return Err(Violation::InvalidIds { key: c.seat.key, ids, next: c.held.next_id() });
             }
             if c.seat.key.0 > self.applied.0 {
-                return Err(format!("consumer {:?} is newer than {:?}", c.seat.key, self.applied));
+                return Err(Violation::FutureConsumer { key: c.seat.key, applied: self.applied });
             }
             if c.finished() {
-                return Err(format!("consumer {:?} has no reason to stay", c.seat.key));
+                return Err(Violation::FinishedConsumer(c.seat.key));
             }
             if c.timed_out.last().is_some_and(|last| *last >= c.held.next_id())
                 || c.held.iter().any(|(id, _)| c.timed_out.contains(&id))
                 || (!c.attached() && (c.waiting || !c.timed_out.is_empty()))
             {
-                return Err(format!("timed out messages of consumer {:?}: {:?}", c.seat.key, c.timed_out));
+                return Err(Violation::InvalidTimedOut { key: c.seat.key, ids: c.timed_out.clone() });
             }
             if c.kind == Kind::Dequeue && c.held.len() != 1 {
-                return Err(format!("dequeue {:?} holds {} messages", c.seat.key, c.held.len()));
+                return Err(Violation::InvalidDequeue { key: c.seat.key, held: c.held.len() });
             }
             let expected = c.able().then_some(c.seat.priority);
             same("service queue entry", in_service.remove(&c.seat.key), expected)?;
             same("service flag", c.seat.in_service(), expected.is_some())?;
         }
         if !in_service.is_empty() {
-            return Err(format!("unknown consumers in the service queue: {in_service:?}"));
+            return Err(Violation::UnknownInService(in_service));
         }
         Ok(())
     }
 
     /// Sessions are known exactly while they have an enqueuer or consumers.
-    fn check_sessions(&self) -> Result<(), String> {
+    fn check_sessions(&self) -> Result<(), Violation> {
         let mut consumers = BTreeMap::<_, u32>::new();
         for c in self.consumers.iter() {
             *consumers.entry(c.seat.id.session).or_default() += 1;
         }
         if !self.sessions.check_blocked() {
-            return Err("the number of blocked enqueuers".to_owned());
+            return Err(Violation::BlockedEnqueuers);
         }
         for (session, state) in self.sessions.iter() {
             same("consumers of a session", state.consumers, consumers.remove(session).unwrap_or(0))?;
             if state.consumers == 0 && state.enqueuer.is_none() {
-                return Err(format!("session {session:?} has no reason to be known"));
+                return Err(Violation::UnusedSession(*session));
             }
         }
         match consumers.first_key_value() {
-            Some((session, _)) => Err(format!("session {session:?} is not known")),
+            Some((session, _)) => Err(Violation::UnknownSession(*session)),
             None => Ok(()),
         }
     }
@@ -214,6 +263,10 @@ struct Lanes {
     expiring: u64,
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, counted: T, expected: T) -> Result<(), String> {
-    if counted == expected { Ok(()) } else { Err(format!("{what}: {counted:?}, expected {expected:?}")) }
+fn same<T: PartialEq + std::fmt::Debug>(what: &'static str, counted: T, expected: T) -> Result<(), Violation> {
+    if counted == expected {
+        Ok(())
+    } else {
+        Err(Violation::Mismatch { what, counted: format!("{counted:?}"), expected: format!("{expected:?}") })
+    }
 }
