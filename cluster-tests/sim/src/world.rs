@@ -904,9 +904,4 @@ impl World {
             }
         }
     }
-
-    /// Whether this run has a defect on purpose.
-    pub fn has_defect(&self) -> bool {
-        self.plan.defect != Defect::None
-    }
 }
