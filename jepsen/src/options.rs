@@ -75,17 +75,90 @@ pub struct Expect {
     pub by: Vec<String>,
 }
 
-impl FromStr for Expect {
-    type Err = String;
+/// Why the options describe no run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum OptionsError {
+    /// `--expect` names no result.
+    #[error("a run is valid, invalid or unknown, not `{text}`")]
+    UnknownValidity {
+        /// As it was written.
+        text: String,
+    },
+    /// `--expect valid` names checkers.
+    #[error("a run is valid if all checkers say so: `valid` stands alone")]
+    ValidWithCheckers,
+    /// `--concurrency` is no number, or out of range.
+    #[error("--concurrency takes a number up to 1000, or one with n behind it, not `{text}`")]
+    InvalidConcurrency {
+        /// As it was written.
+        text: String,
+    },
+    /// A workload is asked for twice.
+    #[error("--workload names {name} twice")]
+    DuplicateWorkload {
+        /// The workload.
+        name: String,
+    },
+    /// No nemesis has this name, or a similar one.
+    #[error("there is no nemesis `{name}`: `warren-jepsen list` names them")]
+    UnknownNemesis {
+        /// As it was written.
+        name: String,
+    },
+    /// No nemesis has this name, but one has a similar one.
+    #[error("there is no nemesis `{name}`: did you mean `{similar}`?")]
+    MisspeltNemesis {
+        /// As it was written.
+        name: String,
+        /// The closest name.
+        similar: &'static str,
+    },
+    /// What follows a nemesis's colon names no nodes.
+    #[error("`{text}` names no nodes: one, minority, majority, leader, meta-leader, all or nodes such as 1+3")]
+    InvalidTarget {
+        /// As it was written.
+        text: String,
+    },
+    /// A nemesis is for a node that the run does not have.
+    #[error("--nemesis {text}: there is no node {node}")]
+    NoSuchNode {
+        /// As it was written.
+        text: String,
+        /// Counted from 1.
+        node: usize,
+    },
+    /// Nodes are named for a nemesis that takes none.
+    #[error("--nemesis {text}: {name} chooses its nodes by itself")]
+    TargetNotTaken {
+        /// As it was written.
+        text: String,
+        /// The nemesis.
+        name: &'static str,
+    },
+    /// The cluster is too small for a nemesis.
+    #[error("--nemesis {name} needs {needed} nodes")]
+    TooFewNodes {
+        /// The nemesis.
+        name: String,
+        /// The fewest nodes that it works with.
+        needed: usize,
+    },
+    /// An upgrade has no version to start from.
+    #[error("--nemesis rolling-upgrade needs --old-bin")]
+    MissingOldBinary,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Expect {
+    type Err = OptionsError;
+
+    fn from_str(text: &str) -> Result<Self, OptionsError> {
         let (verdict, by) = text.split_once(':').map_or((text, None), |(verdict, by)| (verdict, Some(by)));
         let known = [Validity::Valid, Validity::Invalid, Validity::Unknown];
         let found = known.into_iter().find(|known| known.to_string() == verdict);
-        let verdict = found.ok_or_else(|| format!("a run is valid, invalid or unknown, not `{verdict}`"))?;
+        let verdict = found.ok_or_else(|| OptionsError::UnknownValidity { text: verdict.to_owned() })?;
         let by: Vec<String> = by.into_iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
         if verdict == Validity::Valid && !by.is_empty() {
-            return Err("a run is valid if all checkers say so: `valid` stands alone".to_owned());
+            return Err(OptionsError::ValidWithCheckers);
         }
         Ok(Expect { verdict, by })
     }
@@ -99,9 +172,9 @@ impl fmt::Display for Expect {
 }
 
 impl TryFrom<String> for Expect {
-    type Error = String;
+    type Error = OptionsError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, OptionsError> {
         text.parse()
     }
 }
@@ -264,7 +337,7 @@ impl Options {
     }
 
     /// Processes of each workload. An error says what is wrong with the option.
-    pub fn processes(&self) -> Result<usize, String> {
+    pub fn processes(&self) -> Result<usize, OptionsError> {
         let text = self.concurrency.trim();
         let (digits, times) = match text.strip_suffix('n') {
             Some(digits) => (digits, self.nodes),
@@ -272,7 +345,7 @@ impl Options {
         };
         match digits.parse::<usize>() {
             Ok(number) if (1..=1000).contains(&(number * times)) => Ok(number * times),
-            _ => Err(format!("--concurrency takes a number up to 1000, or one with n behind it, not `{text}`")),
+            _ => Err(OptionsError::InvalidConcurrency { text: text.to_owned() }),
         }
     }
 

@@ -78,9 +78,19 @@ impl How {
     }
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("seeds are written A..B")?;
-    let number = |s: &str| s.trim().parse::<u64>().map_err(|e| format!("{s}: {e}"));
+/// Why `--seeds` names no seeds.
+#[derive(Debug, thiserror::Error)]
+enum SeedsError {
+    #[error("seeds are written A..B")]
+    NotARange,
+    #[error("{text}: {error}")]
+    InvalidSeed { text: String, error: std::num::ParseIntError },
+}
+
+fn seeds(text: &str) -> Result<Range<u64>, SeedsError> {
+    let (from, to) = text.split_once("..").ok_or(SeedsError::NotARange)?;
+    let number =
+        |s: &str| s.trim().parse::<u64>().map_err(|error| SeedsError::InvalidSeed { text: s.to_owned(), error });
     Ok(number(from)?..number(to)?)
 }
 

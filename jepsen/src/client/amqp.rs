@@ -27,6 +27,30 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 /// Seconds between two signs of life.
 const HEARTBEAT: u32 = 5;
 
+/// Why an operation of a [`Session`] did not complete.
+#[derive(Debug, thiserror::Error)]
+pub enum SessionError {
+    /// The node refused it, or the connection broke.
+    #[error("{operation}: {error}")]
+    Failed {
+        /// Such as `basic.get`.
+        operation: &'static str,
+        /// What the library reported.
+        error: lapin::Error,
+    },
+    /// The node did not reply in time.
+    #[error("{operation}: no answer in {} ms", limit.as_millis())]
+    TimedOut {
+        /// Such as `basic.get`.
+        operation: &'static str,
+        /// How long it was waited for.
+        limit: Duration,
+    },
+    /// A delivery cannot be settled any more.
+    #[error("the channel is gone")]
+    ChannelClosed,
+}
+
 /// What became of a publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -79,18 +103,22 @@ impl Socket {
     }
 }
 
-/// A result of the client library within a limit, an error as its text.
-async fn limited<T>(limit: Duration, what: &str, done: impl Future<Output = lapin::Result<T>>) -> Result<T, String> {
+/// A result of the client library within a limit.
+async fn limited<T>(
+    limit: Duration,
+    operation: &'static str,
+    done: impl Future<Output = lapin::Result<T>>,
+) -> Result<T, SessionError> {
     match timeout(limit, done).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(format!("{what}: {error}")),
-        Err(_) => Err(format!("{what}: no answer in {} ms", limit.as_millis())),
+        Ok(Err(error)) => Err(SessionError::Failed { operation, error }),
+        Err(_) => Err(SessionError::TimedOut { operation, limit }),
     }
 }
 
 impl Session {
     /// Connects as `guest` and opens a channel.
-    pub async fn open(address: SocketAddr) -> Result<Session, String> {
+    pub async fn open(address: SocketAddr) -> Result<Session, SessionError> {
         let socket = Arc::<Socket>::default();
         let opened = limited(CONNECT_LIMIT, "connect", Session::connect(address, socket.clone())).await;
         if opened.is_err() {
@@ -120,18 +148,18 @@ impl Session {
     }
 
     /// Asks for confirms.
-    pub async fn confirm(&self) -> Result<(), String> {
+    pub async fn confirm(&self) -> Result<(), SessionError> {
         limited(LIMIT, "confirm.select", self.channel.confirm_select(ConfirmSelectOptions::default())).await
     }
 
     /// Declares a durable queue.
-    pub async fn declare(&self, queue: &str, arguments: FieldTable) -> Result<(), String> {
+    pub async fn declare(&self, queue: &str, arguments: FieldTable) -> Result<(), SessionError> {
         let declared = self.channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
         limited(LIMIT, "queue.declare", declared).await.map(drop)
     }
 
     /// Publishes a persistent, mandatory message to a queue. What comes of it is for [`outcome`] to wait for.
-    pub async fn publish(&self, queue: &str, body: &str, limit: Duration) -> Result<PublisherConfirm, String> {
+    pub async fn publish(&self, queue: &str, body: &str, limit: Duration) -> Result<PublisherConfirm, SessionError> {
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         let properties = BasicProperties::default().with_delivery_mode(2);
         let published = self.channel.basic_publish("".into(), queue.into(), options, body.as_bytes(), properties);
@@ -139,31 +167,31 @@ impl Session {
     }
 
     /// Asks for one message.
-    pub async fn get(&self, queue: &str) -> Result<Option<message::Delivery>, String> {
+    pub async fn get(&self, queue: &str) -> Result<Option<message::Delivery>, SessionError> {
         let got = self.channel.basic_get(queue.into(), BasicGetOptions::default());
         Ok(limited(LIMIT, "basic.get", got).await?.map(|got| got.delivery))
     }
 
     /// Has each consumer get at most so many messages that it did not answer.
-    pub async fn prefetch(&self, count: u16) -> Result<(), String> {
+    pub async fn prefetch(&self, count: u16) -> Result<(), SessionError> {
         limited(LIMIT, "basic.qos", self.channel.basic_qos(count, BasicQosOptions::default())).await
     }
 
     /// Subscribes to a queue.
-    pub async fn consume(&self, queue: &str, tag: &str, arguments: FieldTable) -> Result<Consumer, String> {
+    pub async fn consume(&self, queue: &str, tag: &str, arguments: FieldTable) -> Result<Consumer, SessionError> {
         let options = BasicConsumeOptions::default();
         let consuming = self.channel.basic_consume(queue.into(), tag.into(), options, arguments);
         limited(LIMIT, "basic.consume", consuming).await
     }
 
     /// Ends a subscription; what it was given stays with it.
-    pub async fn cancel(&self, tag: &str) -> Result<(), String> {
+    pub async fn cancel(&self, tag: &str) -> Result<(), SessionError> {
         limited(LIMIT, "basic.cancel", self.channel.basic_cancel(tag.into(), BasicCancelOptions::default())).await
     }
 
     /// What still comes to a subscription that has ended, to which nothing may. The client library drops messages for a tag that
     /// it does not know, so the tag gets another subscription, to a queue that nobody publishes to.
-    pub async fn listen(&self, tag: &str) -> Result<Consumer, String> {
+    pub async fn listen(&self, tag: &str) -> Result<Consumer, SessionError> {
         let options = QueueDeclareOptions { exclusive: true, ..QueueDeclareOptions::default() };
         let declared = self.channel.queue_declare("".into(), options, FieldTable::default());
         let queue = limited(LIMIT, "queue.declare", declared).await?;
@@ -193,12 +221,12 @@ pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> 
         Ok(Confirmation::Nack(None)) if nack == Nack::Refuses => Outcome::Refused("nack".to_owned()),
         Ok(Confirmation::Nack(None)) => Outcome::Unknown("nack".to_owned()),
         Ok(Confirmation::NotRequested) => Outcome::Unknown("no confirms on this channel".to_owned()),
-        Err(error) => Outcome::Unknown(error),
+        Err(error) => Outcome::Unknown(error.to_string()),
     }
 }
 
 /// Answers a delivery. An error if it certainly or possibly was not sent.
-pub async fn answer(delivery: &message::Delivery, answer: Answer) -> Result<(), String> {
+pub async fn answer(delivery: &message::Delivery, answer: Answer) -> Result<(), SessionError> {
     let acker = &delivery.acker;
     let sent = match answer {
         Answer::Ack => limited(LIMIT, "basic.ack", acker.ack(BasicAckOptions::default())).await,
@@ -211,7 +239,7 @@ pub async fn answer(delivery: &message::Delivery, answer: Answer) -> Result<(), 
     };
     match sent {
         Ok(true) => Ok(()),
-        Ok(false) => Err("the channel is gone".to_owned()),
+        Ok(false) => Err(SessionError::ChannelClosed),
         Err(error) => Err(error),
     }
 }

@@ -30,7 +30,7 @@ pub struct Row {
     /// How it is done.
     pub mechanism: &'static str,
     /// A remark if it works; else why not.
-    pub works: Result<&'static str, String>,
+    pub works: io::Result<&'static str>,
 }
 
 /// What the mechanisms are tried on.
@@ -79,8 +79,8 @@ pub async fn told() -> &'static Value {
 pub fn print(rows: &[Row]) {
     for row in rows {
         let (answer, remark) = match &row.works {
-            Ok(remark) => ("yes", *remark),
-            Err(reason) => ("no", reason.lines().next().unwrap_or_default()),
+            Ok(remark) => ("yes", (*remark).to_owned()),
+            Err(reason) => ("no", reason.to_string().lines().next().unwrap_or_default().to_owned()),
         };
         let line = format!("{answer:<4}{:<34}{:<46}{remark}", row.fault, row.mechanism);
         println!("{}", line.trim_end());
@@ -88,7 +88,7 @@ pub fn print(rows: &[Row]) {
 }
 
 async fn row(fault: &'static str, mechanism: &'static str, tried: impl Future<Output = Tried>) -> Row {
-    Row { fault, mechanism, works: tried.await.map_err(|error| error.to_string()) }
+    Row { fault, mechanism, works: tried.await }
 }
 
 fn refuse<T>(why: &str) -> io::Result<T> {

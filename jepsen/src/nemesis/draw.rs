@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::fault::{Aim, Blip, Change, ClockStep, Fault, Form, Partition, Target};
 use crate::host::{Ability, Cut, NodeIndex, Shape};
-use crate::options::Options;
+use crate::options::{Options, OptionsError};
 
 /// A fault and how long it is to last.
 pub(super) struct Drawn {
@@ -56,7 +56,7 @@ pub(super) fn is_mixed(name: &str, options: &Options) -> bool {
 }
 
 /// An error if the options do not allow it.
-pub(super) fn possible(name: &str, options: &Options) -> Result<(), String> {
+pub(super) fn possible(name: &str, options: &Options) -> Result<(), OptionsError> {
     let apart = is_partition(name) && name != "partition-client";
     let least = match name {
         "partition-majorities-ring" | "partition-bridge" => 3,
@@ -66,10 +66,10 @@ pub(super) fn possible(name: &str, options: &Options) -> Result<(), String> {
         _ => 1,
     };
     if options.nodes < least {
-        return Err(format!("--nemesis {name} needs {least} nodes"));
+        return Err(OptionsError::TooFewNodes { name: name.to_owned(), needed: least });
     }
     if name == "rolling-upgrade" && options.old_bin.is_none() {
-        return Err("--nemesis rolling-upgrade needs --old-bin".to_owned());
+        return Err(OptionsError::MissingOldBinary);
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::host::{Ability, Cut, NodeIndex, Shape};
+use crate::options::OptionsError;
 
 /// Which nodes a fault is for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +27,7 @@ pub enum Aim {
 
 impl Aim {
     /// The aim that a word names: `one`, `leader`, `1+3` (nodes counted from 1) ...
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, OptionsError> {
         Ok(match text {
             "one" => Aim::One,
             "minority" => Aim::Minority,
@@ -37,8 +38,7 @@ impl Aim {
             numbers => {
                 let nodes: Option<Vec<usize>> =
                     numbers.split('+').map(|text| text.parse::<usize>().ok()?.checked_sub(1)).collect();
-                let known = "one, minority, majority, leader, meta-leader, all or nodes such as 1+3";
-                Aim::Nodes(nodes.ok_or_else(|| format!("`{text}` names no nodes: {known}"))?)
+                Aim::Nodes(nodes.ok_or_else(|| OptionsError::InvalidTarget { text: text.to_owned() })?)
             }
         })
     }

@@ -1,5 +1,7 @@
 //! The nemeses by name.
 
+use crate::options::OptionsError;
+
 /// Every nemesis and a line of help.
 pub(super) const ALL: &[(&str, &str)] = &[
     ("none", "nothing is broken"),
@@ -53,12 +55,12 @@ pub(super) fn find(name: &str) -> Option<&'static str> {
 }
 
 /// What to say where there is none.
-pub(super) fn unknown(name: &str) -> String {
+pub(super) fn unknown(name: &str) -> OptionsError {
     let near = ALL.iter().map(|(known, _)| (strsim::damerau_levenshtein(name, known), *known)).min();
     match near {
         Some((distance, known)) if distance <= name.len() / 3 => {
-            format!("there is no nemesis `{name}`: did you mean `{known}`?")
+            OptionsError::MisspeltNemesis { name: name.to_owned(), similar: known }
         }
-        _ => format!("there is no nemesis `{name}`: `warren-jepsen list` names them"),
+        _ => OptionsError::UnknownNemesis { name: name.to_owned() },
     }
 }

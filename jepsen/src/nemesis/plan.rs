@@ -11,7 +11,7 @@ use super::draw;
 use super::fault::{Aim, Fault};
 use super::names;
 use crate::host::Ability;
-use crate::options::Options;
+use crate::options::{Options, OptionsError};
 use crate::random::Streams;
 
 /// A fault that lasts less than this at the end of a run is left out.
@@ -74,23 +74,23 @@ struct Asked {
 }
 
 /// The nemesis that a word asks for: its name, and behind a colon the nodes that it is for.
-fn asked(text: &str, nodes: usize) -> Result<Asked, String> {
+fn asked(text: &str, nodes: usize) -> Result<Asked, OptionsError> {
     let (name, aim) = text.split_once(':').map_or((text, None), |(name, aim)| (name, Some(aim)));
     let Some(name) = names::find(name) else { return Err(names::unknown(name)) };
     let aim = aim.map(Aim::parse).transpose()?;
     if let Some(Aim::Nodes(numbers)) = &aim
         && let Some(number) = numbers.iter().find(|number| **number >= nodes)
     {
-        return Err(format!("--nemesis {text}: there is no node {}", number + 1));
+        return Err(OptionsError::NoSuchNode { text: text.to_owned(), node: number + 1 });
     }
     if aim.is_some() && !draw::takes_aim(name) {
-        return Err(format!("--nemesis {text}: {name} chooses its nodes by itself"));
+        return Err(OptionsError::TargetNotTaken { text: text.to_owned(), name });
     }
     Ok(Asked { name, aim })
 }
 
 /// The schedule of a run. An error says what is wrong with `--nemesis`.
-pub fn plan(options: &Options, streams: &Streams) -> Result<Vec<Planned>, String> {
+pub fn plan(options: &Options, streams: &Streams) -> Result<Vec<Planned>, OptionsError> {
     let mut plan = Vec::new();
     for text in &options.nemesis {
         let asked = asked(text, options.nodes)?;
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_said_with_what_may_be_meant() {
-        let error = |line: &str| plan(&options(line), &Streams::new(1)).unwrap_err();
+        let error = |line: &str| plan(&options(line), &Streams::new(1)).unwrap_err().to_string();
         assert!(error("--nemesis partition-halfs").contains("did you mean `partition-halves`"));
         assert!(error("--nemesis kill:4").contains("no node 4"));
         assert!(error("--nemesis kill:lots").contains("`lots`"));

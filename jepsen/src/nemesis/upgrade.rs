@@ -13,7 +13,7 @@ use super::action::{Action, Seen};
 use super::field::{Field, Stop};
 use super::service::{COMMAND_LIMIT, ask, restart};
 use crate::check::upgrade::{self as check, FLAG, Stage, Step};
-use crate::client::amqp::Session;
+use crate::client::amqp::{Session, SessionError};
 use crate::cluster::Node;
 use crate::host::NodeIndex;
 
@@ -77,7 +77,7 @@ async fn request(field: &Field, stage: Stage, nodes: &[NodeIndex], requests: &[R
         for &request in requests {
             let deadline = Instant::now() + COMMAND_LIMIT;
             let step = loop {
-                let error = send(field.node(node), request).await.err();
+                let error = send(field.node(node), request).await.err().map(|error| error.to_string());
                 let step = Step { stage, node, what: format!("{request:?}"), error };
                 if is_alone || step.error.is_none() || step.is_right() || Instant::now() > deadline {
                     break step;
@@ -89,16 +89,29 @@ async fn request(field: &Field, stage: Stage, nodes: &[NodeIndex], requests: &[R
     }
 }
 
-async fn send(node: &Node, request: Request) -> Result<(), String> {
+/// Why a node did not carry out a [`Request`].
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{output}")]
+    CommandFailed { output: String },
+    #[error(transparent)]
+    Session(#[from] SessionError),
+}
+
+async fn send(node: &Node, request: Request) -> Result<(), RequestError> {
     let (code, answer) = match request {
         Request::Enable(flag) => ask(node, "ctl", &["enable_feature_flag", flag]).await,
         Request::Shovel => ask(node, "ctl", &["set_parameter", "shovel", "upgrade", SHOVEL]).await,
-        Request::Stream => return declare_stream(node).await,
+        Request::Stream => return Ok(declare_stream(node).await?),
     };
-    if code == Some(0) { Ok(()) } else { Err(answer["says"].as_str().unwrap_or("no answer").to_owned()) }
+    if code == Some(0) {
+        Ok(())
+    } else {
+        Err(RequestError::CommandFailed { output: answer["says"].as_str().unwrap_or("no answer").to_owned() })
+    }
 }
 
-async fn declare_stream(node: &Node) -> Result<(), String> {
+async fn declare_stream(node: &Node) -> Result<(), SessionError> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
     let session = Session::open(node.amqp()).await?;

@@ -66,13 +66,21 @@ fn trouble(context: &Context, states: &[(NodeIndex, Vec<Group>)], digests: bool)
     None
 }
 
+/// Not every group had a leader in time.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster did not start: {finding}")]
+pub(super) struct NotStarted {
+    /// What [`trouble`] found last.
+    finding: String,
+}
+
 /// Waits until every group has a leader.
-pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(), String> {
+pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(), NotStarted> {
     let deadline = Instant::now() + limit;
     loop {
         match trouble(context, &context.cluster.groups(false).await, false) {
             None => return Ok(()),
-            Some(what) if Instant::now() > deadline => return Err(format!("the cluster did not start: {what}")),
+            Some(finding) if Instant::now() > deadline => return Err(NotStarted { finding }),
             Some(_) => sleep(LOOK).await,
         }
     }

@@ -24,7 +24,7 @@ use crate::history::Recorder;
 use crate::host::{self, Host, doctor};
 use crate::judge::{Results, TestInfo};
 use crate::nemesis::{self, Driver};
-use crate::options::Options;
+use crate::options::{Options, OptionsError};
 use crate::random::Streams;
 use crate::report;
 use crate::workload::{self, Workload};
@@ -56,6 +56,12 @@ pub enum Failure {
     Harness(String),
 }
 
+impl From<OptionsError> for Failure {
+    fn from(error: OptionsError) -> Self {
+        Failure::Arguments(error.to_string())
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Failure::Harness(error.to_string())
@@ -79,11 +85,11 @@ pub struct Made {
 
 /// Makes a run and judges it. The seed must have been chosen.
 pub async fn run(mut options: Options) -> Result<Made, Failure> {
-    options.workload = workload::expanded(&options.workload).map_err(Failure::Arguments)?;
+    options.workload = workload::expanded(&options.workload)?;
     let seed = options.seed.unwrap_or_default();
     let streams = Streams::new(seed);
     let workloads = workloads(&options)?;
-    let plan = nemesis::plan(&options, &streams).map_err(Failure::Arguments)?;
+    let plan = nemesis::plan(&options, &streams)?;
     if !is_program(&options.bin) {
         return Err(Failure::Arguments(format!("--bin: {} is no program", options.bin.display())));
     }
@@ -118,7 +124,7 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
 }
 
 fn workloads(options: &Options) -> Result<Vec<Arc<dyn Workload>>, Failure> {
-    options.processes().map_err(Failure::Arguments)?;
+    options.processes()?;
     let find =
         |name: &String| workload::by_name(name, options).ok_or_else(|| Failure::Arguments(workload::unknown(name)));
     options.workload.iter().map(find).collect()
@@ -188,12 +194,12 @@ async fn phases(
     }
     // A release build has no test service to show its groups.
     if !nemesis::upgrades(&context.options) {
-        gate::leaders(context, READY_LIMIT).await.map_err(Failure::Harness)?;
+        gate::leaders(context, READY_LIMIT).await.map_err(|error| Failure::Harness(error.to_string()))?;
         gate::save_state(context, "before").await;
     }
     phase(context, "quiet");
     let mut clients = JoinSet::new();
-    let asked = context.options.processes().map_err(Failure::Arguments)?;
+    let asked = context.options.processes()?;
     for workload in workloads {
         for slot in 0..workload.processes(asked) {
             let (workload, context) = (workload.clone(), context.clone());

@@ -14,7 +14,7 @@ use warren_proto::amqp10::{Accepted, DeliveryState, Encode, Encoded, Header, Rel
 
 use super::drain::{self, How};
 use super::queues::{self, Place, Receiver, Scribe};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::client::amqp::Outcome;
 use crate::context::Context;
 
@@ -62,11 +62,11 @@ impl Workload for Amqp10 {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
-        let mut client = connect(context, node, Role::Sender).await.map_err(|error| error.to_string())?;
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
+        let mut client = connect(context, node, Role::Sender).await?;
         match publish(context, &Scribe::new(context, NAME, node), &mut client, 0).await {
             Outcome::Confirmed => Ok(()),
-            Outcome::Refused(why) | Outcome::Unknown(why) => Err(why),
+            Outcome::Refused(outcome) | Outcome::Unknown(outcome) => Err(OperationError::Unsuccessful { outcome }),
         }
     }
 

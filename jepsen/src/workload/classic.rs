@@ -8,7 +8,7 @@ use lapin::types::FieldTable;
 use super::drain::{How, drain};
 use super::publisher::Publisher;
 use super::queue::QueueWorkload;
-use super::{Broken, Workload, queues};
+use super::{Broken, OperationError, Workload, queues};
 use crate::client::amqp::Nack;
 use crate::context::Context;
 use crate::options::Options;
@@ -68,7 +68,7 @@ impl Workload for Classic {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         self.publisher.probe(context, node).await
     }
 

@@ -14,6 +14,7 @@ use rand::{Rng, RngExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::OperationError;
 use super::queues::{self, Place, Receiver, Scribe, set_number};
 use crate::client::amqp::{Answer, Session};
 use crate::context::Context;
@@ -219,7 +220,7 @@ impl Consumer {
         session: &Session,
         until: Instant,
         random: &mut impl Rng,
-    ) -> Result<(), String> {
+    ) -> Result<(), OperationError> {
         let mut kept: Vec<(Receiver, Delivery)> = Vec::new();
         while Instant::now() < until && context.pace(random).await {
             let receiver = receiver(scribe, self.queues[random.random_range(0..self.queues.len())]);
@@ -253,7 +254,13 @@ fn tag(consumer: u64) -> String {
 
 impl Subscribed {
     /// Subscribes to one queue; `told` is what the history is to have of the arguments.
-    async fn add(&mut self, consumer: u64, queue: usize, arguments: FieldTable, mut told: Value) -> Result<(), String> {
+    async fn add(
+        &mut self,
+        consumer: u64,
+        queue: usize,
+        arguments: FieldTable,
+        mut told: Value,
+    ) -> Result<(), OperationError> {
         let stream = self.session.consume(&self.scribe.name_of(queue), &tag(consumer), arguments).await?;
         (told["queue"], told["consumer"]) = (json!(queue), json!(consumer));
         self.scribe.ok("consume", told);
@@ -286,8 +293,8 @@ impl Subscribed {
         next: Option<(u64, Option<lapin::Result<Delivery>>)>,
         habits: &Habits,
         random: &mut impl Rng,
-    ) -> Result<(), String> {
-        let (consumer, message) = next.ok_or("all subscriptions have ended")?;
+    ) -> Result<(), OperationError> {
+        let (consumer, message) = next.ok_or(OperationError::NoSubscriptions)?;
         let Some(receiver) = self.receivers.get(&consumer).copied() else { return Ok(()) };
         let Some(message) = message else {
             // The node cancelled it, or closed the channel.
@@ -295,10 +302,10 @@ impl Subscribed {
             self.receivers.remove(&consumer);
             return Ok(());
         };
-        let delivery = message.map_err(|error| error.to_string())?;
+        let delivery = message?;
         receiver.got(&self.scribe, &delivery);
         match habits.choose(random) {
-            Some(answer) => receiver.answer(&self.scribe, &delivery, answer).await,
+            Some(answer) => Ok(receiver.answer(&self.scribe, &delivery, answer).await?),
             None if self.kept.len() < MOST_KEPT => {
                 if self.kept.is_empty() {
                     self.kept_since = Instant::now();
@@ -306,11 +313,11 @@ impl Subscribed {
                 self.kept.push((receiver, delivery));
                 Ok(())
             }
-            None => receiver.answer(&self.scribe, &delivery, Answer::Ack).await,
+            None => Ok(receiver.answer(&self.scribe, &delivery, Answer::Ack).await?),
         }
     }
 
-    async fn acknowledge_kept(&mut self) -> Result<(), String> {
+    async fn acknowledge_kept(&mut self) -> Result<(), OperationError> {
         for (receiver, delivery) in self.kept.drain(..) {
             receiver.answer(&self.scribe, &delivery, Answer::Ack).await?;
         }
@@ -345,7 +352,7 @@ impl Subscribed {
     }
 
     /// Cancels its subscriptions and acknowledges what it holds, which makes room for more: nothing may come of it.
-    async fn cancel(&mut self, listens: bool) -> Result<(), String> {
+    async fn cancel(&mut self, listens: bool) -> Result<(), OperationError> {
         for consumer in self.receivers.keys() {
             self.session.cancel(&tag(*consumer)).await?;
         }
@@ -359,7 +366,7 @@ impl Subscribed {
     }
 
     /// Listens to a subscription that the node has cancelled.
-    async fn listen(&mut self, receiver: Receiver) -> Result<(), String> {
+    async fn listen(&mut self, receiver: Receiver) -> Result<(), OperationError> {
         let mut late = self.session.listen(&tag(receiver.consumer)).await?;
         self.record_late(receiver, &mut late).await;
         Ok(())

@@ -8,7 +8,7 @@ use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{set_number, set_text};
-use super::{Broken, Workload, drain, queues};
+use super::{Broken, OperationError, Workload, drain, queues};
 use crate::check::dead_letter::DELIVERY_LIMIT;
 use crate::client::amqp::Nack;
 use crate::context::Context;
@@ -111,7 +111,7 @@ impl Workload for DeadLetter {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         self.publisher.probe(context, node).await
     }
 

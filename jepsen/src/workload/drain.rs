@@ -8,6 +8,7 @@ use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::OperationError;
 use super::queues::{self, Receiver, Scribe};
 use crate::client::amqp::{Answer, Session};
 use crate::context::Context;
@@ -58,7 +59,8 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
             found += taken.unwrap_or(1);
         }
         let depths = depths(context, workload, &members, queues).await;
-        let empty = |told: &Result<Vec<Depth>, String>| told.as_ref().is_ok_and(|all| all.iter().all(|d| *d == (0, 0)));
+        let empty =
+            |told: &Result<Vec<Depth>, OperationError>| told.as_ref().is_ok_and(|all| all.iter().all(|d| *d == (0, 0)));
         if (found == 0 && depths.iter().all(empty)) || Instant::now() > stuck.min(deadline) {
             write_down(context, workload, &members, depths);
             return;
@@ -75,7 +77,7 @@ async fn take_all(
     queues: usize,
     how: How,
     deadline: Instant,
-) -> Result<usize, String> {
+) -> Result<usize, OperationError> {
     let session = Session::open(context.cluster.node(node).amqp()).await?;
     session.prefetch(PREFETCH).await?;
     let scribe = Scribe::new(context, workload, node);
@@ -95,7 +97,12 @@ async fn take_all(
     Ok(taken)
 }
 
-async fn get_some(scribe: &Scribe, session: &Session, receiver: Receiver, deadline: Instant) -> Result<usize, String> {
+async fn get_some(
+    scribe: &Scribe,
+    session: &Session,
+    receiver: Receiver,
+    deadline: Instant,
+) -> Result<usize, OperationError> {
     let take = async {
         let mut taken = 0;
         while taken < ONE_BY_ONE
@@ -114,7 +121,12 @@ async fn get_some(scribe: &Scribe, session: &Session, receiver: Receiver, deadli
 }
 
 /// Subscribes until nothing comes any more.
-async fn subscribe(scribe: &Scribe, session: &Session, receiver: Receiver, deadline: Instant) -> Result<usize, String> {
+async fn subscribe(
+    scribe: &Scribe,
+    session: &Session,
+    receiver: Receiver,
+    deadline: Instant,
+) -> Result<usize, OperationError> {
     let tag = format!("c{}", receiver.consumer);
     let mut messages = session.consume(&scribe.name_of(receiver.queue), &tag, FieldTable::default()).await?;
     scribe.ok("consume", json!({"queue": receiver.queue, "consumer": receiver.consumer}));
@@ -123,7 +135,7 @@ async fn subscribe(scribe: &Scribe, session: &Session, receiver: Receiver, deadl
         while Instant::now() < deadline
             && let Ok(next) = timeout(QUIET, messages.next()).await
         {
-            let delivery = next.ok_or("the subscription was cancelled")?.map_err(|error| error.to_string())?;
+            let delivery = next.ok_or(OperationError::Cancelled)??;
             receiver.got(scribe, &delivery);
             receiver.answer(scribe, &delivery, Answer::Ack).await?;
             taken += 1;
@@ -142,21 +154,27 @@ async fn depths(
     workload: &str,
     members: &[NodeIndex],
     queues: usize,
-) -> Vec<Result<Vec<Depth>, String>> {
+) -> Vec<Result<Vec<Depth>, OperationError>> {
     let mut all = Vec::new();
     for node in members {
         let asked = ["list_queues", "name", "messages_ready", "messages_unacknowledged"];
         let rows = context.cluster.node(*node).rows("ctl", &asked, TOOL_LIMIT).await;
-        all.push(rows.map_err(|error| error.to_string()).and_then(|rows| depths_of(&rows, workload, queues)));
+        all.push(rows.map_err(OperationError::Io).and_then(|rows| depths_of(&rows, workload, queues)));
     }
     all
 }
 
-fn depths_of(rows: &[Value], workload: &str, queues: usize) -> Result<Vec<Depth>, String> {
+fn depths_of(rows: &[Value], workload: &str, queues: usize) -> Result<Vec<Depth>, OperationError> {
     let depth = |queue| {
         let name = queues::name(workload, queue);
-        let row = rows.iter().find(|row| row["name"] == *name).ok_or(format!("{name} is not listed"))?;
-        let number = |key: &str| row[key].as_u64().ok_or(format!("{name} has no {key}: {row}"));
+        let row = rows
+            .iter()
+            .find(|row| row["name"] == *name)
+            .ok_or_else(|| OperationError::QueueNotListed { queue: name.clone() })?;
+        let number = |column: &'static str| {
+            let missing = || OperationError::MissingColumn { queue: name.clone(), column, row: row.clone() };
+            row[column].as_u64().ok_or_else(missing)
+        };
         Ok((number("messages_ready")?, number("messages_unacknowledged")?))
     };
     (0..queues).map(depth).collect()
@@ -166,7 +184,7 @@ fn write_down(
     context: &Arc<Context>,
     workload: &'static str,
     members: &[NodeIndex],
-    depths: Vec<Result<Vec<Depth>, String>>,
+    depths: Vec<Result<Vec<Depth>, OperationError>>,
 ) {
     for (node, told) in members.iter().zip(depths) {
         let scribe = Scribe::new(context, workload, *node);
@@ -179,7 +197,7 @@ fn write_down(
                     scribe.ok("drain", value);
                 }
             }
-            Err(error) => scribe.info("drain", json!({"node": node}), error),
+            Err(error) => scribe.info("drain", json!({"node": node}), error.to_string()),
         }
     }
 }
@@ -192,8 +210,8 @@ mod tests {
     fn a_queue_that_a_node_does_not_list_has_no_depth() {
         let row = |queue: &str| json!({"name": queue, "messages_ready": 2, "messages_unacknowledged": 1});
         let rows = [row("jepsen.queue.1"), row("other"), row("jepsen.queue.0")];
-        assert_eq!(depths_of(&rows, "queue", 2), Ok(vec![(2, 1), (2, 1)]));
-        assert_eq!(depths_of(&rows, "queue", 3), Err("jepsen.queue.2 is not listed".to_owned()));
+        assert_eq!(depths_of(&rows, "queue", 2).unwrap(), [(2, 1), (2, 1)]);
+        assert_eq!(depths_of(&rows, "queue", 3).unwrap_err().to_string(), "jepsen.queue.2 is not listed");
         assert!(depths_of(&[json!({"name": "jepsen.queue.0", "messages_ready": ""})], "queue", 1).is_err());
     }
 }

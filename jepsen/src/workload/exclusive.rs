@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::caller::{Caller, Failure};
 use super::session::{self, LIMIT, failure, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 use crate::host::NodeIndex;
 
@@ -252,7 +252,7 @@ impl Workload for Exclusive {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         session::probe(context, node).await
     }
 

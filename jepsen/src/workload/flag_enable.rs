@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::caller::{Caller, Failure};
 use super::command::command;
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::cluster::Node;
 use crate::context::Context;
 use crate::host::NodeIndex;
@@ -141,8 +141,8 @@ impl Workload for FlagEnable {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
-        states(context.cluster.node(node)).await.map(drop).map_err(|failure| failure.why)
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
+        states(context.cluster.node(node)).await.map(drop).map_err(OperationError::from)
     }
 
     /// Enables one more by way of one node, which is to make all nodes agree.

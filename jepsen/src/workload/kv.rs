@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 use warren_proto::test_service::{GetRequest, PutRequest};
 
 use super::Broken;
+use super::OperationError;
 use super::caller::{Caller, Failure};
 use crate::client::meta_kv::{MetaKv, had_no_effect};
 use crate::context::Context;
@@ -115,18 +116,16 @@ async fn get(context: &Arc<Context>, node: NodeIndex, key: &str) -> Result<Optio
 }
 
 /// Writes a register by way of a node and reads it again.
-pub(super) async fn probe(context: &Arc<Context>, node: NodeIndex) -> Result<(), String> {
+pub(super) async fn probe(context: &Arc<Context>, node: NodeIndex) -> Result<(), OperationError> {
     let written = context.new_process();
     let key = format!("probe-{node}");
     let put = async {
         let mut kv = context.cluster.node(node).meta_kv().await?;
         kv.put(PutRequest { key: key.clone(), value: written }).await
     };
-    let late = |_| "no answer to a write".to_owned();
-    timeout(LIMIT, put).await.map_err(late)?.map_err(|status| status.to_string())?;
-    match get(context, node, &key).await {
-        Ok(Some(found)) if found == written => Ok(()),
-        Ok(found) => Err(format!("{written} was written, {found:?} is read")),
-        Err(status) => Err(status.to_string()),
+    timeout(LIMIT, put).await.map_err(|_| OperationError::WriteTimedOut)??;
+    match get(context, node, &key).await? {
+        Some(found) if found == written => Ok(()),
+        found => Err(OperationError::ReadMismatch { written, found }),
     }
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::publisher::Publisher;
 use super::queues::{self, Place, Scribe};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::client::amqp::{self, Answer, Nack, Outcome, Session};
 use crate::client::stream::{self, Producer, STREAM_PORT};
 use crate::context::Context;
@@ -44,7 +44,7 @@ async fn read(
     from: u64,
     limit: usize,
     quiet: Duration,
-) -> Result<Vec<(u64, String)>, String> {
+) -> Result<Vec<(u64, String)>, OperationError> {
     let session = Session::open(context.cluster.node(node).amqp()).await?;
     let mut arguments = FieldTable::default();
     queues::set_number(&mut arguments, "x-stream-offset", from as i64);
@@ -53,7 +53,7 @@ async fn read(
     while entries.len() < limit
         && let Ok(Some(Ok(delivery))) = tokio::time::timeout(quiet, consumer.next()).await
     {
-        let offset = amqp::count(&delivery, "x-stream-offset").ok_or("a delivery has no offset")?;
+        let offset = amqp::count(&delivery, "x-stream-offset").ok_or(OperationError::MissingOffset)?;
         entries.push((offset, String::from_utf8_lossy(&delivery.data).into_owned()));
         let _ = amqp::answer(&delivery, Answer::Ack).await;
     }
@@ -143,7 +143,7 @@ impl Workload for Log {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         self.0.probe(context, node).await
     }
 
@@ -152,7 +152,7 @@ impl Workload for Log {
             let scribe = Scribe::new(context, NAME, node);
             match read(context, node, 0, usize::MAX, FINAL_QUIET).await {
                 Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
-                Err(error) => scribe.info("replay", json!({}), error),
+                Err(error) => scribe.info("replay", json!({}), error.to_string()),
             }
         };
         replay_natively(context).await;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::caller::{Caller, Failure};
 use super::command::command;
 use super::session::{self, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::cluster::{Node, PEER_PORT};
 use crate::context::Context;
 
@@ -270,8 +270,8 @@ impl Workload for Members {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
-        queue_members(context.cluster.node(node)).await.map(drop).map_err(|failure| failure.why)
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
+        queue_members(context.cluster.node(node)).await.map(drop).map_err(OperationError::from)
     }
 
     async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {

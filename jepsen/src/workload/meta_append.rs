@@ -9,7 +9,7 @@ use warren_proto::test_service::{List, MicroOp, TxnRequest};
 
 use super::caller::Caller;
 use super::kv::{self, Access, KvClient};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::client::meta_kv::MetaKv;
 use crate::context::Context;
 
@@ -74,7 +74,7 @@ impl Workload for MetaAppend {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         kv::probe(context, node).await
     }
 

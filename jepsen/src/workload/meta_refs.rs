@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::caller::{Caller, Failure};
 use super::command::command;
 use super::session::{self, Session, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 
 const PREFIX: &str = "jepsen.refs.";
@@ -216,7 +216,7 @@ impl Workload for MetaRefs {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         session::probe(context, node).await
     }
 

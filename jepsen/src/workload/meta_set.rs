@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::caller::{Caller, Failure};
 use super::session::{self, Session, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 use crate::host::NodeIndex;
 
@@ -201,7 +201,7 @@ impl Workload for MetaSet {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         session::probe(context, node).await
     }
 

@@ -12,7 +12,7 @@ use warren_proto::test_service::FailpointRequest;
 
 use super::caller::{Caller, Failure};
 use super::command::command;
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::check::migration::PRELOADED;
 use crate::cluster::Node;
 use crate::context::Context;
@@ -107,7 +107,7 @@ impl Workload for Migrate {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         super::session::probe(context, node).await
     }
 

@@ -7,6 +7,7 @@ mod command;
 mod consumer;
 mod dead_letter;
 mod drain;
+mod error;
 mod exclusive;
 mod flag_enable;
 mod keys;
@@ -35,8 +36,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::context::Context;
-use crate::options::{Options, Reads};
+use crate::options::{Options, OptionsError, Reads};
 
+pub use error::OperationError;
 pub use exclusive::Exclusive;
 pub use flag_enable::FlagEnable;
 pub use members::Members;
@@ -90,7 +92,7 @@ pub trait Workload: Send + Sync {
     async fn process(&self, context: Arc<Context>, slot: usize);
 
     /// One operation by way of a node, as proof that the healed cluster works. An error says what did not.
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String>;
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError>;
 
     /// After the recovery gate: drains and reads what the checkers want to see at the end.
     async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken>;
@@ -169,13 +171,13 @@ pub fn names() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 /// The workloads that names stand for. An error if one is there twice.
-pub fn expanded(names: &[String]) -> Result<Vec<String>, String> {
+pub fn expanded(names: &[String]) -> Result<Vec<String>, OptionsError> {
     let mut all: Vec<String> = Vec::new();
     for name in names {
         let parts = if name == CRASH_ALL { &OUTLIVE_ALL[..] } else { &[name.as_str()] };
         for part in parts {
             if all.iter().any(|known| known == part) {
-                return Err(format!("--workload names {part} twice"));
+                return Err(OptionsError::DuplicateWorkload { name: (*part).to_owned() });
             }
             all.push((*part).to_owned());
         }

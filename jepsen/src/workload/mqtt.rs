@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::queues::Scribe;
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::client::mqtt::{Connection, MQTT_PORT, unexpected};
 use crate::context::Context;
 
@@ -76,12 +76,12 @@ impl Workload for Mqtt {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         let (scribe, mut publisher) = (Scribe::new(context, self.name, node), Publisher::new(self.name));
         let published = async {
             publisher.step(&scribe, &mut open(context, node, &format!("{}-probe-{node}", self.name)).await?).await
         };
-        published.await.map_err(|error| error.to_string())
+        published.await.map_err(OperationError::Io)
     }
 
     async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::caller::{Caller, Failure};
 use super::session::{self, Session, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::check::propagation::PROPAGATION_NS;
 use crate::context::Context;
 
@@ -106,7 +106,7 @@ impl Workload for Propagation {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         session::probe(context, node).await
     }
 

@@ -8,6 +8,7 @@ use rand::{Rng, RngExt};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep_until};
 
+use super::OperationError;
 use super::queues::{self, Place, Scribe};
 use crate::client::amqp::{self, Nack, Outcome, Session};
 use crate::context::Context;
@@ -132,14 +133,14 @@ impl Publisher {
                 !matches!(outcome, Outcome::Unknown(_))
             }),
             Err(error) => {
-                scribe.enqueued(queue, &value, &Outcome::Unknown(error));
+                scribe.enqueued(queue, &value, &Outcome::Unknown(error.to_string()));
                 None
             }
         }
     }
 
     /// Publishes one message to each queue by way of a node, as proof that it works.
-    pub async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    pub async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         let session = Session::open(context.cluster.node(node).amqp()).await?;
         session.confirm().await?;
         let scribe = Scribe::new(context, self.workload, node);
@@ -151,7 +152,7 @@ impl Publisher {
             };
             if !known {
                 session.cut();
-                return Err(format!("no confirm from {} by way of node {node}", scribe.name_of(*queue)));
+                return Err(OperationError::Unconfirmed { queue: scribe.name_of(*queue), node });
             }
         }
         session.close().await;

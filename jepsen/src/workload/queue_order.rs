@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
 use super::publisher::Publisher;
-use super::{Broken, Workload, drain, queues};
+use super::{Broken, OperationError, Workload, drain, queues};
 use crate::client::amqp::Nack;
 use crate::context::Context;
 use crate::options::Options;
@@ -74,7 +74,7 @@ impl Workload for QueueOrder {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         self.publisher.probe(context, node).await
     }
 

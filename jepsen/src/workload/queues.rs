@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Broken;
-use crate::client::amqp::{self, Answer, Outcome, Session};
+use crate::client::amqp::{self, Answer, Outcome, Session, SessionError};
 use crate::context::Context;
 use crate::history::{Actor, Kind, Record, Settle};
 use crate::host::NodeIndex;
@@ -61,7 +61,7 @@ pub async fn declare(context: &Context, workload: &str, queues: &[FieldTable]) -
     }
 }
 
-async fn declare_once(context: &Context, workload: &str, queues: &[FieldTable]) -> Result<(), String> {
+async fn declare_once(context: &Context, workload: &str, queues: &[FieldTable]) -> Result<(), SessionError> {
     let session = Session::open(context.cluster.node(0).amqp()).await?;
     for (queue, arguments) in queues.iter().enumerate() {
         session.declare(&name(workload, queue), arguments.clone()).await?;
@@ -199,7 +199,7 @@ impl Receiver {
     }
 
     /// It answers a message. That is written down before it is sent: what another consumer gets because of it comes later.
-    pub async fn answer(&self, scribe: &Scribe, delivery: &Delivery, answer: Answer) -> Result<(), String> {
+    pub async fn answer(&self, scribe: &Scribe, delivery: &Delivery, answer: Answer) -> Result<(), SessionError> {
         let mut told = self.of(&String::from_utf8_lossy(&delivery.data));
         let f = match answer {
             Answer::Ack => "ack",

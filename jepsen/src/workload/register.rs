@@ -14,7 +14,7 @@ use warren_proto::test_service::{CasRequest, GetRequest, PutRequest, ReadMode};
 
 use super::keys::Keys;
 use super::kv::{self, Access, KvClient};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::client::meta_kv::MetaKv;
 use crate::context::Context;
 use crate::options::{Options, Reads};
@@ -136,7 +136,7 @@ impl Workload for Register {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         kv::probe(context, node).await
     }
 

@@ -14,7 +14,7 @@ use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{Receiver, Scribe, set_number};
-use super::{Broken, Workload, drain, queues};
+use super::{Broken, OperationError, Workload, drain, queues};
 use crate::client::amqp::{Answer, Nack, Session};
 use crate::context::Context;
 use crate::options::Options;
@@ -68,7 +68,7 @@ impl Sac {
 }
 
 /// Consumers of different priorities come, the best neither first nor last; then messages, all of which it must get.
-async fn rank(context: &Arc<Context>, publisher: &Publisher) -> Result<(), String> {
+async fn rank(context: &Arc<Context>, publisher: &Publisher) -> Result<(), OperationError> {
     let members = context.cluster.members();
     let node = |number: usize| members[number % members.len()];
     let until = Instant::now() + 2 * RANKED_WITHIN;
@@ -89,7 +89,7 @@ async fn rank(context: &Arc<Context>, publisher: &Publisher) -> Result<(), Strin
             }
             receiver.ends(&scribe);
             session.close().await;
-            Ok::<(), String>(())
+            Ok::<(), OperationError>(())
         });
     }
     let publishing = async {
@@ -132,13 +132,13 @@ impl Workload for Sac {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         self.publisher.probe(context, node).await
     }
 
     async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
         if let Err(why) = rank(context, &self.publisher).await {
-            Scribe::new(context, NAME, 0).info("rank", json!({}), why);
+            Scribe::new(context, NAME, 0).info("rank", json!({}), why.to_string());
         }
         drain::drain(context, NAME, 1, How::Subscribe).await;
         Ok(())

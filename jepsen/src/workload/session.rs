@@ -10,6 +10,7 @@ use lapin::{Channel, Connection, ConnectionProperties, ErrorKind};
 use serde_json::Value;
 use tokio::time::timeout;
 
+use super::OperationError;
 use super::caller::{Caller, Failure};
 use crate::context::Context;
 use crate::host::NodeIndex;
@@ -136,15 +137,15 @@ pub(super) fn texts(of: &[(&str, &str)]) -> FieldTable {
 }
 
 /// Declares a queue by way of a node and deletes it again.
-pub(super) async fn probe(context: &Arc<Context>, node: NodeIndex) -> Result<(), String> {
+pub(super) async fn probe(context: &Arc<Context>, node: NodeIndex) -> Result<(), OperationError> {
     let name = format!("jepsen.probe.{}", context.new_process());
     let attempt = async {
-        let (_connection, channel) = connect(context, node).await.map_err(|failure| failure.why)?;
-        let why = |error: lapin::Error| failure(&error).why;
+        let (_connection, channel) = connect(context, node).await?;
+        let why = |error: lapin::Error| failure(&error);
         let declare = channel.queue_declare(name.as_str().into(), QueueDeclareOptions::durable(), texts(&[]));
         declare.await.map_err(why)?;
         channel.queue_delete(name.as_str().into(), QueueDeleteOptions::default()).await.map_err(why)?;
         Ok(())
     };
-    timeout(2 * LIMIT, attempt).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+    timeout(2 * LIMIT, attempt).await.unwrap_or(Err(OperationError::TimedOut))
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::sync::Barrier;
 
 use super::session::{self, Session, texts};
-use super::{Broken, Workload};
+use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 
 /// Clients that declare each name.
@@ -151,7 +151,7 @@ impl Workload for UniqueCreate {
         }
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), String> {
+    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
         session::probe(context, node).await
     }
 

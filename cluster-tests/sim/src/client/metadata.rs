@@ -10,6 +10,7 @@ use warren_metastore::tree::{Component, Op, OpResult, Path, Tree};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{Next, Turn};
+use crate::judge::Finding;
 use crate::member::Answer;
 use crate::message::Ask;
 use crate::random::Random;
@@ -219,15 +220,19 @@ impl MetadataClient {
     }
 
     /// The tree that the client sees holds exactly what its requests made.
-    pub fn compare(&self, tree: &Tree) -> Result<(), String> {
-        let stored = Queue::list(tree, &self.vhost).map_err(|e| e.to_string())?;
+    pub fn compare(&self, tree: &Tree) -> Result<(), Finding> {
+        let stored = Queue::list(tree, &self.vhost).map_err(Finding::new)?;
         let names: Vec<String> = stored.iter().map(|q| q.name.to_string()).collect();
         let expected: Vec<String> = self.queues.keys().map(|q| format!("q{q}")).collect();
         if names != expected {
-            return Err(format!("queues of {}: {names:?}, expected {expected:?}", self.vhost));
+            return Err(Finding::new(format!("queues of {}: {names:?}, expected {expected:?}", self.vhost)));
         }
-        let bound = Binding::list(tree, &self.vhost).map_err(|e| e.to_string())?.len();
+        let bound = Binding::list(tree, &self.vhost).map_err(Finding::new)?.len();
         let expected: usize = self.queues.values().map(BTreeSet::len).sum();
-        if bound == expected { Ok(()) } else { Err(format!("{bound} bindings in {}, expected {expected}", self.vhost)) }
+        if bound == expected {
+            Ok(())
+        } else {
+            Err(Finding::new(format!("{bound} bindings in {}, expected {expected}", self.vhost)))
+        }
     }
 }

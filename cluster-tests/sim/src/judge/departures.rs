@@ -6,8 +6,8 @@ use warren_check::history::Reason;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::quorum::{DeadReason, Queue};
 
-use super::Judge;
 use super::queue_book::reason;
+use super::{Finding, Judge};
 
 /// What the queue said of messages that left, in one entry.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Judge {
         }
     }
 
-    fn book_departures(&mut self, group: GroupId, queue: &Queue, departures: &Departures) -> Result<(), String> {
+    fn book_departures(&mut self, group: GroupId, queue: &Queue, departures: &Departures) -> Result<(), Finding> {
         let Departures { settled, dead_letters, arrived, dropped, dropped_for, purged, kept, handed } = departures;
         let target = self.queue(group).dead_letters_to;
         let mut result = Ok(());
@@ -59,7 +59,7 @@ impl Judge {
         }
         for (why, reference) in dead_letters {
             let Some(uid) = self.queue(group).ledger.left(*reference) else {
-                result = Err(format!("message {reference:?} died and was not there"));
+                result = Err(Finding::new(format!("message {reference:?} died and was not there")));
                 continue;
             };
             self.queue(group).gone(uid, reason(*why))?;
@@ -71,7 +71,7 @@ impl Judge {
             let Some(uid) = self.queue(group).ledger.left(*reference) else { continue };
             let there = target.is_some_and(|target| self.queue(target).has_enqueued(uid));
             if !there {
-                result = Err(format!("dead message {uid:x} is said to have arrived and has not"));
+                result = Err(Finding::new(format!("dead message {uid:x} is said to have arrived and has not")));
             }
         }
         if *dropped + *purged == 0 {
@@ -81,7 +81,7 @@ impl Judge {
         let vanished = self.queue(group).ledger.keep_only(&here);
         if vanished.len() as u64 != *dropped + *purged {
             let vanished = vanished.len();
-            result = Err(format!("{vanished} messages left, {dropped} were dropped and {purged} purged"));
+            result = Err(Finding::new(format!("{vanished} messages left, {dropped} were dropped and {purged} purged")));
         }
         let why = dropped_for.map_or(Reason::Purged, reason);
         for uid in vanished {

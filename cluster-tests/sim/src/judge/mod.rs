@@ -1,6 +1,7 @@
 //! What must hold, whatever happens. The judge sees every node, every disk and every client at once.
 
 mod departures;
+mod finding;
 mod ledger;
 mod queue_book;
 mod raft_book;
@@ -16,6 +17,7 @@ use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{HardState, LogStore};
 
 pub use departures::Departures;
+pub use finding::Finding;
 pub use queue_book::{Enqueued, QueueBook};
 use raft_book::RaftBook;
 pub use register_book::RegisterBook;
@@ -77,7 +79,7 @@ impl Judge {
     /// Every call on shared registers took effect at one moment.
     pub fn check_registers(&mut self) {
         if let Err(what) = self.registers.check() {
-            self.wrong(|| what);
+            self.wrong(|| what.to_string());
         }
     }
 
@@ -86,7 +88,7 @@ impl Judge {
         self.wrong.as_deref()
     }
 
-    fn check(&mut self, group: GroupId, result: Result<(), String>) {
+    fn check(&mut self, group: GroupId, result: Result<(), Finding>) {
         if let Err(what) = result {
             self.wrong(|| format!("group {group}: {what}"));
         }
@@ -115,7 +117,7 @@ impl Judge {
     }
 
     /// Something that a client sees of a queue, which must be as the book says.
-    pub fn seen(&mut self, group: GroupId, f: impl FnOnce(&mut QueueBook) -> Result<(), String>) {
+    pub fn seen(&mut self, group: GroupId, f: impl FnOnce(&mut QueueBook) -> Result<(), Finding>) {
         let result = f(self.queue(group));
         self.check(group, result);
     }
@@ -229,7 +231,7 @@ impl Judge {
     }
 
     /// Who knows that entries are lost neither votes nor stands before they are there again.
-    fn abstains(&mut self, from: usize, message: &RaftMessage) -> Result<(), String> {
+    fn abstains(&mut self, from: usize, message: &RaftMessage) -> Result<(), Finding> {
         let member = MemberUid(message.from_uid);
         let Some(Gap { known: Some(lost), found_in, .. }) = self.forgetful.get(&member) else { return Ok(()) };
         let grants = match message.kind() {
@@ -240,7 +242,9 @@ impl Judge {
         };
         let written = self.disks.get(from).map_or(0, |(_, disk)| disk.written(GroupId(message.group), member));
         if grants && written < *lost {
-            return Err(format!("member {member} knows that it lost entries up to {lost}, has {written}, and votes"));
+            return Err(Finding::new(format!(
+                "member {member} knows that it lost entries up to {lost}, has {written}, and votes"
+            )));
         }
         Ok(())
     }
@@ -268,7 +272,7 @@ impl Judge {
     }
 
     /// What a message promises is durable where it comes from.
-    fn promise(&self, from: usize, message: &RaftMessage) -> Result<(), String> {
+    fn promise(&self, from: usize, message: &RaftMessage) -> Result<(), Finding> {
         let group = GroupId(message.group);
         let Some((node, disk)) = self.disks.get(from) else { return Ok(()) };
         match message.kind() {
@@ -276,20 +280,26 @@ impl Judge {
                 let hard = disk.hard_state(group, MemberUid(message.from_uid));
                 let kept = hard.term > message.term || (hard.term, hard.vote) == (message.term, message.from_uid);
                 if !kept {
-                    return Err(format!("node {node} stands in term {} and its disk says {hard:?}", message.term));
+                    return Err(Finding::new(format!(
+                        "node {node} stands in term {} and its disk says {hard:?}",
+                        message.term
+                    )));
                 }
             }
             RaftMessageKind::RaftVoteResponse if !message.reject => {
                 let hard = disk.hard_state(group, MemberUid(message.from_uid));
                 let kept = hard.term > message.term || (hard.term, hard.vote) == (message.term, message.to_uid);
                 if !kept {
-                    return Err(format!("node {node} votes in term {} and its disk says {hard:?}", message.term));
+                    return Err(Finding::new(format!(
+                        "node {node} votes in term {} and its disk says {hard:?}",
+                        message.term
+                    )));
                 }
             }
             RaftMessageKind::RaftAppendResponse if !message.reject => {
                 let last = disk.written(group, MemberUid(message.from_uid));
                 if last < message.index {
-                    return Err(format!("node {node} has {} and its disk ends at {last}", message.index));
+                    return Err(Finding::new(format!("node {node} has {} and its disk ends at {last}", message.index)));
                 }
             }
             _ => {}

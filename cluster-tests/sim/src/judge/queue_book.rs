@@ -14,6 +14,7 @@ use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_queues::quorum::{DeadReason, Reply};
 use warren_queues::{ConsumerKey, Origin};
 
+use super::Finding;
 use super::ledger::Ledger;
 use crate::message::{Handed, publisher_of, seq_of};
 use crate::queues::QueuePlan;
@@ -114,45 +115,45 @@ impl QueueBook {
     }
 
     /// Something that clients see happens.
-    fn note(&mut self, event: Event) -> Result<(), String> {
+    fn note(&mut self, event: Event) -> Result<(), Finding> {
         let operation = operation(self.group, event);
         self.total.observe(&operation);
         self.redelivery.observe(&operation);
         if let Some(violation) = self.total.violation() {
-            return Err(violation.to_string());
+            return Err(Finding::new(violation));
         }
         if let Some(violation) = self.redelivery.violation() {
-            return Err(violation.to_string());
+            return Err(Finding::new(violation));
         }
         // Dead messages come in the order of their deaths.
         if !self.takes_dead {
             self.order.observe(&operation);
         }
-        self.order.violation().map_or(Ok(()), |violation| Err(violation.to_string()))
+        self.order.violation().map_or(Ok(()), |violation| Err(Finding::new(violation)))
     }
 
     /// Something happens in a single active queue's log.
-    fn note_active(&mut self, event: Event) -> Result<(), String> {
+    fn note_active(&mut self, event: Event) -> Result<(), Finding> {
         if !self.single_active {
             return Ok(());
         }
         self.active.observe(&operation(self.group, event));
-        self.active.violation().map_or(Ok(()), |violation| Err(violation.to_string()))
+        self.active.violation().map_or(Ok(()), |violation| Err(Finding::new(violation)))
     }
 
     /// A publisher sends a message, or means to.
-    pub fn published(&mut self, uid: u64, priority: Option<u8>) -> Result<(), String> {
+    pub fn published(&mut self, uid: u64, priority: Option<u8>) -> Result<(), Finding> {
         self.published.insert(uid);
         self.note(Event::Publish { value: value(uid), priority, may_expire: false })
     }
 
     /// A publisher was told that a message is refused.
-    pub fn refused(&mut self, uid: u64) -> Result<(), String> {
+    pub fn refused(&mut self, uid: u64) -> Result<(), Finding> {
         self.note(Event::Refuse { value: value(uid) })
     }
 
     /// The first member applied a publish of this message.
-    pub fn enqueued(&mut self, uid: u64, enqueued: &Enqueued<'_>) -> Result<(), String> {
+    pub fn enqueued(&mut self, uid: u64, enqueued: &Enqueued<'_>) -> Result<(), Finding> {
         let Enqueued { origin, reference, reply, added } = *enqueued;
         let copy = self.enqueued.contains_key(&uid);
         if added {
@@ -162,14 +163,14 @@ impl QueueBook {
             }
         }
         if !self.published.contains(&uid) {
-            return Err(format!("message {uid:x} was never published"));
+            return Err(Finding::new(format!("message {uid:x} was never published")));
         }
         let Some(Origin { session, seq }) = origin else {
             // Untracked: a message that died, published by one leader or by two.
             return if copy { self.copied(uid, reference) } else { Ok(()) };
         };
         if !self.takes_dead && (publisher_of(uid), seq_of(uid)) != (session.id, seq) {
-            return Err(format!("message {uid:x} arrives as number {seq} of {session:?}"));
+            return Err(Finding::new(format!("message {uid:x} arrives as number {seq} of {session:?}")));
         }
         let next = self.next.get(&session).copied();
         let expected = match next {
@@ -180,12 +181,14 @@ impl QueueBook {
                 return match reply {
                     Reply::OutOfSequence { expected } if Some(*expected) == next => Ok(()),
                     Reply::UnknownEnqueuer if next.is_none() => Ok(()),
-                    other => Err(format!("number {seq} of {session:?}, next is {next:?}: {other:?}")),
+                    other => Err(Finding::new(format!("number {seq} of {session:?}, next is {next:?}: {other:?}"))),
                 };
             }
         };
         if *reply != Reply::Ok || added != expected {
-            return Err(format!("number {seq} of {session:?}, next is {next:?}: {reply:?}, enqueued: {added}"));
+            return Err(Finding::new(format!(
+                "number {seq} of {session:?}, next is {next:?}: {reply:?}, enqueued: {added}"
+            )));
         }
         if !expected {
             return Ok(());
@@ -200,11 +203,13 @@ impl QueueBook {
             }
             // A worker that does not know what the one before it has done.
             true if self.takes_dead => self.copied(uid, reference),
-            true => Err(format!("message {uid:x} is enqueued again, it was at {:?}", self.enqueued.get(&uid))),
+            true => {
+                Err(Finding::new(format!("message {uid:x} is enqueued again, it was at {:?}", self.enqueued.get(&uid))))
+            }
         }
     }
 
-    fn copied(&mut self, uid: u64, reference: Reference) -> Result<(), String> {
+    fn copied(&mut self, uid: u64, reference: Reference) -> Result<(), Finding> {
         self.enqueued.entry(uid).or_default().push(reference);
         self.note(Event::Copy { value: value(uid) })
     }
@@ -221,25 +226,25 @@ impl QueueBook {
     }
 
     /// A publisher got its confirm. Answers the log index of the message.
-    pub fn confirmed(&mut self, uid: u64) -> Result<u64, String> {
+    pub fn confirmed(&mut self, uid: u64) -> Result<u64, Finding> {
         let Some(index) = self.enqueued.get(&uid).and_then(|references| references.first()).map(|r| r.index()) else {
-            return Err(format!("message {uid:x} is confirmed and not enqueued"));
+            return Err(Finding::new(format!("message {uid:x} is confirmed and not enqueued")));
         };
         if !self.confirmed.insert(uid) && !self.takes_dead {
-            return Err(format!("message {uid:x} is confirmed twice"));
+            return Err(Finding::new(format!("message {uid:x} is confirmed twice")));
         }
         self.note(Event::Confirm { value: value(uid) }).map(|()| index)
     }
 
     /// A consumer got a message that it had not seen.
-    pub fn delivered(&mut self, key: ConsumerKey, message: &Handed, got: bool) -> Result<(), String> {
+    pub fn delivered(&mut self, key: ConsumerKey, message: &Handed, got: bool) -> Result<(), Finding> {
         let uid = message.uid;
         let Some(references) = self.enqueued.get(&uid) else {
-            return Err(format!("message {uid:x} is delivered and was never enqueued"));
+            return Err(Finding::new(format!("message {uid:x} is delivered and was never enqueued")));
         };
         if !references.iter().any(|reference| reference.0 == message.reference) {
             let from = Reference(message.reference);
-            return Err(format!("message {uid:x} of {references:?} comes from {from:?}"));
+            return Err(Finding::new(format!("message {uid:x} of {references:?} comes from {from:?}")));
         }
         self.note(Event::Deliver {
             value: value(uid),
@@ -251,13 +256,13 @@ impl QueueBook {
     }
 
     /// A consumer settles or discards a message.
-    pub fn answered(&mut self, key: ConsumerKey, uid: u64) -> Result<(), String> {
+    pub fn answered(&mut self, key: ConsumerKey, uid: u64) -> Result<(), Finding> {
         self.answered.insert(uid);
         self.note(Event::Settle { value: value(uid), consumer: consumer(key), proven: false })
     }
 
     /// A message left the queue unconsumed, as it should.
-    pub fn gone(&mut self, uid: u64, reason: Reason) -> Result<(), String> {
+    pub fn gone(&mut self, uid: u64, reason: Reason) -> Result<(), Finding> {
         self.left.insert(uid);
         self.note(Event::Gone { value: value(uid), reason })
     }
@@ -278,23 +283,23 @@ impl QueueBook {
     }
 
     /// In the log of a single active queue: a consumer is the active one from here on, or is not.
-    pub fn activated(&mut self, key: ConsumerKey, active: bool) -> Result<(), String> {
+    pub fn activated(&mut self, key: ConsumerKey, active: bool) -> Result<(), Finding> {
         let consumer = consumer(key);
         self.note_active(if active { Event::Activate { consumer } } else { Event::Deactivate { consumer } })
     }
 
     /// The same: it was cancelled, or its session is gone.
-    pub fn ended(&mut self, key: ConsumerKey) -> Result<(), String> {
+    pub fn ended(&mut self, key: ConsumerKey) -> Result<(), Finding> {
         self.note_active(Event::End { consumer: consumer(key) })
     }
 
     /// The same: it held messages too long.
-    pub fn timed_out(&mut self, key: ConsumerKey) -> Result<(), String> {
+    pub fn timed_out(&mut self, key: ConsumerKey) -> Result<(), Finding> {
         self.note_active(Event::TimedOut { consumer: consumer(key) })
     }
 
     /// The same: it is given a message.
-    pub fn assigned(&mut self, key: ConsumerKey, reference: Reference, acquired: u32) -> Result<(), String> {
+    pub fn assigned(&mut self, key: ConsumerKey, reference: Reference, acquired: u32) -> Result<(), Finding> {
         let Some(uid) = self.ledger.uid(reference).filter(|_| self.single_active) else { return Ok(()) };
         let (value, consumer) = (value(uid), consumer(key));
         let redelivered = acquired > 0;
@@ -303,21 +308,23 @@ impl QueueBook {
 
     /// The queue is empty and nobody holds anything: every confirmed message found somebody who answered it, or left as it
     /// may.
-    pub fn check_drained(&self, looks_inside: bool) -> Result<(), String> {
+    pub fn check_drained(&self, looks_inside: bool) -> Result<(), Finding> {
         if let Some(violation) = self.total.verdict().violation() {
-            return Err(violation.to_string());
+            return Err(Finding::new(violation));
         }
         if looks_inside && !self.ledger.is_empty() {
-            return Err(format!("{} messages vanished", self.ledger.len()));
+            return Err(Finding::new(format!("{} messages vanished", self.ledger.len())));
         }
         Ok(())
     }
 
     /// Every message that died here and had to arrive in that queue was answered there, or has left it.
-    pub fn check_dead_letters(&self, target: &QueueBook) -> Result<(), String> {
+    pub fn check_dead_letters(&self, target: &QueueBook) -> Result<(), Finding> {
         let lost = || self.owed.difference(&target.answered).filter(|uid| !target.left.contains(uid));
         match lost().next() {
-            Some(first) => Err(format!("{} dead letters are lost, the first is {}", lost().count(), value(*first))),
+            Some(first) => {
+                Err(Finding::new(format!("{} dead letters are lost, the first is {}", lost().count(), value(*first))))
+            }
             None => Ok(()),
         }
     }

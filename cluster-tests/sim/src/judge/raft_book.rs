@@ -8,7 +8,7 @@ use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{LogStore, Member, MemberRole, Membership};
 use warren_raft::machine::Role;
 
-use super::Disks;
+use super::{Disks, Finding};
 use crate::disk::Held;
 use crate::random::mix;
 
@@ -69,24 +69,26 @@ fn agree(known: &mut Vec<Option<u64>>, index: u64, value: u64) -> Result<(), u64
 }
 
 impl RaftBook {
-    pub fn applying(&mut self, node: NodeId, index: u64, term: u64, commands: u64) -> (bool, Result<(), String>) {
+    pub fn applying(&mut self, node: NodeId, index: u64, term: u64, commands: u64) -> (bool, Result<(), Finding>) {
         let first = index > self.applied;
         self.applied = self.applied.max(index);
         let result = agree(&mut self.terms, index, term)
-            .map_err(|other| format!("node {node} applies {index} of term {term}, others of term {other}"))
+            .map_err(|other| {
+                Finding::new(format!("node {node} applies {index} of term {term}, others of term {other}"))
+            })
             .and_then(|()| {
                 agree(&mut self.entries, index, mix(&[term, commands]))
-                    .map_err(|_| format!("node {node} applies another entry {index}"))
+                    .map_err(|_| Finding::new(format!("node {node} applies another entry {index}")))
             });
         (first, result)
     }
 
-    pub fn state(&mut self, node: NodeId, index: u64, digest: u64) -> Result<(), String> {
+    pub fn state(&mut self, node: NodeId, index: u64, digest: u64) -> Result<(), Finding> {
         let (other, known) = *self.states.entry(index).or_insert((node, digest));
         if known == digest {
             Ok(())
         } else {
-            Err(format!("at {index} node {node} has state {digest:016x}, node {other} had {known:016x}"))
+            Err(Finding::new(format!("at {index} node {node} has state {digest:016x}, node {other} had {known:016x}")))
         }
     }
 
@@ -96,7 +98,7 @@ impl RaftBook {
     }
 
     /// A vote, asked for or given, is the only one of its member in its term.
-    pub fn vote_sent(&mut self, message: &RaftMessage) -> Result<(), String> {
+    pub fn vote_sent(&mut self, message: &RaftMessage) -> Result<(), Finding> {
         let candidate = match message.kind() {
             RaftMessageKind::RaftVote => message.from_uid,
             RaftMessageKind::RaftVoteResponse if !message.reject => message.to_uid,
@@ -107,37 +109,42 @@ impl RaftBook {
         if other.0 == candidate {
             Ok(())
         } else {
-            Err(format!("member {member} votes for {candidate} in term {}, and did for {other}", message.term))
+            Err(Finding::new(format!(
+                "member {member} votes for {candidate} in term {}, and did for {other}",
+                message.term
+            )))
         }
     }
 
-    pub fn status(&mut self, node: usize, life: u64, me: NodeId, status: &GroupStatus) -> Result<(), String> {
+    pub fn status(&mut self, node: usize, life: u64, me: NodeId, status: &GroupStatus) -> Result<(), Finding> {
         if let Some(reason) = &status.stopped {
-            return Err(format!("stopped on node {node}: {reason:?}"));
+            return Err(Finding::new(format!("stopped on node {node}: {reason:?}")));
         }
         if status.role != Role::Follower {
             let other = *self.leaders.entry(status.term).or_insert(me);
             if other != me {
-                return Err(format!("nodes {me} and {other} both lead term {}", status.term));
+                return Err(Finding::new(format!("nodes {me} and {other} both lead term {}", status.term)));
             }
         }
         // A leader of the newest term has whatever was committed before.
         let newest = self.leaders.keys().next_back() == Some(&status.term);
         if status.role != Role::Follower && newest && status.last_index < self.committed {
-            return Err(format!(
+            return Err(Finding::new(format!(
                 "node {node} leads term {} with a log up to {}, {} is committed",
                 status.term, status.last_index, self.committed
-            ));
+            )));
         }
         let mut seen = self.seen.get(&node).copied().filter(|seen| seen.member == status.me).unwrap_or_default();
         if seen.life == life {
             let then = (seen.term, seen.commit, seen.applied);
             if status.term < seen.term || status.commit < seen.commit || status.applied < seen.applied {
-                return Err(format!("node {node} fell behind itself: (term, commit, applied) was {then:?}"));
+                return Err(Finding::new(format!(
+                    "node {node} fell behind itself: (term, commit, applied) was {then:?}"
+                )));
             }
         }
         if status.applied > status.commit {
-            return Err(format!("node {node} applied {} of {} committed", status.applied, status.commit));
+            return Err(Finding::new(format!("node {node} applied {} of {} committed", status.applied, status.commit)));
         }
         if status.commit > self.committed {
             self.committed = status.commit;
@@ -155,11 +162,11 @@ impl RaftBook {
     }
 
     /// What a member says is what the disks say.
-    pub fn compare_disks(&mut self, disks: &Disks, node: usize, status: &GroupStatus) -> Result<(), String> {
+    pub fn compare_disks(&mut self, disks: &Disks, node: usize, status: &GroupStatus) -> Result<(), Finding> {
         let disk = &disks[node].1;
         let durable = disk.hard_state(status.group, status.me);
         if status.term < durable.term {
-            return Err(format!("node {node} is in term {}, its disk says {durable:?}", status.term));
+            return Err(Finding::new(format!("node {node} is in term {}, its disk says {durable:?}", status.term)));
         }
         if status.commit > self.durable {
             self.durable = status.commit;
@@ -168,10 +175,11 @@ impl RaftBook {
         let compared = self.seen.get(&node).map_or(0, |seen| seen.compared);
         let until = status.commit.min(status.last_written).min(disk.written(status.group, status.me));
         for index in compared.max(status.snapshot_index) + 1..=until {
-            let term = disk.term(status.group, index).map_err(|e| e.to_string())?;
+            let term = disk.term(status.group, index).map_err(Finding::new)?;
             if let Some(term) = term {
-                agree(&mut self.terms, index, term)
-                    .map_err(|other| format!("node {node} holds {index} of term {term}, others of term {other}"))?;
+                agree(&mut self.terms, index, term).map_err(|other| {
+                    Finding::new(format!("node {node} holds {index} of term {term}, others of term {other}"))
+                })?;
             }
         }
         if let Some(seen) = self.seen.get_mut(&node) {
@@ -182,7 +190,7 @@ impl RaftBook {
 
     /// What a client was told is still on the disks of a majority. Where members have left with what they had, only the
     /// moment of the commit tells.
-    pub fn still_durable(&self, group: GroupId, disks: &Disks, index: u64) -> Result<(), String> {
+    pub fn still_durable(&self, group: GroupId, disks: &Disks, index: u64) -> Result<(), Finding> {
         if self.memberships.len() > 1 { Ok(()) } else { self.durable(group, disks, index) }
     }
 
@@ -205,7 +213,7 @@ impl RaftBook {
     }
 
     /// A committed entry is on the disks of a majority.
-    fn durable(&self, group: GroupId, disks: &Disks, index: u64) -> Result<(), String> {
+    fn durable(&self, group: GroupId, disks: &Disks, index: u64) -> Result<(), Finding> {
         if index == 0 {
             return Ok(());
         }
@@ -221,7 +229,7 @@ impl RaftBook {
 }
 
 /// An entry is on the disks of a majority of these members; during a change, of both halves.
-fn durable_on(membership: &Membership, group: GroupId, disks: &Disks, index: u64) -> Result<(), String> {
+fn durable_on(membership: &Membership, group: GroupId, disks: &Disks, index: u64) -> Result<(), Finding> {
     let incoming = membership.members.iter().filter(|m| m.role == MemberRole::Voter);
     let outgoing = membership.members.iter().filter(|m| membership.outgoing.contains(&m.uid));
     majority_has(incoming, group, disks, index)?;
@@ -233,7 +241,7 @@ fn majority_has<'a>(
     group: GroupId,
     disks: &Disks,
     index: u64,
-) -> Result<(), String> {
+) -> Result<(), Finding> {
     let (mut count, mut covered) = (0, 0);
     let mut terms = BTreeMap::<u64, usize>::new();
     for voter in voters {
@@ -249,6 +257,6 @@ fn majority_has<'a>(
     if most * 2 > count {
         Ok(())
     } else {
-        Err(format!("{index} is committed and durable on {most} of {count} members only"))
+        Err(Finding::new(format!("{index} is committed and durable on {most} of {count} members only")))
     }
 }

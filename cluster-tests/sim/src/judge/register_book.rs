@@ -6,6 +6,8 @@ use warren_check::Verdict;
 use warren_check::linearizable::{self, Timed};
 use warren_check::registers::{Access, Registers};
 
+use super::Finding;
+
 /// After so many calls other keys are used: a search for an order of too many has no end.
 const CALLS_OF_AN_EPOCH: usize = 150;
 /// Steps that the search may take.
@@ -54,13 +56,16 @@ impl RegisterBook {
     }
 
     /// All calls have an order. What is open is noted.
-    pub fn check(&mut self) -> Result<(), String> {
+    pub fn check(&mut self) -> Result<(), Finding> {
         for (epoch, calls) in &self.calls {
             match linearizable::check(&Registers, calls, STEPS) {
                 Verdict::Valid => {}
                 Verdict::Unknown(_) => self.unknown += 1,
                 Verdict::Invalid(violation) => {
-                    return Err(format!("registers of epoch {epoch}: {violation}: {:?}", calls[violation.at]));
+                    return Err(Finding::new(format!(
+                        "registers of epoch {epoch}: {violation}: {:?}",
+                        calls[violation.at]
+                    )));
                 }
             }
         }

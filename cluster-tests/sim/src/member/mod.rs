@@ -17,7 +17,7 @@ pub use queue::QueueMember;
 pub use tree::{Answer, TreeMember};
 
 use crate::disk::SimDisk;
-use crate::judge::SharedJudge;
+use crate::judge::{Finding, SharedJudge};
 use crate::message::{Ask, ToSession};
 use crate::plan::Defect;
 use crate::queues::QueuePlan;
@@ -124,7 +124,7 @@ impl Member {
     }
 
     /// What must hold in the replicated state.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Finding> {
         match self {
             Member::Queue(queue) => queue.check(),
             Member::Tree(tree) => tree.check(),

@@ -15,7 +15,7 @@ use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreEr
 
 use super::dead_letters::Worker;
 use super::{Desk, Said};
-use crate::judge::Departures;
+use crate::judge::{Departures, Finding};
 use crate::message::{Ask, Handed, Outcome, QueueEvent, ToSession, uid_in};
 use crate::plan::Defect;
 use crate::queues::QueuePlan;
@@ -102,8 +102,8 @@ impl QueueMember {
         self.queue.digest()
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
-        self.queue.check_invariants()
+    pub(super) fn check(&self) -> Result<(), Finding> {
+        self.queue.check_invariants().map_err(Finding::new)
     }
 
     fn say(&self, session: SessionRef, event: QueueEvent) {

@@ -11,6 +11,7 @@ use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_raft::machine::{Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, State, StateMachine};
 
 use super::{Desk, Said};
+use crate::judge::Finding;
 use crate::message::Ask;
 use crate::plan::Defect;
 use crate::random::digest_many;
@@ -45,8 +46,8 @@ impl TreeMember {
         digest_many(&self.machine.snapshot())
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
-        self.machine.check_invariants()
+    pub(super) fn check(&self) -> Result<(), Finding> {
+        self.machine.check_invariants().map_err(Finding::new)
     }
 
     fn check_projections(&self, index: u64) {
