@@ -299,7 +299,7 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let began = Instant::now();
         let opened = Session::open(silent.local_addr().unwrap()).await;
-        assert!(opened.err().unwrap().contains("no answer in 3000 ms"));
+        assert!(opened.err().unwrap().to_string().contains("no answer in 3000 ms"));
         assert!(began.elapsed() < Duration::from_secs(10));
     }
 

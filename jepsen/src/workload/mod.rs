@@ -206,8 +206,8 @@ mod tests {
         let asked = |names: &[&str]| expanded(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
         assert_eq!(asked(&["queue", "sac"]), Ok(vec!["queue".to_owned(), "sac".to_owned()]));
         assert_eq!(asked(&["members", "crash-all"]).unwrap().len(), 1 + OUTLIVE_ALL.len());
-        assert!(asked(&["register", "register"]).unwrap_err().contains("twice"));
-        assert!(asked(&["crash-all", "sac"]).unwrap_err().contains("sac twice"));
+        assert!(asked(&["register", "register"]).unwrap_err().to_string().contains("twice"));
+        assert!(asked(&["crash-all", "sac"]).unwrap_err().to_string().contains("sac twice"));
     }
 
     #[test]
