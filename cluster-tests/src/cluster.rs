@@ -54,10 +54,7 @@ impl Setup {
         self
     }
 
-    /// Gives every node's data folder a file system of its own, of so many megabytes. Where [`mounts_are_refused`] says
-    /// why, it fails.
-    ///
-    /// [`mounts_are_refused`]: crate::mounts_are_refused
+    /// Gives every node's data folder a file system of its own, of so many megabytes. That needs root and loop devices.
     pub fn own_disks(mut self, megabytes: u64) -> Setup {
         self.own_disks = Some(megabytes);
         self

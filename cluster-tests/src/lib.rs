@@ -25,7 +25,7 @@ pub mod table_files;
 pub use cluster::{Cluster, Setup, tested_binary, warren_binary};
 pub use disk::{DiskFault, compile_preload};
 pub use load::Load;
-pub use netns::isolated;
+pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
 pub use ports::Claim;
 pub use program::{Program, Running, Verdict, clients_folder};

@@ -9,6 +9,12 @@ fn is_isolated() -> bool {
     std::env::var_os(ISOLATED).is_some()
 }
 
+/// Whether [`isolated`] works here. Containers and Ubuntu forbid user namespaces by default.
+pub fn can_isolate() -> bool {
+    let probe = || Command::new("unshare").args(["-Urnm", "ip", "link", "set", "lo", "up"]).output();
+    is_isolated() || probe().is_ok_and(|output| output.status.success())
+}
+
 /// Runs the current test again in a new network namespace, where it calls `body`.
 /// Fails where user namespaces are forbidden.
 pub fn isolated(body: fn()) {

@@ -1,11 +1,11 @@
 //! The web UI in headless Chromium.
 
-use warren_cluster_tests::{Program, Setup, isolated, namespaces_are_refused};
+use warren_cluster_tests::{Program, Setup, can_isolate, isolated};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
     // Chromium aborts its requests when any interface gains or loses an address, as those of the harness's tests do.
-    if namespaces_are_refused().is_some() { operate() } else { isolated(operate) }
+    if can_isolate() { isolated(operate) } else { operate() }
 }
 
 fn operate() {
