@@ -57,8 +57,6 @@ pub enum Restriction {
     UserConnectionLimit { user: String, limit: u64 },
     #[error("number of channels opened for user '{user}' has reached the maximum allowed user limit of ({limit})")]
     UserChannelLimit { user: String, limit: u64 },
-    #[error("{key} is reached")]
-    ConnectionLimit { key: &'static str },
 }
 
 /// What keeps a client from a queue.
