@@ -80,7 +80,7 @@ mod files {
         true
     }
 
-    pub fn read(path: &Path) -> Result<String, String> {
+    pub fn read(path: &Path) -> std::io::Result<String> {
         Ok(path.display().to_string())
     }
 }

@@ -5,6 +5,7 @@ use warren_net::Applied;
 
 use super::keys::Draft;
 use super::syntax::Assignment;
+use super::value::ValueError;
 use super::{Origin, Problem, warn_once};
 
 /// The default of `initial_frame_max` where passwords are tokens, which grow with their user's groups and scopes.
@@ -20,7 +21,7 @@ pub(super) fn token_frame_max(assignments: &[Assignment]) -> Option<u32> {
 }
 
 /// Leaves a key to [`chains`].
-pub(super) fn deferred(_: &mut Draft, _: &[&str], _: &str) -> Result<(), String> {
+pub(super) fn deferred(_: &mut Draft, _: &[&str], _: &str) -> Result<(), ValueError> {
     Ok(())
 }
 

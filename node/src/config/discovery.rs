@@ -4,6 +4,7 @@ use warren_broker::cluster::discovery::Discovery;
 
 use super::environment::Environment;
 use super::settings::{NodeName, Seed, Settings};
+use super::value::ValueError;
 use super::{Origin, Problem, value};
 
 /// Pods that are asked for their cluster at least, so that a seed with a new volume rejoins it.
@@ -23,7 +24,7 @@ pub enum Backend {
 
 impl Backend {
     /// Parses a short name or that of RabbitMQ's module.
-    pub fn parse(text: &str) -> Result<Backend, String> {
+    pub fn parse(text: &str) -> Result<Backend, ValueError> {
         let backends = [
             ("classic_config", Backend::ClassicConfig),
             ("classic", Backend::ClassicConfig),

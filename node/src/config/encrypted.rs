@@ -29,10 +29,12 @@ pub fn decrypt(assignments: &mut Vec<Assignment>, problems: &mut Vec<Problem>) {
             problems.push(Problem::new(assignment.origin.clone(), format!("unknown key `{name}`")));
         }
     }
-    let how = passphrase(said("passphrase"))
-        .and_then(|passphrase| Ok((passphrase, Scheme::new(said("cipher"), said("hash"), said("iterations"))?)));
+    let how = passphrase(said("passphrase")).and_then(|passphrase| {
+        let scheme = Scheme::new(said("cipher"), said("hash"), said("iterations"));
+        Ok((passphrase, scheme.map_err(|cause| DecoderError::Scheme { cause: cause.into() })?))
+    });
     if let (Err(why), Some(assignment)) = (&how, decoder.first()) {
-        problems.push(Problem::new(assignment.origin.clone(), why.clone()));
+        problems.push(Problem::new(assignment.origin.clone(), why));
     }
     for assignment in rest.iter_mut() {
         let Some(encrypted) = assignment.value.strip_prefix(PREFIX) else { continue };
@@ -52,19 +54,30 @@ pub fn decrypt(assignments: &mut Vec<Assignment>, problems: &mut Vec<Problem>) {
     *assignments = rest;
 }
 
+/// Why the keys of the decoder cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum DecoderError {
+    #[error("prompting for a passphrase is not supported: give the passphrase or file:PATH")]
+    Prompt,
+    #[error("cannot read the passphrase in `{path}`: {source}")]
+    Unreadable { path: String, source: std::io::Error },
+    #[error("{cause}")]
+    Scheme { cause: Box<dyn std::error::Error + Send + Sync> },
+}
+
 /// The passphrase itself, or the first line of a file.
-fn passphrase(value: &str) -> Result<Option<String>, String> {
+fn passphrase(value: &str) -> Result<Option<String>, DecoderError> {
     if value.is_empty() {
         return Ok(None);
     }
     let Some(path) = value.strip_prefix("file:") else {
         return match value {
-            "prompt" => Err("prompting for a passphrase is not supported: give the passphrase or file:PATH".to_owned()),
+            "prompt" => Err(DecoderError::Prompt),
             passphrase => Ok(Some(passphrase.to_owned())),
         };
     };
-    let text =
-        super::files::read(path.as_ref()).map_err(|why| format!("cannot read the passphrase in `{path}`: {why}"))?;
+    let text = super::files::read(path.as_ref())
+        .map_err(|source| DecoderError::Unreadable { path: path.to_owned(), source })?;
     Ok(Some(text.lines().next().unwrap_or_default().to_owned()))
 }
 
@@ -74,13 +87,15 @@ mod tests {
 
     use super::*;
     use crate::config::problem::Origin;
-    use crate::config::syntax::{Line, parse_line};
+    use crate::config::syntax::{Line, SyntaxError, parse_line};
     use crate::sealed;
     use crate::secrets::Term;
 
     fn values(text: &str) -> (Vec<(String, String)>, Vec<Problem>) {
         let mut problems = Vec::new();
-        let assignment = |line| match parse_line(line, &|name| Err(name.to_owned())) {
+        let assignment = |line| match parse_line(line, &|name| {
+            Err(SyntaxError::UnsetVariable { name: name.to_owned() })
+        }) {
             Ok(Line::Setting(key, value)) => Assignment { key, value, origin: Origin::line(Path::new("w.conf"), 1) },
             other => panic!("{other:?}"),
         };

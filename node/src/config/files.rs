@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
 use super::erlang::{self, Setting};
-use super::syntax::{self, Assignment, Line};
+use super::syntax::{self, Assignment, Line, SyntaxError};
 use super::variables::Arguments;
 use super::{Findings, Origin, Overrides, Problem, overlay};
 
@@ -29,6 +29,19 @@ pub struct Files {
     pub home: PathBuf,
     /// The chain of files that are being included.
     including: Vec<PathBuf>,
+}
+
+/// Why a file cannot become part of the configuration.
+#[derive(Debug, thiserror::Error)]
+enum IncludeError {
+    #[error("there is no file `{}`", path.display())]
+    Missing { path: PathBuf },
+    #[error("includes itself")]
+    Cycle,
+    #[error("more than {MAX_FILES} configuration files")]
+    TooMany,
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
 }
 
 impl Files {
@@ -131,16 +144,16 @@ impl Files {
     }
 
     /// Reads a file and puts it on the chain of includes.
-    fn enter(&mut self, path: &Path) -> Result<String, String> {
+    fn enter(&mut self, path: &Path) -> Result<String, IncludeError> {
         if !may_exist(path) {
-            return Err(format!("there is no file `{}`", path.display()));
+            return Err(IncludeError::Missing { path: path.to_owned() });
         }
-        let canonical = path.canonicalize().map_err(|error| error.to_string())?;
+        let canonical = path.canonicalize()?;
         if self.including.contains(&canonical) {
-            return Err("includes itself".to_owned());
+            return Err(IncludeError::Cycle);
         }
         if self.paths.len() == MAX_FILES {
-            return Err(format!("more than {MAX_FILES} configuration files"));
+            return Err(IncludeError::TooMany);
         }
         let text = read(path)?;
         self.including.push(canonical);
@@ -149,14 +162,15 @@ impl Files {
     }
 
     /// The value of `$(name)`: a file's content after `<`, else a variable or an earlier key.
-    fn substitute(&self, name: &str, directory: &Path, environment: &Environment<'_>) -> Result<String, String> {
+    fn substitute(&self, name: &str, directory: &Path, environment: &Environment<'_>) -> Result<String, SyntaxError> {
         if let Some(file) = name.strip_prefix('<').map(str::trim) {
-            let text = read(&directory.join(file)).map_err(|why| format!("cannot read `{file}`: {why}"))?;
+            let text = read(&directory.join(file))
+                .map_err(|source| SyntaxError::UnreadableFile { file: file.to_owned(), source })?;
             return Ok(text.trim().to_owned());
         }
         let earlier = || self.assignments.iter().rfind(|earlier| earlier.name() == name);
         let value = environment.raw(name).or_else(|| earlier().map(|earlier| earlier.value.clone()));
-        value.ok_or_else(|| format!("environment variable `{name}` is not set"))
+        value.ok_or_else(|| SyntaxError::UnsetVariable { name: name.to_owned() })
     }
 }
 
@@ -209,18 +223,18 @@ fn expand(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// A file's text with line feeds as line ends. Bytes that are not UTF-8 become U+FFFD, which only comments may hold.
-pub fn read(path: &Path) -> Result<String, String> {
+pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path);
-    file.and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
+    file.and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes))?;
     if bytes.len() as u64 > MAX_FILE {
-        return Err(format!("larger than {MAX_FILE} bytes"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("larger than {MAX_FILE} bytes")));
     }
-    let bytes = crate::encoding::to_utf8(bytes).map_err(|error| error.to_string())?;
+    let bytes = crate::encoding::to_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Erlang terms without their comments.
-pub fn read_terms(path: &Path) -> Result<String, String> {
+pub fn read_terms(path: &Path) -> io::Result<String> {
     Ok(read(path)?.lines().filter_map(|line| line.split('%').next()).collect::<Vec<_>>().join(" "))
 }

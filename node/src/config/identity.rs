@@ -7,6 +7,7 @@ use warren_broker::feature_flags::first_start::Forced;
 use super::environment::Environment;
 use super::problem::{Origin, Problem};
 use super::settings::{LogFormat, LogLevel, NodeName, Settings};
+use super::value::ValueError;
 use super::{Overrides, keys, settings, value};
 
 /// The name from the command line, the environment, or `rabbit`.
@@ -115,14 +116,18 @@ fn log_variables(log: &mut settings::Log, environment: &Environment<'_>, warning
 }
 
 /// `debug`, `category=level` or `+json`.
-fn log_item(log: &mut settings::Log, item: &str) -> Result<(), String> {
+fn log_item(log: &mut settings::Log, item: &str) -> Result<(), ValueError> {
     match (item, item.split_once('=')) {
         ("+json" | "-json", _) => {
             let format = if item == "+json" { LogFormat::Json } else { LogFormat::Plain };
             (log.console.format, log.file.format) = (format, format);
         }
-        ("+color" | "-color", _) => return Err("a terminal gets colours unless NO_COLOR is set".to_owned()),
-        ("+single_line" | "-single_line", _) => return Err("an event is always one line".to_owned()),
+        ("+color" | "-color", _) => {
+            return Err(ValueError::Unsupported { reason: "a terminal gets colours unless NO_COLOR is set" });
+        }
+        ("+single_line" | "-single_line", _) => {
+            return Err(ValueError::Unsupported { reason: "an event is always one line" });
+        }
         (_, None) => {
             let level = keys::log_level(item)?;
             (log.console.level, log.file.level) = (level, level);
@@ -142,7 +147,7 @@ struct Reader<'a, 'p> {
 }
 
 impl Reader<'_, '_> {
-    fn parsed<T>(&mut self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    fn parsed<T>(&mut self, name: &str, parse: impl Fn(&str) -> Result<T, ValueError>) -> Option<T> {
         let (text, origin) = self.environment.get(name)?;
         match parse(&text) {
             Ok(value) => Some(value),

@@ -1,6 +1,6 @@
 //! Keys that RabbitMQ has and that do nothing here: accepted, checked where a type is known, and named in one warning.
 
-use super::value;
+use super::value::{self, ValueError};
 
 /// Why a key has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,27 +11,27 @@ pub enum Why {
     NoMeaning,
 }
 
-type Check = fn(&str) -> Result<(), String>;
+type Check = fn(&str) -> Result<(), ValueError>;
 
-fn any(_: &str) -> Result<(), String> {
+fn any(_: &str) -> Result<(), ValueError> {
     Ok(())
 }
-fn boolean(text: &str) -> Result<(), String> {
+fn boolean(text: &str) -> Result<(), ValueError> {
     value::boolean(text).map(drop)
 }
-fn integer(text: &str) -> Result<(), String> {
+fn integer(text: &str) -> Result<(), ValueError> {
     value::integer(text, 0..=u64::MAX).map(drop)
 }
-fn limit(text: &str) -> Result<(), String> {
+fn limit(text: &str) -> Result<(), ValueError> {
     value::limit(text).map(drop)
 }
-fn size(text: &str) -> Result<(), String> {
+fn size(text: &str) -> Result<(), ValueError> {
     value::bytes(text).map(drop)
 }
-fn time(text: &str) -> Result<(), String> {
+fn time(text: &str) -> Result<(), ValueError> {
     value::milliseconds(text).map(drop)
 }
-fn fraction(text: &str) -> Result<(), String> {
+fn fraction(text: &str) -> Result<(), ValueError> {
     value::number(text, f64::MAX).map(drop)
 }
 
@@ -88,8 +88,16 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("http_dispatch.**", any, Why::NotYet),
     ("mqtt.tcp_listen_options|retained_message_store_dets_sync_interval", any, Why::NoMeaning),
     ("mqtt.tcp_listen_options.**", any, Why::NotYet),
-    ("mqtt.subscription_ttl", |_| Err("use mqtt.max_session_expiry_interval_seconds".into()), Why::NoMeaning),
-    ("mqtt.default_user|default_pass", |_| Err("use anonymous_login_user and its _pass".into()), Why::NoMeaning),
+    (
+        "mqtt.subscription_ttl",
+        |_| Err(ValueError::Replaced { by: "mqtt.max_session_expiry_interval_seconds" }),
+        Why::NoMeaning,
+    ),
+    (
+        "mqtt.default_user|default_pass",
+        |_| Err(ValueError::Replaced { by: "anonymous_login_user and its _pass" }),
+        Why::NoMeaning,
+    ),
     ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
     ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
     ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
@@ -157,6 +165,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("permit_deprecated_features.**", any, Why::NoMeaning),
 ];
 
-fn segment_entries(text: &str) -> Result<(), String> {
+fn segment_entries(text: &str) -> Result<(), ValueError> {
     value::integer(text, 1..=65_535).map(drop)
 }

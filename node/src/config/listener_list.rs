@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::value::{self, Listen};
+use super::value::{self, Listen, ValueError};
 use super::{Origin, Problem, ordered};
 
 /// The lines of one list that have been read.
@@ -14,7 +14,7 @@ pub struct ListenerList {
 
 impl ListenerList {
     /// Applies a line; `key` is the entry's name, or empty for the list itself.
-    pub fn set(&mut self, key: &[&str], text: &str) -> Result<(), String> {
+    pub fn set(&mut self, key: &[&str], text: &str) -> Result<(), ValueError> {
         match key.first() {
             Some(&name) => drop(self.entries.insert(name.to_owned(), value::listener(text)?)),
             None => self.none = value::word(text, &[("none", true)])?,

@@ -7,7 +7,7 @@ use warren_http::ServeOptions;
 use warren_net::{TlsAcceptor, TlsOptions};
 
 use super::keys::Draft;
-use super::value::{self, Listen};
+use super::value::{self, Listen, ValueError};
 use super::{Origin, Problem, tls};
 
 const HTTP_PORT: u16 = 15672;
@@ -94,7 +94,7 @@ fn problem(text: &str) -> Problem {
 }
 
 /// `key` is the listener and its option.
-pub(super) fn endpoint(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn endpoint(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let endpoint = match key {
         ["tcp", _] => &mut draft.settings.management.tcp,
         ["ssl", _] => &mut draft.settings.management.ssl,
@@ -114,7 +114,7 @@ pub(super) fn endpoint(draft: &mut Draft, key: &[&str], text: &str) -> Result<()
     Ok(())
 }
 
-pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = match key {
         ["max_connections"] => return endpoint(draft, &["ssl", "max_connections"], text),
         ["backlog" | "inactivity_timeout" | "max_keepalive" | "request_timeout" | "shutdown_timeout"] => {
@@ -125,19 +125,19 @@ pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<
     Ok(())
 }
 
-pub(super) fn path_prefix(text: &str) -> Result<String, String> {
+pub(super) fn path_prefix(text: &str) -> Result<String, ValueError> {
     if !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#\\".contains(&byte)) {
-        return Err(format!("`{text}` is not a URL path"));
+        return Err(ValueError::malformed(text, "a URL path"));
     }
     Ok(text.split('/').filter(|segment| !segment.is_empty()).flat_map(|segment| ["/", segment]).collect())
 }
 
-pub(super) fn allow_origin(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn allow_origin(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     draft.settings.management.api.cors_origins.push(text.trim_end_matches('/').to_owned());
     Ok(())
 }
 
-pub(super) fn header(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn header(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let name = match key {
         ["csp"] => "content-security-policy",
         ["hsts"] => "strict-transport-security",
@@ -146,5 +146,5 @@ pub(super) fn header(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), 
         ["referrer_policy"] => "referrer-policy",
         _ => "x-xss-protection",
     };
-    draft.settings.management.api.set_header(name, text).map_err(|error| error.to_string())
+    draft.settings.management.api.set_header(name, text).map_err(ValueError::rejected)
 }

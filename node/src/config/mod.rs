@@ -189,7 +189,7 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
 
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let name = assignment.name();
-    let wrong = |why: String| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
+    let wrong = |why: value::ValueError| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
     for (key, apply) in keys::all() {
         if let Some(parts) = pattern::matches(key, &assignment.key) {
             if let Err(why) = apply(draft, &parts, &assignment.value) {

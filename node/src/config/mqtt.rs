@@ -10,7 +10,7 @@ use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
 use super::keys::Draft;
 use super::listener_list::ListenerList;
 use super::settings::Settings;
-use super::value::{self, Listen};
+use super::value::{self, Listen, ValueError};
 use super::{Origin, Problem, tls};
 
 const PORT: u16 = 1883;
@@ -91,38 +91,38 @@ pub struct MqttDraft {
     max_packet_size: Option<usize>,
 }
 
-fn limit(text: &str) -> Result<usize, String> {
+fn limit(text: &str) -> Result<usize, ValueError> {
     Ok(value::limit(text)?.map_or(usize::MAX, |limit| limit as usize))
 }
 
-fn byte_limit(text: &str) -> Result<usize, String> {
+fn byte_limit(text: &str) -> Result<usize, ValueError> {
     if text == "infinity" { Ok(usize::MAX) } else { Ok(value::bytes(text)? as usize) }
 }
 
-fn packet_size(text: &str) -> Result<usize, String> {
+fn packet_size(text: &str) -> Result<usize, ValueError> {
     Ok(value::integer(&value::bytes(text)?.to_string(), 1..=MAX_REMAINING_LENGTH as u64)? as usize)
 }
 
-fn short(text: &str, min: u64) -> Result<u16, String> {
+fn short(text: &str, min: u64) -> Result<u16, ValueError> {
     Ok(value::integer(text, min..=u16::MAX.into())? as u16)
 }
 
-fn timeout(text: &str) -> Result<std::time::Duration, String> {
+fn timeout(text: &str) -> Result<std::time::Duration, ValueError> {
     Some(value::milliseconds_or_infinity(text)?)
         .filter(|time| !time.is_zero())
-        .ok_or_else(|| "must be more than 0".to_owned())
+        .ok_or(ValueError::Must { rule: "be more than 0" })
 }
 
-fn unknown() -> Result<(), String> {
-    Err("unknown key".to_owned())
+fn unknown() -> Result<(), ValueError> {
+    Err(ValueError::UnknownKey)
 }
 
-pub(super) fn listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let list = if key[0] == "tcp" { &mut draft.mqtt.plain } else { &mut draft.mqtt.secure };
     list.set(&key[1..], text)
 }
 
-pub(super) fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
     match key[0] {
         "backlog" => native.tcp.backlog = short(text, 1)?.into(),
@@ -136,7 +136,7 @@ pub(super) fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Resu
     Ok(())
 }
 
-pub(super) fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
     match key[0] {
         "vhost" => frontend.vhost = text.to_owned(),
@@ -153,7 +153,7 @@ pub(super) fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let frontend = &mut draft.settings.mqtt.frontend;
     match key[0] {
         "prefetch" => frontend.prefetch = value::integer(text, 1..=30_000)? as u16,
@@ -176,10 +176,10 @@ pub(super) fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let frontend = &mut draft.settings.mqtt.frontend;
     match key[0] {
-        "exchange" if text.is_empty() => return Err("must name a topic exchange".to_owned()),
+        "exchange" if text.is_empty() => return Err(ValueError::Must { rule: "name a topic exchange" }),
         "exchange" => frontend.exchange = text.to_owned(),
         "disconnect_on_unauthorized" => frontend.disconnect_on_unauthorized = value::boolean(text)?,
         "durable_queue_type" => {
@@ -199,13 +199,13 @@ pub(super) fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(
     Ok(())
 }
 
-pub(super) fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let listener = if key[0] == "tcp" { &mut draft.mqtt.web_plain } else { &mut draft.mqtt.web_secure };
     match (key[1], text) {
         ("listener", "none") => listener.off = true,
         ("listener", _) => match value::listener(text)? {
             Listen::Tcp { ip, port } => (listener.ip, listener.port) = (ip.or(listener.ip), Some(port)),
-            Listen::Unix(_) => return Err("Unix sockets are not supported".to_owned()),
+            Listen::Unix(_) => return Err(ValueError::Unsupported { reason: "Unix sockets are not supported" }),
         },
         ("ip", _) => listener.ip = Some(value::ip(text)?),
         ("port", _) => listener.port = Some(value::port(text)?),
@@ -215,15 +215,15 @@ pub(super) fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Resul
     Ok(())
 }
 
-pub(super) fn web_tls(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn web_tls(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = tls::set_option(draft.mqtt.web_tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
-pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let websocket = &mut draft.settings.mqtt.frontend.websocket;
     match key[0] {
-        "ws_path" if !text.starts_with('/') => return Err("must begin with `/`".to_owned()),
+        "ws_path" if !text.starts_with('/') => return Err(ValueError::Must { rule: "begin with `/`" }),
         "ws_path" => websocket.path = text.to_owned(),
         "allow_origins" => websocket.allowed_origins.push(text.to_owned()),
         "hsts" => websocket.hsts = Some(text.to_owned()),
@@ -237,7 +237,7 @@ pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Str
     Ok(())
 }
 
-pub(super) fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let limits = &mut draft.settings.mqtt.frontend.websocket.request;
     let limit = Some(value::integer(text, 1..=u32::MAX.into())? as usize);
     match key[0] {

@@ -6,7 +6,7 @@ use warren_broker::operations::policy::{PolicySpec, SetError};
 use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use warren_metastore::projections::ResourcePattern;
 
-use super::value;
+use super::value::{self, ValueError};
 
 /// What matches every name.
 const ANY: &str = ".*";
@@ -50,22 +50,22 @@ fn group<'g, T>(groups: &'g mut Vec<(String, T)>, id: &str, new: impl FnOnce() -
 }
 
 /// A regular expression that can be used.
-fn pattern(text: &str) -> Result<String, String> {
+fn pattern(text: &str) -> Result<String, ValueError> {
     match ResourcePattern::fault(text) {
         None => Ok(text.to_owned()),
-        Some(fault) => Err(format!("`{text}` is not a regular expression: {fault}")),
+        Some(fault) => Err(ValueError::InvalidPattern { text: text.to_owned(), fault }),
     }
 }
 
 /// A number of things; -1 is no limit.
-fn limit(text: &str) -> Result<i64, String> {
+fn limit(text: &str) -> Result<i64, ValueError> {
     let number = text.parse::<i64>().ok().filter(|number| *number >= -1);
-    number.ok_or_else(|| format!("`{text}` is neither a count nor -1 for no limit"))
+    number.ok_or_else(|| ValueError::Neither { text: text.to_owned(), first: "a count", second: "-1 for no limit" })
 }
 
 impl NewVhosts {
     /// `default_limits.vhosts.ID.KEY`.
-    pub fn limits(&mut self, id: &str, key: &str, text: &str) -> Result<(), String> {
+    pub fn limits(&mut self, id: &str, key: &str, text: &str) -> Result<(), ValueError> {
         let new = || DefaultLimits { vhosts: ANY.to_owned(), max_connections: None, max_queues: None };
         let limits = group(&mut self.limits, id, new);
         match key {
@@ -77,16 +77,16 @@ impl NewVhosts {
     }
 
     /// `default_policies.operator.ID.KEY`.
-    pub fn policy(&mut self, id: &str, key: &str, text: &str) -> Result<(), String> {
+    pub fn policy(&mut self, id: &str, key: &str, text: &str) -> Result<(), ValueError> {
         let setting = match key {
             "vhost_pattern" | "queue_pattern" => Value::from(pattern(text)?),
             "apply_to" | "overflow" | "delayed_retry_type" => Value::from(text),
             "expires" | "message_ttl" | "delayed_retry_min" | "delayed_retry_max" => {
                 let time = value::milliseconds(text)?.as_millis();
-                Value::from(u64::try_from(time).map_err(|error| error.to_string())?)
+                Value::from(u64::try_from(time).map_err(ValueError::rejected)?)
             }
             "max_length_bytes" | "max_in_memory_bytes" => Value::from(value::bytes(text)?),
-            _ => Value::from(text.parse::<i64>().map_err(|_| format!("`{text}` is not an integer"))?),
+            _ => Value::from(text.parse::<i64>().map_err(|_| ValueError::malformed(text, "an integer"))?),
         };
         // One that has no right line is not told to be empty as well.
         let policy = group(&mut self.policies, id, || PolicyDraft::new(id));
@@ -100,7 +100,7 @@ impl NewVhosts {
     }
 
     /// `default_users.NAME.KEY`.
-    pub fn user(&mut self, name: &str, key: &str, text: &str) -> Result<(), String> {
+    pub fn user(&mut self, name: &str, key: &str, text: &str) -> Result<(), ValueError> {
         let new = || DefaultUser {
             vhosts: ANY.to_owned(),
             name: name.to_owned(),

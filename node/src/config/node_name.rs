@@ -12,20 +12,31 @@ pub struct NodeName {
 /// Longest node name: it is a folder's name, and part of every metadata path of the node.
 const MAX_LENGTH: usize = 200;
 
+/// Why a text is not a node name.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeNameError {
+    #[error("node name `{text}`: the part before @ must be letters, digits, `_` and `-`")]
+    InvalidName { text: String },
+    #[error("node name `{text}`: the part after @ is not a host name")]
+    InvalidHost { text: String },
+    #[error("node name `{text}` is longer than {MAX_LENGTH} bytes")]
+    TooLong { text: String },
+}
+
 impl NodeName {
     /// Checks `name@host`; a bare `name` gets `host`.
-    pub fn parse(text: &str, host: &str) -> Result<Self, String> {
+    pub fn parse(text: &str, host: &str) -> Result<Self, NodeNameError> {
         let (name, host) = text.split_once('@').unwrap_or((text, host));
         let name_ok = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let host_ok = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | ':');
         if name.is_empty() || !name.chars().all(name_ok) {
-            return Err(format!("node name `{text}`: the part before @ must be letters, digits, `_` and `-`"));
+            return Err(NodeNameError::InvalidName { text: text.to_owned() });
         }
         if host.is_empty() || host.starts_with('.') || !host.chars().all(host_ok) {
-            return Err(format!("node name `{text}`: the part after @ is not a host name"));
+            return Err(NodeNameError::InvalidHost { text: text.to_owned() });
         }
         if name.len() + host.len() > MAX_LENGTH {
-            return Err(format!("node name `{text}` is longer than {MAX_LENGTH} bytes"));
+            return Err(NodeNameError::TooLong { text: text.to_owned() });
         }
         Ok(NodeName { full: format!("{name}@{host}"), at: name.len() })
     }

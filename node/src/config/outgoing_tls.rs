@@ -3,11 +3,12 @@
 use warren_net::{TlsConnector, TlsOptions};
 
 use super::keys::Draft;
+use super::value::ValueError;
 use super::{Origin, Problem, tls};
 
 /// Sets an option, given the client's name and the parts after `ssl_options`.
-pub(super) fn option(draft: &mut Draft, parts: &[&str], text: &str) -> Result<(), String> {
-    let (&client, key) = parts.split_first().ok_or("unknown key")?;
+pub(super) fn option(draft: &mut Draft, parts: &[&str], text: &str) -> Result<(), ValueError> {
+    let (&client, key) = parts.split_first().ok_or(ValueError::UnknownKey)?;
     draft.no_effect = tls::set_option(draft.outgoing_tls.entry(client.to_owned()).or_default(), key, text)?;
     let shovel = &mut draft.settings.shovel;
     let defaults = if client == "amqp10_client" { &mut shovel.amqp10_tls } else { &mut shovel.amqp091_tls };

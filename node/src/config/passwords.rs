@@ -6,6 +6,7 @@ use warren_metastore::records::HashingAlgorithm;
 
 use super::keys::Draft;
 use super::settings::Settings;
+use super::value::ValueError;
 use super::{Origin, Problem, value};
 
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +26,7 @@ pub struct Validator {
 
 impl Validator {
     /// Applies a line.
-    pub fn set(&mut self, key: &[&str], text: &str) -> Result<(), String> {
+    pub fn set(&mut self, key: &[&str], text: &str) -> Result<(), ValueError> {
         let backends = [
             ("rabbit_credential_validator_accept_everything", Backend::AcceptEverything),
             ("rabbit_credential_validator_min_password_length", Backend::MinLength),
@@ -34,7 +35,7 @@ impl Validator {
         match key {
             ["min_length"] => self.min_length = Some(value::integer(text, 0..=65_535)? as usize),
             ["regexp"] => match ResourcePattern::fault(text) {
-                Some(why) => return Err(format!("invalid regular expression: {why}")),
+                Some(fault) => return Err(ValueError::InvalidPasswordPattern { fault }),
                 None => self.regexp = Some(text.to_owned()),
             },
             _ => self.backend = Some(value::word(text, &backends)?),
@@ -65,7 +66,7 @@ impl Validator {
     }
 }
 
-pub(super) fn hashing(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn hashing(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     let known = [HashingAlgorithm::Sha256, HashingAlgorithm::Sha512, HashingAlgorithm::Md5];
     match value::word(text, &known.map(|algorithm| (algorithm.name(), algorithm)))? {
         HashingAlgorithm::Md5 => draft.no_effect = Some("MD5 hashes are verified, but never created"),

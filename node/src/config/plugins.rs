@@ -30,7 +30,7 @@ pub struct PluginStatus {
     pub file: PathBuf,
     /// The variable that is read instead of it.
     pub overridden_by: Option<String>,
-    /// The names in the list, or why it is unreadable.
+    /// The names in the list, or why it is unreadable: a text, since it crosses to the command line.
     pub explicit: Result<BTreeSet<String>, String>,
     /// The plugins in effect, if the node runs.
     pub running: Option<BTreeSet<String>>,
@@ -114,8 +114,8 @@ impl PluginSource {
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
             list.push(self.problem(format!("plugin {name} is not available in Warren")));
         }
-        for list in self.hidden.iter().filter(|list| self.variable.is_none() && read_file(list).as_ref() != Ok(&names))
-        {
+        let agrees = |list: &Path| read_file(list).is_ok_and(|listed| listed == names);
+        for list in self.hidden.iter().filter(|list| self.variable.is_none() && !agrees(list)) {
             let text = format!("has no effect, since {} lists the plugins", self.file.display());
             warnings.push(Problem::new(Origin::File(list.clone()), text));
         }
@@ -126,26 +126,37 @@ impl PluginSource {
         plugins
     }
 
-    fn problem(&self, text: String) -> Problem {
+    fn problem(&self, text: impl std::fmt::Display) -> Problem {
         let variable = self.variable.as_ref().map(|(_, origin)| origin.clone());
         Problem::new(variable.unwrap_or_else(|| Origin::File(self.file.clone())), text)
     }
 }
 
-fn read_file(file: &Path) -> Result<BTreeSet<String>, String> {
+/// Why a list of plugins cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum ListError {
+    #[error("expected a list such as `[rabbitmq_management,rabbitmq_mqtt].`")]
+    NoList,
+    #[error("`{text}` is not a plugin name")]
+    InvalidName { text: String },
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+}
+
+fn read_file(file: &Path) -> Result<BTreeSet<String>, ListError> {
     let term = super::files::read_terms(file)?;
     let list = match term.trim() {
         "" => Some(""),
         term => term.trim_end_matches(['.', ' ']).strip_prefix('[').and_then(|rest| rest.strip_suffix(']')),
     };
-    let list = list.ok_or("expected a list such as `[rabbitmq_management,rabbitmq_mqtt].`")?;
+    let list = list.ok_or(ListError::NoList)?;
     list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(atom).collect()
 }
 
-fn atom(text: &str) -> Result<String, String> {
+fn atom(text: &str) -> Result<String, ListError> {
     let name = text.trim_matches('\'');
     match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         true => Ok(name.to_owned()),
-        false => Err(format!("`{text}` is not a plugin name")),
+        false => Err(ListError::InvalidName { text: text.to_owned() }),
     }
 }

@@ -42,8 +42,8 @@ pub struct Problem {
 
 impl Problem {
     /// A problem at `origin`.
-    pub fn new(origin: Origin, text: impl Into<String>) -> Self {
-        Problem { origin, text: text.into() }
+    pub fn new(origin: Origin, text: impl fmt::Display) -> Self {
+        Problem { origin, text: text.to_string() }
     }
 }
 

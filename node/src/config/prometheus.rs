@@ -7,7 +7,7 @@ use warren_http::ServeOptions;
 use warren_net::{TlsAcceptor, TlsOptions};
 
 use super::keys::Draft;
-use super::value::{self, Listen};
+use super::value::{self, Listen, ValueError};
 use super::{Origin, Problem, management, tls};
 
 const HTTP_PORT: u16 = 15692;
@@ -74,7 +74,7 @@ impl Prometheus {
 }
 
 /// `key` is the listener and its option.
-pub(super) fn binding(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn binding(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Prometheus { tcp, ssl, .. } = &mut draft.settings.prometheus;
     let binding = if key.first() == Some(&"tcp") { tcp } else { ssl };
     match key {
@@ -87,17 +87,17 @@ pub(super) fn binding(draft: &mut Draft, key: &[&str], text: &str) -> Result<(),
     Ok(())
 }
 
-pub(super) fn no_listener(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn no_listener(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     draft.settings.prometheus.without_tcp = value::word(text, &[("none", true)])?;
     Ok(())
 }
 
-pub(super) fn path(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn path(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     draft.settings.prometheus.endpoint.path = management::path_prefix(text)?;
     Ok(())
 }
 
-pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn tls_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = match key {
         ["backlog" | "inactivity_timeout" | "max_keepalive" | "request_timeout" | "shutdown_timeout"] => {
             Some("Warren's HTTP server has no such option")

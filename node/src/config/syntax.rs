@@ -48,13 +48,40 @@ pub enum Line {
     Include(String),
 }
 
+/// Why a line cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("line is longer than {MAX_LINE} bytes")]
+    LineTooLong,
+    #[error("expected `key = value`, found `{line}`")]
+    NoAssignment { line: String },
+    #[error("is not UTF-8 text")]
+    NotUtf8,
+    #[error("key `{key}` ends in a backslash")]
+    TrailingBackslash { key: String },
+    #[error("key `{key}` contains an invalid character")]
+    InvalidCharacter { key: String },
+    #[error("key `{key}` has an empty part")]
+    EmptyPart { key: String },
+    #[error("value is longer than {MAX_LINE} bytes")]
+    ValueTooLong,
+    #[error("text follows the closing quote")]
+    TextAfterQuote,
+    #[error("value is missing")]
+    MissingValue,
+    #[error("environment variable `{name}` is not set")]
+    UnsetVariable { name: String },
+    #[error("cannot read `{file}`: {source}")]
+    UnreadableFile { file: String, source: std::io::Error },
+}
+
 /// Gives the value of `$(NAME)`.
-type Substitute<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type Substitute<'a> = &'a dyn Fn(&str) -> Result<String, SyntaxError>;
 
 /// Parses one line.
-pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, String> {
+pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, SyntaxError> {
     if line.len() > MAX_LINE {
-        return Err(format!("line is longer than {MAX_LINE} bytes"));
+        return Err(SyntaxError::LineTooLong);
     }
     let line = line.trim_start_matches('\u{feff}').trim();
     if line.is_empty() || line.starts_with('#') {
@@ -64,34 +91,34 @@ pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, String
         return parse_value(pattern.trim(), substitute).map(Line::Include);
     }
     let Some((key, value)) = line.split_once('=') else {
-        return Err(format!("expected `key = value`, found `{line}`"));
+        return Err(SyntaxError::NoAssignment { line: line.to_owned() });
     };
     let value = parse_value(value.trim(), substitute)?;
     if [key, &value].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
-        return Err("is not UTF-8 text".to_owned());
+        return Err(SyntaxError::NotUtf8);
     }
     Ok(Line::Setting(parse_key(key.trim())?, value))
 }
 
 /// Splits a key at its dots; `\.` is a dot inside a part.
-fn parse_key(key: &str) -> Result<Vec<String>, String> {
+fn parse_key(key: &str) -> Result<Vec<String>, SyntaxError> {
     let mut parts = vec![String::new()];
     let mut chars = key.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {
                 Some(escaped) => last(&mut parts).push(escaped),
-                None => return Err(format!("key `{key}` ends in a backslash")),
+                None => return Err(SyntaxError::TrailingBackslash { key: key.to_owned() }),
             },
             '.' => parts.push(String::new()),
             c if c.is_whitespace() || c == '#' || c == '\'' => {
-                return Err(format!("key `{key}` contains an invalid character"));
+                return Err(SyntaxError::InvalidCharacter { key: key.to_owned() });
             }
             c => last(&mut parts).push(c),
         }
     }
     if parts.iter().any(String::is_empty) {
-        return Err(format!("key `{key}` has an empty part"));
+        return Err(SyntaxError::EmptyPart { key: key.to_owned() });
     }
     Ok(parts)
 }
@@ -106,7 +133,7 @@ fn last(parts: &mut Vec<String>) -> &mut String {
 
 /// Unquotes a value, drops its comment, and fills in `$(NAME)`. What is filled in is taken as it is: a `#` or quote in
 /// a password means itself.
-fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, String> {
+fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, SyntaxError> {
     let text = unquote(text)?;
     let (mut value, mut rest) = (String::new(), text.as_str());
     while let Some((before, after)) = rest.split_once("$(")
@@ -117,7 +144,7 @@ fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, String>
             None => value.extend([before, &substitute(name.trim())?]),
         }
         if value.len() > MAX_LINE {
-            return Err(format!("value is longer than {MAX_LINE} bytes"));
+            return Err(SyntaxError::ValueTooLong);
         }
         rest = after;
     }
@@ -125,16 +152,16 @@ fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, String>
 }
 
 /// Quotes count only around a whole value.
-fn unquote(text: &str) -> Result<String, String> {
+fn unquote(text: &str) -> Result<String, SyntaxError> {
     if let Some((quoted, rest)) = text.strip_prefix('\'').and_then(|text| text.split_once('\'')) {
         return match rest.trim_start().chars().next() {
             None | Some('#') => Ok(quoted.to_owned()),
-            Some(_) => Err("text follows the closing quote".to_owned()),
+            Some(_) => Err(SyntaxError::TextAfterQuote),
         };
     }
     let comment = text.match_indices('#').map(|(at, _)| at).find(|at| !text[..*at].ends_with('\\'));
     match text[..comment.unwrap_or(text.len())].trim_end() {
-        "" => Err("value is missing".to_owned()),
+        "" => Err(SyntaxError::MissingValue),
         value => Ok(value.replace("\\#", "#")),
     }
 }
@@ -143,8 +170,14 @@ fn unquote(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn one(line: &str) -> Result<(Vec<String>, String), String> {
-        let variable = |name: &str| if name == "SEED" { Ok("w#1 ".to_owned()) } else { Err(name.to_owned()) };
+    fn one(line: &str) -> Result<(Vec<String>, String), SyntaxError> {
+        let variable = |name: &str| {
+            if name == "SEED" {
+                Ok("w#1 ".to_owned())
+            } else {
+                Err(SyntaxError::UnsetVariable { name: name.to_owned() })
+            }
+        };
         match parse_line(line, &variable)? {
             Line::Setting(key, value) => Ok((key, value)),
             Line::Blank | Line::Include(_) => Ok(Default::default()),
@@ -181,7 +214,7 @@ mod tests {
     #[test]
     fn the_environment_is_filled_in_literally() {
         assert_eq!(value("k = x$(SEED)"), "xw#1 ");
-        assert!(one("k = $(UNSET)").unwrap_err().contains("UNSET"));
+        assert!(one("k = $(UNSET)").unwrap_err().to_string().contains("UNSET"));
         assert_eq!(value(r"k = \$(SEED)"), "$(SEED)");
     }
 

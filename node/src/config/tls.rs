@@ -9,6 +9,7 @@ use warren_net::{Applied, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsError, Tl
 use super::keys::Draft;
 use super::settings::{Mechanism, NodeName, Settings};
 use super::syntax::Assignment;
+use super::value::ValueError;
 use super::{Origin, Problem, value};
 
 /// The loaded TLS settings.
@@ -46,7 +47,7 @@ pub struct TlsDraft {
 }
 
 /// Sets one option under any prefix; `key` is the parts after it. The result is for [`Draft::no_effect`].
-pub fn set_option(options: &mut TlsOptions, key: &[&str], text: &str) -> Result<Option<&'static str>, String> {
+pub fn set_option(options: &mut TlsOptions, key: &[&str], text: &str) -> Result<Option<&'static str>, ValueError> {
     let key = key.join(".");
     match options.set(&key, text) {
         Ok(Applied::Yes) => Ok(None),
@@ -54,25 +55,25 @@ pub fn set_option(options: &mut TlsOptions, key: &[&str], text: &str) -> Result<
         Err(TlsError::UnknownKey) => {
             let distances = TlsOptions::KEYS.iter().map(|known| (strsim::damerau_levenshtein(known, &key), known));
             Err(match distances.min() {
-                Some((..=3, nearest)) => format!("unknown key; did you mean `{nearest}`?"),
-                _ => "unknown key".to_owned(),
+                Some((..=3, nearest)) => ValueError::MisspeltKey { nearest },
+                _ => ValueError::UnknownKey,
             })
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(ValueError::rejected(error)),
     }
 }
 
-pub(super) fn client_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn client_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = set_option(draft.tls.clients.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
-pub(super) fn peer_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+pub(super) fn peer_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = set_option(draft.tls.peers.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
-pub(super) fn login_from(text: &str) -> Result<LoginFrom, String> {
+pub(super) fn login_from(text: &str) -> Result<LoginFrom, ValueError> {
     let san = LoginFrom::SubjectAltName(SanType::default(), 0);
     let choices = [
         ("distinguished_name", LoginFrom::DistinguishedName),
@@ -83,7 +84,7 @@ pub(super) fn login_from(text: &str) -> Result<LoginFrom, String> {
     value::word(text, &choices)
 }
 
-pub(super) fn san_type(text: &str) -> Result<SanType, String> {
+pub(super) fn san_type(text: &str) -> Result<SanType, ValueError> {
     use SanType::{Dns, Email, Ip, OtherName, Uri};
     value::word(text, &[("dns", Dns), ("ip", Ip), ("email", Email), ("uri", Uri), ("other_name", OtherName)])
 }

@@ -1,53 +1,103 @@
 //! The value types of the configuration: booleans, sizes, durations, addresses.
 
+use std::error::Error;
+use std::io;
 use std::net::IpAddr;
 use std::num::IntErrorKind;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// What a longer time counts as: a century is as good as for ever, and can be added to a clock.
 pub const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
+/// Why a key does not take a value. The caller names the key.
+#[derive(Debug, thiserror::Error)]
+pub enum ValueError {
+    #[error("`{text}` is not {expected}")]
+    Malformed { text: String, expected: &'static str },
+    #[error("`{text}` is neither {first} nor {second}")]
+    Neither { text: String, first: &'static str, second: &'static str },
+    #[error("`{text}` is outside {}..{}", range.start(), range.end())]
+    OutOfRange { text: String, range: RangeInclusive<u64> },
+    #[error("`{text}` is more than {most}")]
+    TooLarge { text: String, most: f64 },
+    #[error("`{text}` is more than {most} seconds")]
+    TooLong { text: String, most: u16 },
+    #[error("`{text}` is not one of {}", choices.join(", "))]
+    UnknownWord { text: String, choices: Vec<String> },
+    #[error("`{text}` is not a regular expression: {fault}")]
+    InvalidPattern { text: String, fault: String },
+    #[error("invalid regular expression: {fault}")]
+    InvalidPasswordPattern { fault: String },
+    #[error("cannot read `{path}`: {source}")]
+    Unreadable { path: String, source: io::Error },
+    #[error("expected {form}")]
+    Expected { form: &'static str },
+    /// The value has the right form and breaks a rule of its key.
+    #[error("must {rule}")]
+    Must { rule: &'static str },
+    #[error("{reason}")]
+    Unsupported { reason: &'static str },
+    #[error("use {by}")]
+    Replaced { by: &'static str },
+    #[error("unknown key")]
+    UnknownKey,
+    #[error("unknown key; did you mean `{nearest}`?")]
+    MisspeltKey { nearest: &'static str },
+    /// The component that the key configures has refused the value.
+    #[error("{cause}")]
+    Rejected { cause: Box<dyn Error + Send + Sync> },
+}
+
+impl ValueError {
+    /// `text` does not have the form that `expected` describes.
+    pub fn malformed(text: &str, expected: &'static str) -> Self {
+        ValueError::Malformed { text: text.to_owned(), expected }
+    }
+
+    /// Wraps the error of the component that a key configures.
+    pub fn rejected(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        ValueError::Rejected { cause: cause.into() }
+    }
+}
+
 /// `true`/`false`, or `on`/`off` for flags.
-pub fn boolean(text: &str) -> Result<bool, String> {
+pub fn boolean(text: &str) -> Result<bool, ValueError> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" => Ok(true),
         "false" | "off" => Ok(false),
-        _ => Err(format!("`{text}` is not a boolean (true, false)")),
+        _ => Err(ValueError::malformed(text, "a boolean (true, false)")),
     }
 }
 
 /// A non-negative integer in `range`.
-pub fn integer(text: &str, range: std::ops::RangeInclusive<u64>) -> Result<u64, String> {
-    let value: u64 = text.parse().map_err(|_| format!("`{text}` is not a non-negative integer"))?;
-    if range.contains(&value) {
-        Ok(value)
-    } else {
-        Err(format!("`{text}` is outside {}..{}", range.start(), range.end()))
-    }
+pub fn integer(text: &str, range: RangeInclusive<u64>) -> Result<u64, ValueError> {
+    let value: u64 = text.parse().map_err(|_| ValueError::malformed(text, "a non-negative integer"))?;
+    if range.contains(&value) { Ok(value) } else { Err(ValueError::OutOfRange { text: text.to_owned(), range }) }
 }
 
 /// A number from 0 to `most`.
-pub fn number(text: &str, most: f64) -> Result<f64, String> {
+pub fn number(text: &str, most: f64) -> Result<f64, ValueError> {
     match text.parse::<f64>() {
         Ok(number) if (0.0..=most).contains(&number) => Ok(number),
-        Ok(number) if number > most => Err(format!("`{text}` is more than {most}")),
-        _ => Err(format!("`{text}` is not a non-negative number")),
+        Ok(number) if number > most => Err(ValueError::TooLarge { text: text.to_owned(), most }),
+        _ => Err(ValueError::malformed(text, "a non-negative number")),
     }
 }
 
 /// An integer, or `infinity` for none.
-pub fn limit(text: &str) -> Result<Option<u64>, String> {
+pub fn limit(text: &str) -> Result<Option<u64>, ValueError> {
     match text {
         "infinity" | "unlimited" => Ok(None),
-        _ => integer(text, 0..=u64::MAX).map(Some).map_err(|why| format!("{why} or `infinity`")),
+        _ => text.parse().map(Some).map_err(|_| ValueError::malformed(text, "a non-negative integer or `infinity`")),
     }
 }
 
 /// A byte size: a plain integer, or one with a unit. `k kb m mb ...` are powers of 1000, `ki kib mi mib ...` of 1024,
 /// in any case.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is not a byte size (such as 4096, 10MB, 2GiB)");
+pub fn bytes(text: &str) -> Result<u64, ValueError> {
+    let wrong = || ValueError::malformed(text, "a byte size (such as 4096, 10MB, 2GiB)");
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: u64 = text[..digits].parse().map_err(|_| wrong())?;
     let unit: u64 = match text[digits..].trim().to_ascii_lowercase().as_str() {
@@ -68,8 +118,8 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// A duration: an integer with a unit, `1h30m`-style sums of those, or a bare integer counted in `bare`; [`LONGEST`] at most.
-pub fn duration(text: &str, bare: Duration) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a duration (such as 500ms, 10s, 5m)");
+pub fn duration(text: &str, bare: Duration) -> Result<Duration, ValueError> {
+    let wrong = || ValueError::malformed(text, "a duration (such as 500ms, 10s, 5m)");
     let mut total = Duration::ZERO;
     let mut rest = text.trim();
     if rest.is_empty() {
@@ -100,26 +150,26 @@ pub fn duration(text: &str, bare: Duration) -> Result<Duration, String> {
 }
 
 /// Milliseconds when no unit is given.
-pub fn milliseconds(text: &str) -> Result<Duration, String> {
+pub fn milliseconds(text: &str) -> Result<Duration, ValueError> {
     duration(text, Duration::from_millis(1))
 }
 
 /// The same, or `infinity`.
-pub fn milliseconds_or_infinity(text: &str) -> Result<Duration, String> {
+pub fn milliseconds_or_infinity(text: &str) -> Result<Duration, ValueError> {
     if text == "infinity" { Ok(LONGEST) } else { milliseconds(text) }
 }
 
 /// A TCP port.
-pub fn port(text: &str) -> Result<u16, String> {
+pub fn port(text: &str) -> Result<u16, ValueError> {
     match text.parse() {
-        Ok(0) | Err(_) => Err(format!("`{text}` is not a TCP port")),
+        Ok(0) | Err(_) => Err(ValueError::malformed(text, "a TCP port")),
         Ok(port) => Ok(port),
     }
 }
 
 /// An IP address; an IPv6 one may stand in brackets.
-pub fn ip(text: &str) -> Result<IpAddr, String> {
-    text.trim_start_matches('[').trim_end_matches(']').parse().map_err(|_| format!("`{text}` is not an IP address"))
+pub fn ip(text: &str) -> Result<IpAddr, ValueError> {
+    text.trim_start_matches('[').trim_end_matches(']').parse().map_err(|_| ValueError::malformed(text, "an IP address"))
 }
 
 /// Where to listen.
@@ -148,7 +198,7 @@ impl std::fmt::Display for Listen {
 }
 
 /// A listener: `5672`, `127.0.0.1:5672`, `[::1]:5672`, or the path of a Unix socket, also as `unix:PATH:0`.
-pub fn listener(text: &str) -> Result<Listen, String> {
+pub fn listener(text: &str) -> Result<Listen, ValueError> {
     if let Some(path) = text.strip_prefix("local:").or_else(|| text.strip_prefix("unix:")) {
         return Ok(Listen::Unix(path.strip_suffix(":0").unwrap_or(path).into()));
     }
@@ -165,18 +215,18 @@ pub fn listener(text: &str) -> Result<Listen, String> {
 }
 
 /// One word out of `choices`.
-pub fn word<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
+pub fn word<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueError> {
     choices.iter().find(|(name, _)| *name == text).map(|(_, value)| *value).ok_or_else(|| {
-        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-        format!("`{text}` is not one of {}", names.join(", "))
+        let choices = choices.iter().map(|(name, _)| (*name).to_owned()).collect();
+        ValueError::UnknownWord { text: text.to_owned(), choices }
     })
 }
 
 /// A file that must be readable now, so that a wrong path is found at boot and not at the first handshake.
-pub fn readable_file(text: &str) -> Result<PathBuf, String> {
+pub fn readable_file(text: &str) -> Result<PathBuf, ValueError> {
     match std::fs::File::open(text) {
         Ok(_) => Ok(text.into()),
-        Err(error) => Err(format!("cannot read `{text}`: {error}")),
+        Err(source) => Err(ValueError::Unreadable { path: text.to_owned(), source }),
     }
 }
 
@@ -238,6 +288,14 @@ mod tests {
             assert!(number(wrong, 1.0).is_err(), "{wrong}");
         }
         assert!(number("inf", f64::MAX).is_err());
+    }
+
+    #[test]
+    fn errors_quote_the_value_and_say_what_is_expected() {
+        assert_eq!(limit("many").unwrap_err().to_string(), "`many` is not a non-negative integer or `infinity`");
+        assert_eq!(integer("9", 1..=5).unwrap_err().to_string(), "`9` is outside 1..5");
+        assert_eq!(number("1.5", 1.0).unwrap_err().to_string(), "`1.5` is more than 1");
+        assert_eq!(word("c", &[("a", ()), ("b", ())]).unwrap_err().to_string(), "`c` is not one of a, b");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use warren_amqp10::ErrorScope;
 
 use super::{Apply, Draft, name, put, set};
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("server_properties.*", |d, key, v| {
@@ -14,7 +14,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("heartbeat", |d, _, v| {
         let heartbeat = value::duration(v, std::time::Duration::from_secs(1))?;
         if heartbeat.as_secs() > u64::from(u16::MAX) {
-            return Err(format!("`{v}` is more than 65535 seconds"));
+            return Err(ValueError::TooLong { text: v.to_owned(), most: u16::MAX });
         }
         d.settings.amqp091.heartbeat = heartbeat;
         Ok(())
@@ -24,14 +24,14 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
             d.settings.amqp091.frame_max = size as u32;
             Ok(())
         }
-        _ => Err(format!("`{v}` is neither 0 nor in 4096..2147483647")),
+        _ => Err(ValueError::Neither { text: v.to_owned(), first: "0", second: "in 4096..2147483647" }),
     }),
     ("initial_frame_max", |d, _, v| match value::bytes(v)? {
         size @ 4096..=2_147_483_647 => {
             d.settings.amqp091.initial_frame_max = size as u32;
             Ok(())
         }
-        _ => Err(format!("`{v}` is not in 4096..2147483647")),
+        _ => Err(ValueError::malformed(v, "in 4096..2147483647")),
     }),
     ("channel_max", channel_max),
     ("max_channels_per_connection", channel_max),
@@ -60,7 +60,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
 ];
 
-fn channel_max(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+fn channel_max(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     draft.settings.amqp091.channel_max = value::integer(text, 0..=65_535)? as u16;
     Ok(())
 }

@@ -6,7 +6,7 @@ use warren_broker::legacy_store::PartitionHandling;
 use super::{Apply, Draft, more_than_zero, put, set};
 use crate::config::discovery::Backend;
 use crate::config::settings::{NodeName, PEER_PORT, Seed};
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("cluster_name", |d, _, v| {
@@ -28,7 +28,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
     ("cluster_formation.dns.hostname", |d, _, v| {
         if v.is_empty() {
-            return Err("expected a host name".to_owned());
+            return Err(ValueError::Expected { form: "a host name" });
         }
         d.dns_hostname = Some(v.to_owned());
         Ok(())
@@ -72,7 +72,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         set(&mut d.settings.metadata.voter_replacement, value::milliseconds(v))
     }),
     ("feature_flags.forced_on_init", |d, _, v| {
-        Forced::parse(v)?;
+        Forced::parse(v).map_err(ValueError::rejected)?;
         d.settings.flags.forced = Some(v.to_owned());
         Ok(())
     }),
@@ -83,7 +83,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         let parts: Vec<&str> = v.split('.').collect();
         match parts.len() == 3 && parts.iter().all(|part| part.parse::<u32>().is_ok()) {
             true => set(&mut d.settings.flags.test_product_version, Ok(Some(v.to_owned()))),
-            false => Err(format!("`{v}` is not a version such as 1.2.3")),
+            false => Err(ValueError::malformed(v, "a version such as 1.2.3")),
         }
     }),
     ("deprecated_features.permit.*", permit),
@@ -99,7 +99,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
 ];
 
-fn permit(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), String> {
+fn permit(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let permitted = value::boolean(text)?;
     draft.settings.flags.permits.insert(key.first().copied().unwrap_or_default().to_owned(), permitted);
     Ok(())
@@ -109,15 +109,15 @@ fn tag(tags: &mut std::collections::BTreeMap<String, String>, key: &[&str], text
     tags.insert(key.first().copied().unwrap_or_default().to_owned(), text.to_owned());
 }
 
-fn metadata_timeout(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+fn metadata_timeout(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     set(&mut draft.settings.metadata.timeout, value::milliseconds(text))
 }
 
 /// `name@host` or `name@host:port`.
-fn seed(text: &str, host: &str) -> Result<Seed, String> {
+fn seed(text: &str, host: &str) -> Result<Seed, ValueError> {
     let (node, port) = match text.rsplit_once(':') {
         Some((node, port)) => (node, value::port(port)?),
         None => (text, PEER_PORT),
     };
-    Ok(Seed { node: NodeName::parse(node, host)?, port })
+    Ok(Seed { node: NodeName::parse(node, host).map_err(ValueError::rejected)?, port })
 }

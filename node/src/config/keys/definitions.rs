@@ -2,7 +2,7 @@
 
 use super::{Apply, Draft, set};
 use crate::config::settings::DefinitionsHash;
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("load_definitions", load_definitions),
@@ -55,7 +55,7 @@ fn two<'k>(parts: &[&'k str]) -> (&'k str, &'k str) {
 }
 
 /// A file or a folder. The same one may be named by more than one key.
-fn load_definitions(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+fn load_definitions(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     let path = value::readable_file(text)?;
     if !draft.settings.definitions.paths.contains(&path) {
         draft.settings.definitions.paths.push(path);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use warren_shovel::{Settings, Shutdown};
 
 use super::{Apply, set};
+use crate::config::value::ValueError;
 use crate::config::{outgoing_tls, value};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
@@ -18,9 +19,15 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("amqp_client|amqp10_client.ssl_options.cacertfile|crlfile|crl_check|depth", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.certfile|keyfile|password", outgoing_tls::option),
     ("amqp_client|amqp10_client.ssl_options.versions|ciphers.*", outgoing_tls::option),
-    ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| d.settings.shovel.set_static(key, v)),
-    ("shovel.static.*.source|destination.*", |d, key, v| d.settings.shovel.set_static(key, v)),
-    ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| d.settings.shovel.set_static(key, v)),
+    ("shovel.static.*.ack_mode|reconnect_delay", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(ValueError::rejected)
+    }),
+    ("shovel.static.*.source|destination.*", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(ValueError::rejected)
+    }),
+    ("shovel.static.*.source|destination.uris|declare.*", |d, key, v| {
+        d.settings.shovel.set_static(key, v).map_err(ValueError::rejected)
+    }),
     ("federation.exchanges|queues.connection_close_timeout", |d, key, v| {
         set(&mut shutdown(&mut d.settings.shovel, key).close_timeout, value::milliseconds(v))
     }),
@@ -31,7 +38,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         set(&mut shutdown(&mut d.settings.shovel, key).throttle_delay, value::milliseconds(v))
     }),
     ("federation.exchanges|queues.shutdown.link_batch_size", |d, key, v| {
-        let size = v.parse::<NonZeroUsize>().map_err(|_| "expected a positive integer".to_owned());
+        let size = v.parse::<NonZeroUsize>().map_err(|_| ValueError::Expected { form: "a positive integer" });
         set(&mut shutdown(&mut d.settings.shovel, key).batch_size, size)
     }),
 ];

@@ -2,11 +2,11 @@
 
 use super::{Apply, Draft, more_than_zero, put, set, toggle};
 use crate::config::settings::MemoryStrategy;
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("max_transaction_size", |d, _, v| match value::bytes(v)? {
-        0 => Err("must be at least 1".to_owned()),
+        0 => Err(ValueError::Must { rule: "be at least 1" }),
         size => {
             d.settings.limits.max_transaction_size = size;
             Ok(())
@@ -17,7 +17,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
             d.settings.limits.max_message_size = size;
             Ok(())
         }
-        _ => Err(format!("`{v}` is not in 1..512MiB")),
+        _ => Err(ValueError::malformed(v, "in 1..512MiB")),
     }),
     ("max_connections", max_connections),
     ("connection_max", max_connections),
@@ -39,7 +39,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("vm_memory_high_watermark.relative", |d, _, v| set(&mut d.memory_relative, value::number(v, 1.0).map(Some))),
     ("vm_memory_high_watermark.absolute", |d, _, v| set(&mut d.memory_absolute, value::bytes(v).map(Some))),
     ("total_memory_available_override_value", |d, _, v| match value::bytes(v)? {
-        0 => Err("must be more than 0".to_owned()),
+        0 => Err(ValueError::Must { rule: "be more than 0" }),
         size => set(&mut d.settings.alarms.total_memory, Ok(Some(size))),
     }),
     ("vm_memory_calculation_strategy", |d, _, v| {
@@ -53,7 +53,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         set(&mut d.settings.alarms.strategy, value::word(v, &known))
     }),
     ("memory_budget", |d, _, v| match value::bytes(v)? {
-        ..warren_broker::budget::MIN_BYTES => Err("must be at least 48MiB".into()),
+        ..warren_broker::budget::MIN_BYTES => Err(ValueError::Must { rule: "be at least 48MiB" }),
         size => set(&mut d.settings.alarms.budget, Ok(Some(size))),
     }),
     ("memory_monitor_interval", |d, _, v| set(&mut d.settings.alarms.memory_interval, more_than_zero(v))),
@@ -64,6 +64,6 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
 ];
 
-fn max_connections(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), String> {
+fn max_connections(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     set(&mut draft.settings.limits.max_connections, value::limit(text))
 }

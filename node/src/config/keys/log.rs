@@ -4,7 +4,7 @@ use warren_broker::stats::RatesMode;
 
 use super::{Apply, name, set};
 use crate::config::settings::{LogFormat, LogLevel, LogOutput};
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("event_exchange.vhost", |d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v)),
@@ -38,7 +38,10 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("log.file.rotation.date", |d, _, v| {
         d.settings.log.rotation.schedule = match v.trim_matches('"') {
             "" => None,
-            text => Some(crate::log_rotation::Schedule::parse(text).ok_or("expected a schedule such as `$D0`")?),
+            text => Some(
+                crate::log_rotation::Schedule::parse(text)
+                    .ok_or(ValueError::Expected { form: "a schedule such as `$D0`" })?,
+            ),
         };
         Ok(())
     }),
@@ -58,7 +61,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
 ];
 
 /// The level words of RabbitMQ, mapped to those that Warren's lines have.
-pub fn log_level(text: &str) -> Result<LogLevel, String> {
+pub fn log_level(text: &str) -> Result<LogLevel, ValueError> {
     value::word(
         text,
         &[
@@ -75,11 +78,11 @@ pub fn log_level(text: &str) -> Result<LogLevel, String> {
     )
 }
 
-fn level(output: &mut LogOutput, text: &str) -> Result<(), String> {
+fn level(output: &mut LogOutput, text: &str) -> Result<(), ValueError> {
     set(&mut output.level, log_level(text))
 }
 
-fn formatter(output: &mut LogOutput, text: &str) -> Result<(), String> {
+fn formatter(output: &mut LogOutput, text: &str) -> Result<(), ValueError> {
     let choices = [("plaintext", LogFormat::Plain), ("json", LogFormat::Json)];
     set(&mut output.format, value::word(text, &choices))
 }

@@ -22,7 +22,7 @@ use super::mqtt::MqttDraft;
 use super::new_vhosts::NewVhosts;
 use super::settings::{LeaderLocator, Mechanism, Seed, Settings};
 use super::tls::TlsDraft;
-use super::value;
+use super::value::{self, ValueError};
 
 /// What the keys need beside the settings: things that only make sense once all lines were read.
 #[derive(Debug, Default)]
@@ -90,7 +90,7 @@ pub struct Draft {
 }
 
 /// Applies one value; `parts` are those that the pattern's `*` or `a|b` matched.
-pub type Apply = fn(&mut Draft, parts: &[&str], text: &str) -> Result<(), String>;
+pub type Apply = fn(&mut Draft, parts: &[&str], text: &str) -> Result<(), ValueError>;
 
 /// The keys and what they do. `*` matches one part, `a|b` one of several. The first match counts.
 pub fn all() -> impl Iterator<Item = &'static (&'static str, Apply)> {
@@ -118,14 +118,14 @@ pub const WITHOUT_EFFECT: &[&str] = &["quorum_queue.commands_soft_limit"];
 pub const LEGACY_ONLY: &[&str] =
     &["cluster_partition_handling", "mnesia_table_loading_retry_timeout", "mnesia_table_loading_retry_limit"];
 
-fn more_than_zero(text: &str) -> Result<std::time::Duration, String> {
+fn more_than_zero(text: &str) -> Result<std::time::Duration, ValueError> {
     match value::milliseconds(text)? {
-        std::time::Duration::ZERO => Err("must be more than 0".to_owned()),
+        std::time::Duration::ZERO => Err(ValueError::Must { rule: "be more than 0" }),
         time => Ok(time),
     }
 }
 
-fn set<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
+fn set<T>(field: &mut T, value: Result<T, ValueError>) -> Result<(), ValueError> {
     *field = value?;
     Ok(())
 }
@@ -144,9 +144,9 @@ fn toggle(list: &mut Vec<String>, key: &[&str], on: bool) {
     }
 }
 
-fn name(field: &mut String, text: &str) -> Result<(), String> {
+fn name(field: &mut String, text: &str) -> Result<(), ValueError> {
     if text.is_empty() || text.len() > 255 {
-        return Err("must have 1 to 255 bytes".to_owned());
+        return Err(ValueError::Must { rule: "have 1 to 255 bytes" });
     }
     set(field, Ok(text.to_owned()))
 }

@@ -4,7 +4,7 @@ use warren_broker::MACHINE_VERSIONS;
 
 use super::{Apply, more_than_zero, set};
 use crate::config::settings::{LeaderLocator, QueueType};
-use crate::config::value;
+use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("default_queue_type", |d, _, v| {
@@ -42,7 +42,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("quorum_queue.machine_version_limit", |d, _, v| {
         let (oldest, newest) = (MACHINE_VERSIONS.start().0, MACHINE_VERSIONS.end().0);
         let limit = value::integer(v, oldest.into()..=newest.into())?;
-        set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(|e| e.to_string()))
+        set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(ValueError::rejected))
     }),
     ("classic_queue.fsync", |d, _, v| set(&mut d.settings.queues.classic_fsync, value::boolean(v))),
     ("quorum_queue.continuous_membership_reconciliation.enabled", |d, _, v| {
@@ -55,7 +55,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         let size = value::integer(v, 1..=99)?;
         set(
             &mut d.settings.queues.reconciliation.target_size,
-            usize::try_from(size).map(Some).map_err(|e| e.to_string()),
+            usize::try_from(size).map(Some).map_err(ValueError::rejected),
         )
     }),
     ("quorum_queue.continuous_membership_reconciliation.interval", |d, _, v| {
@@ -69,7 +69,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
 ];
 
 /// The names of older RabbitMQ versions spread leaders, so they mean `balanced` here.
-fn leader_locator(text: &str) -> Result<LeaderLocator, String> {
+fn leader_locator(text: &str) -> Result<LeaderLocator, ValueError> {
     value::word(
         text,
         &[
