@@ -30,7 +30,7 @@ fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
         Some((name, Ok(port))) => (name, Some(port)),
         _ => (text, None),
     };
-    let name = NodeName::parse(name, own.host()).map_err(invalid)?;
+    let name = NodeName::parse(name, own.host()).map_err(|error| invalid(error.to_string()))?;
     let known = || {
         let seeds = &state.configuration.settings.cluster.seeds;
         let seed = seeds.iter().find(|seed| seed.node == name).map(|seed| address(name.host(), seed.port));
@@ -48,7 +48,8 @@ fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
 
 pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {
     let broker = state.broker()?;
-    let name = NodeName::parse(request.text("member")?, state.configuration.node.host()).map_err(invalid)?;
+    let name = NodeName::parse(request.text("member")?, state.configuration.node.host())
+        .map_err(|error| invalid(error.to_string()))?;
     let last = if request.flag(forget::RESETS) { LastReplica::Delete } else { LastReplica::Refuse };
     // Only a request that a peer forwards names no node.
     if request.node.is_empty() {

@@ -87,7 +87,7 @@ pub fn set_memory_limit(broker: &Broker, request: &Request) -> Outcome {
         "absolute" => value::bytes(request.text("value")?).map(MemoryLimit::Absolute),
         fraction => value::number(fraction, 1.0).map(MemoryLimit::Relative),
     };
-    reply(node::set_memory_limit(broker, OPERATOR, limit.map_err(invalid)?))
+    reply(node::set_memory_limit(broker, OPERATOR, limit.map_err(|error| invalid(error.to_string()))?))
 }
 
 /// `set_disk_free_limit`: a size, or `mem_relative` and how many times the memory.
@@ -96,5 +96,5 @@ pub async fn set_disk_limit(broker: &Broker, request: &Request) -> Outcome {
         "mem_relative" => value::number(request.text("value")?, f64::MAX).map(DiskLimit::OfMemory),
         size => value::bytes(size).map(DiskLimit::Absolute),
     };
-    reply(node::set_disk_limit(broker, OPERATOR, limit.map_err(invalid)?).await)
+    reply(node::set_disk_limit(broker, OPERATOR, limit.map_err(|error| invalid(error.to_string()))?).await)
 }

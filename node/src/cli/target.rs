@@ -61,7 +61,7 @@ impl Target {
         let long = globals.long_names || environment.flag("USE_LONGNAME");
         let name =
             globals.node.clone().or_else(|| environment.value("NODENAME")).unwrap_or_else(|| "rabbit".to_owned());
-        let node = NodeName::parse(&name, &environment::host_name(long))?;
+        let node = NodeName::parse(&name, &environment::host_name(long)).map_err(|error| error.to_string())?;
         let overrides = Overrides { data_dir: globals.data_dir.clone(), ..Overrides::default() };
         let data_dir = config::data_dir(&overrides, environment);
         let secret = match (&globals.secret, &globals.secret_file) {
