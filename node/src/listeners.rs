@@ -68,7 +68,7 @@ impl ClientListeners {
         let streams = stream_services(settings, &amqp091, &broker, &plain);
         let mqtt = mqtt_services(settings, &broker, &plain);
         let amqp10 =
-            warren_amqp10::handler(Arc::clone(&broker), crate::config::amqp10::frontend_settings(settings, &amqp091));
+            warren_amqp10::handler(Arc::clone(&broker), crate::frontends::amqp::frontend_settings(settings, &amqp091));
         let amqp = AmqpDispatch {
             timeout: amqp091.handshake_timeout,
             amqp091: warren_amqp091::handler(broker, amqp091),
@@ -197,7 +197,7 @@ fn stream_services(
     plain: &ListenerOptions,
 ) -> [Service; 2] {
     let handler =
-        warren_stream::handler(Arc::clone(broker), crate::config::stream::frontend_settings(settings, shared));
+        warren_stream::handler(Arc::clone(broker), crate::frontends::stream::frontend_settings(settings, shared));
     broker.router().streams().clients.advertise(settings.stream.endpoints(broker.name()), broker.plugin_changes());
     [
         (&settings.stream.tcp, "stream", "the stream protocol", None),
@@ -213,8 +213,8 @@ fn stream_services(
 }
 
 fn mqtt_services(settings: &Settings, broker: &Arc<Broker>, common: &ListenerOptions) -> [Service; 4] {
-    let frontend = warren_mqtt::Mqtt::start(Arc::clone(broker), crate::config::mqtt::frontend_settings(settings));
-    let crate::config::mqtt::Mqtt { native, web, web_tls, .. } = &settings.mqtt;
+    let frontend = warren_mqtt::Mqtt::start(Arc::clone(broker), crate::frontends::mqtt::frontend_settings(settings));
+    let crate::frontends::mqtt::Mqtt { native, web, web_tls, .. } = &settings.mqtt;
     let (stream, websocket) = (frontend.handler(), frontend.websocket_handler());
     let rows = [
         ("mqtt", "MQTT", native, &native.plain, &None, &stream),

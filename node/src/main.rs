@@ -21,6 +21,7 @@ mod data_dir;
 mod encoding;
 mod exit;
 mod first_boot;
+mod frontends;
 mod http;
 mod listeners;
 mod local_cluster;

@@ -3,7 +3,6 @@
 //! [`load`] reports every problem at once, with its file and line. A key that exists in RabbitMQ and has no effect here is
 //! accepted with one warning; an unknown key is an error.
 
-pub mod amqp10;
 mod auth;
 mod discovery;
 mod encrypted;
@@ -14,9 +13,8 @@ mod files;
 mod identity;
 mod inert;
 pub mod keys;
-mod listener_list;
+pub mod listener_list;
 pub mod management;
-pub mod mqtt;
 mod new_vhosts;
 mod node_name;
 mod outgoing_tls;
@@ -28,7 +26,6 @@ pub mod problem;
 mod prometheus;
 mod protective;
 pub mod settings;
-pub mod stream;
 mod syntax;
 pub mod tls;
 pub mod value;
@@ -36,6 +33,7 @@ mod variables;
 
 use std::path::{Path, PathBuf};
 
+use crate::frontends::stream;
 use environment::Environment;
 use files::Files;
 use keys::Draft;

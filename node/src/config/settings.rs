@@ -35,11 +35,11 @@ pub struct Settings {
     /// What only AMQP 1.0 has.
     pub amqp10: warren_amqp10::Tuning,
     /// The stream protocol.
-    pub stream: super::stream::StreamSettings,
+    pub stream: crate::frontends::stream::StreamSettings,
     /// Shovels and federation.
     pub shovel: warren_shovel::Settings,
     /// MQTT, also over WebSocket.
-    pub mqtt: super::mqtt::Mqtt,
+    pub mqtt: crate::frontends::mqtt::Mqtt,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.

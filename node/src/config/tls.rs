@@ -73,7 +73,7 @@ pub(super) fn peer_option(draft: &mut Draft, key: &[&str], text: &str) -> Result
     Ok(())
 }
 
-pub(super) fn login_from(text: &str) -> Result<LoginFrom, ValueError> {
+pub fn login_from(text: &str) -> Result<LoginFrom, ValueError> {
     let san = LoginFrom::SubjectAltName(SanType::default(), 0);
     let choices = [
         ("distinguished_name", LoginFrom::DistinguishedName),
@@ -84,7 +84,7 @@ pub(super) fn login_from(text: &str) -> Result<LoginFrom, ValueError> {
     value::word(text, &choices)
 }
 
-pub(super) fn san_type(text: &str) -> Result<SanType, ValueError> {
+pub fn san_type(text: &str) -> Result<SanType, ValueError> {
     use SanType::{Dns, Email, Ip, OtherName, Uri};
     value::word(text, &[("dns", Dns), ("ip", Ip), ("email", Email), ("uri", Uri), ("other_name", OtherName)])
 }

@@ -18,11 +18,11 @@ pub use self::log::log_level;
 use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
 use super::management::ManagementDraft;
-use super::mqtt::MqttDraft;
 use super::new_vhosts::NewVhosts;
 use super::settings::{LeaderLocator, Mechanism, Seed, Settings};
 use super::tls::TlsDraft;
 use super::value::{self, ValueError};
+use crate::frontends::mqtt::MqttDraft;
 
 /// What the keys need beside the settings: things that only make sense once all lines were read.
 #[derive(Debug, Default)]

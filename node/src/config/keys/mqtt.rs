@@ -1,7 +1,8 @@
 //! Keys for MQTT and Web MQTT.
 
 use super::{Apply, set};
-use crate::config::{mqtt, value};
+use crate::config::value;
+use crate::frontends::mqtt;
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("mqtt.listeners.tcp|ssl", mqtt::listener),

@@ -2,7 +2,7 @@
 
 use warren_amqp10::Mechanism;
 
-use super::settings::{self, Settings};
+use crate::config::settings::{self, Settings};
 
 /// Room in a frame for the performative beside the largest message, in bytes.
 const FRAME_OVERHEAD: u32 = 4096;

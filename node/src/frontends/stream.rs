@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use warren_broker::stream::Endpoint;
 use warren_stream::{Mechanism, Tuning};
 
-use super::settings::{self, Settings};
-use super::value::Listen;
+use crate::config::settings::{self, Settings};
+use crate::config::value::Listen;
 
 /// The listener unless `stream.listeners.tcp` is set.
 pub const DEFAULT_LISTENER: Listen = Listen::Tcp { ip: None, port: 5552 };

@@ -7,11 +7,11 @@ use warren_net::{LoginFrom, SanType, TcpOptions, TlsAcceptor, TlsOptions};
 use warren_proto::mqtt::topic::Translation;
 use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
 
-use super::keys::Draft;
-use super::listener_list::ListenerList;
-use super::settings::Settings;
-use super::value::{self, Listen, ValueError};
-use super::{Origin, Problem, tls};
+use crate::config::keys::Draft;
+use crate::config::listener_list::ListenerList;
+use crate::config::settings::Settings;
+use crate::config::value::{self, Listen, ValueError};
+use crate::config::{Origin, Problem, tls};
 
 const PORT: u16 = 1883;
 const WEB_PORT: u16 = 15675;
@@ -117,12 +117,12 @@ fn unknown() -> Result<(), ValueError> {
     Err(ValueError::UnknownKey)
 }
 
-pub(super) fn listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let list = if key[0] == "tcp" { &mut draft.mqtt.plain } else { &mut draft.mqtt.secure };
     list.set(&key[1..], text)
 }
 
-pub(super) fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
     match key[0] {
         "backlog" => native.tcp.backlog = short(text, 1)?.into(),
@@ -136,7 +136,7 @@ pub(super) fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Resu
     Ok(())
 }
 
-pub(super) fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
     match key[0] {
         "vhost" => frontend.vhost = text.to_owned(),
@@ -153,7 +153,7 @@ pub(super) fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), V
     Ok(())
 }
 
-pub(super) fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let frontend = &mut draft.settings.mqtt.frontend;
     match key[0] {
         "prefetch" => frontend.prefetch = value::integer(text, 1..=30_000)? as u16,
@@ -176,7 +176,7 @@ pub(super) fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), V
     Ok(())
 }
 
-pub(super) fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let frontend = &mut draft.settings.mqtt.frontend;
     match key[0] {
         "exchange" if text.is_empty() => return Err(ValueError::Must { rule: "name a topic exchange" }),
@@ -199,7 +199,7 @@ pub(super) fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(
     Ok(())
 }
 
-pub(super) fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let listener = if key[0] == "tcp" { &mut draft.mqtt.web_plain } else { &mut draft.mqtt.web_secure };
     match (key[1], text) {
         ("listener", "none") => listener.off = true,
@@ -215,12 +215,12 @@ pub(super) fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Resul
     Ok(())
 }
 
-pub(super) fn web_tls(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn web_tls(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     draft.no_effect = tls::set_option(draft.mqtt.web_tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
-pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let websocket = &mut draft.settings.mqtt.frontend.websocket;
     match key[0] {
         "ws_path" if !text.starts_with('/') => return Err(ValueError::Must { rule: "begin with `/`" }),
@@ -237,7 +237,7 @@ pub(super) fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Val
     Ok(())
 }
 
-pub(super) fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+pub fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let limits = &mut draft.settings.mqtt.frontend.websocket.request;
     let limit = Some(value::integer(text, 1..=u32::MAX.into())? as usize);
     match key[0] {
@@ -255,7 +255,7 @@ pub(super) fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result
 
 impl MqttDraft {
     /// Combines the keys with those of the core.
-    pub(super) fn finish(self, settings: &mut Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    pub fn finish(self, settings: &mut Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
         let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let Mqtt { frontend, native, web, web_tls } = &mut settings.mqtt;
         native.plain = self
