@@ -31,7 +31,7 @@ pub use login_sources::{LoginCounts, LoginSource};
 pub use meter::{Meter, Metric};
 pub use mqtt::MqttStats;
 pub(crate) use pending::ExchangeSlot;
-pub use protocol::{Protocol, ProtocolStats, SIZE_BUCKETS};
+pub use protocol::{MetricFamily, Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
 pub use settings::{RatesMode, StatsSettings};
 pub use topology_requests::{RequestKind, TopologyRequests};

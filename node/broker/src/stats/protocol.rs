@@ -74,3 +74,21 @@ impl ProtocolStats {
         &self.deliveries[kind as usize]
     }
 }
+
+/// A metric that only one protocol has. It is a counter if its name ends in `_total`, else a gauge.
+#[derive(Debug)]
+pub struct MetricFamily {
+    /// Its name in Prometheus.
+    pub name: &'static str,
+    /// What it measures.
+    pub help: &'static str,
+    /// Each value with its labels, in braces as the text format has them, or empty.
+    pub samples: Vec<(String, u64)>,
+}
+
+impl MetricFamily {
+    /// A metric without labels.
+    pub fn single(name: &'static str, help: &'static str, value: u64) -> Self {
+        MetricFamily { name, help, samples: vec![(String::new(), value)] }
+    }
+}

@@ -10,9 +10,11 @@ mod connection;
 mod context;
 mod fault;
 mod management;
+mod metrics;
 mod session;
 mod settings;
 mod terminus;
 
 pub use connection::handler;
+pub use metrics::metrics;
 pub use settings::{ErrorScope, Mechanism, Settings, Tuning};

@@ -10,6 +10,7 @@ mod fault;
 mod flows;
 mod login;
 mod majority;
+mod metrics;
 mod overtaking;
 mod retained;
 mod service;
@@ -21,5 +22,6 @@ mod transport;
 mod turns;
 mod warnings;
 
+pub use metrics::metrics;
 pub use service::Mqtt;
 pub use settings::{RequestLimits, Settings, WebSocketSettings};
