@@ -179,6 +179,19 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// The columns of listings that only its protocol has, under RabbitMQ's names.
+    pub fn protocol_columns(&self) -> serde_json::Map<String, serde_json::Value> {
+        let Some(state) = self.mqtt.get() else { return serde_json::Map::new() };
+        let columns: [(&str, serde_json::Value); 5] = [
+            ("ssl_login_name", state.ssl_login_name.as_deref().unwrap_or("none").into()),
+            ("exchange", state.exchange.as_str().into()),
+            ("prefetch", state.prefetch.into()),
+            ("messages_unconfirmed", state.unconfirmed.load(Ordering::Relaxed).into()),
+            ("messages_unacknowledged", state.unacknowledged.load(Ordering::Relaxed).into()),
+        ];
+        columns.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
     /// Channels open now, by number.
     pub fn channels(&self) -> Vec<Arc<Channel>> {
         self.channels.lock().values().cloned().collect()

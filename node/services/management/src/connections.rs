@@ -10,7 +10,7 @@ use warren_broker::{Broker, Channel, CloseReason, Connection};
 use warren_net::Certificate;
 use warren_proto::ids::NodeId;
 
-use crate::wire::{LOCAL_CHANNELS, LOCAL_CLOSE, LOCAL_CONNECTIONS, Request};
+use crate::wire::{LOCAL_CHANNELS, LOCAL_CLOSE, LOCAL_CONNECTIONS, Request, Row};
 use crate::{Actor, Code, Error, Listing, Pid, Result, peers};
 
 /// A client connection.
@@ -62,19 +62,9 @@ pub struct ConnectionInfo {
     pub send_pend: u64,
     /// Milliseconds since the Unix epoch.
     pub connected_at: u64,
+    /// The columns that only its protocol has.
     #[serde(flatten)]
-    pub mqtt: Option<MqttColumns>,
-}
-
-/// What only the node of an MQTT connection knows of it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
-pub struct MqttColumns {
-    pub ssl_login_name: String,
-    pub exchange: String,
-    pub prefetch: u16,
-    pub messages_unconfirmed: u32,
-    pub messages_unacknowledged: u32,
+    pub protocol_columns: Row,
 }
 
 /// A channel of a client connection.
@@ -186,13 +176,7 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
         send_cnt: info.traffic.writes.load(Relaxed),
         send_pend: info.traffic.pending.load(Relaxed),
         connected_at: connection.connected_at,
-        mqtt: connection.mqtt.get().map(|state| MqttColumns {
-            ssl_login_name: state.ssl_login_name.as_deref().unwrap_or("none").to_owned(),
-            exchange: state.exchange.clone(),
-            prefetch: state.prefetch,
-            messages_unconfirmed: state.unconfirmed.load(Relaxed),
-            messages_unacknowledged: state.unacknowledged.load(Relaxed),
-        }),
+        protocol_columns: connection.protocol_columns(),
     }
 }
 
