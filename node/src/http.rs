@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use warren_broker::Broker;
+use warren_broker::plugins::Plugin;
 use warren_http::{ALPN, Route};
 use warren_net::{ConnectionLimit, ListenerOptions, TlsAcceptor, reserved_descriptors};
 
@@ -34,7 +35,8 @@ pub fn add_listeners(
         let Some(address) = address else { continue };
         let handler = warren_http::handler(state.clone(), Arc::clone(broker), api.clone(), endpoint.options, routes());
         let options = listener_options(&plain, tls, endpoint.max_connections);
-        listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
+        let plugin = Some(Plugin::Management.name());
+        listeners.add(Service { addresses: vec![address], protocol, purpose, plugin, options, handler });
     }
     if !management.names_http_port() {
         listeners.make_optional("http");
@@ -61,7 +63,8 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
         let handler =
             warren_http::serve(warren_prometheus::router(state.clone(), metrics.endpoint.clone()), binding.options);
         let options = ListenerOptions { limit: limit.clone(), ..listener_options(plain, tls, binding.max_connections) };
-        listeners.add(Service { addresses: vec![address], protocol, purpose, options, handler });
+        let plugin = Some(Plugin::Prometheus.name());
+        listeners.add(Service { addresses: vec![address], protocol, purpose, plugin, options, handler });
         if binding.port.is_none() {
             listeners.make_optional(protocol);
         }

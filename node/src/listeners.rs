@@ -7,13 +7,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use warren_broker::Broker;
-use warren_broker::plugins::{Plugin, Plugins};
+use warren_broker::plugins::Plugins;
 use warren_management::Listening;
 use warren_management::listener_health::ADMINISTRATIVE;
-use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions, TcpOptions};
+use warren_net::{Handler, Listener, ListenerOptions, TcpOptions};
 
 use crate::config::settings::Settings;
 use crate::config::value::Listen;
+use crate::frontends::{self, Context};
 
 /// Why a socket could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -32,8 +33,16 @@ pub struct Service {
     /// As listings name it, such as `amqp/ssl`.
     pub protocol: &'static str,
     pub purpose: &'static str,
+    /// The plugin without which it stays closed.
+    pub plugin: Option<&'static str>,
     pub options: ListenerOptions,
     pub handler: Handler,
+}
+
+impl Service {
+    fn is_enabled(&self, plugins: Plugins) -> bool {
+        self.plugin.is_none_or(|plugin| plugins.contains(plugin))
+    }
 }
 
 /// The client listeners of a node.
@@ -48,8 +57,8 @@ pub struct ClientListeners {
 }
 
 impl ClientListeners {
-    /// The listeners of the configuration, none of them open.
-    pub fn new(settings: &Settings, amqp091: warren_amqp091::Settings, broker: Arc<Broker>) -> Self {
+    /// Starts the frontends. None of their listeners is open.
+    pub fn new(settings: &Settings, shared: &warren_amqp091::Settings, broker: &Arc<Broker>) -> Self {
         let listeners = &settings.listeners;
         let plugins = broker.plugin_changes();
         let plain = ListenerOptions {
@@ -65,34 +74,8 @@ impl ClientListeners {
             handshake_timeout: settings.tls.handshake_timeout,
             ..ListenerOptions::default()
         };
-        let streams = stream_services(settings, &amqp091, &broker, &plain);
-        let mqtt = mqtt_services(settings, &broker, &plain);
-        let amqp10 =
-            warren_amqp10::handler(Arc::clone(&broker), crate::frontends::amqp::frontend_settings(settings, &amqp091));
-        let amqp = AmqpDispatch {
-            timeout: amqp091.handshake_timeout,
-            amqp091: warren_amqp091::handler(broker, amqp091),
-            amqp10: Some(amqp10),
-        }
-        .into_handler();
-        let mut services = vec![Service {
-            addresses: listeners.amqp(),
-            protocol: "amqp",
-            purpose: "AMQP 0-9-1 and AMQP 1.0",
-            options: plain.clone(),
-            handler: amqp.clone(),
-        }];
-        if let Some(tls) = &settings.tls.clients {
-            services.push(Service {
-                addresses: listeners.ssl.clone(),
-                protocol: "amqp/ssl",
-                purpose: "AMQP 0-9-1 and AMQP 1.0 over TLS",
-                options: ListenerOptions { tls: Some(tls.clone()), ..plain },
-                handler: amqp,
-            });
-        }
-        services.extend(mqtt);
-        services.extend(streams);
+        let context = Context { broker, settings, shared, plain: &plain };
+        let services = frontends::ALL.iter().flat_map(|frontend| (frontend.start)(&context)).collect();
         ClientListeners {
             services,
             optional: Vec::new(),
@@ -125,7 +108,7 @@ impl ClientListeners {
     fn open_missing(&self, plugins: Plugins) -> Result<(), ListenError> {
         let listening = self.listening();
         let is_missing = |service: &&Service| {
-            is_enabled(service.protocol, plugins) && !listening.iter().any(|open| open.protocol == service.protocol)
+            service.is_enabled(plugins) && !listening.iter().any(|open| open.protocol == service.protocol)
         };
         let mut bound = Vec::new();
         for service in self.services.iter().filter(is_missing) {
@@ -171,8 +154,10 @@ impl ClientListeners {
             self.open_missing(plugins)?;
         }
         broker.set_plugins(plugins);
-        let disabled: Vec<_> =
-            self.open.lock().extract_if(.., |(open, _)| !is_enabled(open.protocol, plugins)).collect();
+        let is_disabled = |protocol: &str| {
+            self.services.iter().any(|service| service.protocol == protocol && !service.is_enabled(plugins))
+        };
+        let disabled: Vec<_> = self.open.lock().extract_if(.., |(open, _)| is_disabled(open.protocol)).collect();
         for (_, task) in disabled {
             task.abort();
             let _ = task.await;
@@ -184,56 +169,6 @@ impl ClientListeners {
     pub fn listening(&self) -> Vec<Listening> {
         self.open.lock().iter().map(|(listening, _)| listening.clone()).collect()
     }
-}
-
-fn is_enabled(protocol: &str, plugins: Plugins) -> bool {
-    Plugin::of_listener(protocol).is_none_or(|plugin| plugins.is_enabled(plugin))
-}
-
-fn stream_services(
-    settings: &Settings,
-    shared: &warren_amqp091::Settings,
-    broker: &Arc<Broker>,
-    plain: &ListenerOptions,
-) -> [Service; 2] {
-    let handler =
-        warren_stream::handler(Arc::clone(broker), crate::frontends::stream::frontend_settings(settings, shared));
-    broker.router().streams().clients.advertise(settings.stream.endpoints(broker.name()), broker.plugin_changes());
-    [
-        (&settings.stream.tcp, "stream", "the stream protocol", None),
-        (&settings.stream.ssl, "stream/ssl", "the stream protocol over TLS", settings.tls.clients.clone()),
-    ]
-    .map(|(listeners, protocol, purpose, tls)| Service {
-        addresses: listeners.addresses.clone(),
-        protocol,
-        purpose,
-        options: ListenerOptions { tls, ..plain.clone() },
-        handler: handler.clone(),
-    })
-}
-
-fn mqtt_services(settings: &Settings, broker: &Arc<Broker>, common: &ListenerOptions) -> [Service; 4] {
-    let frontend = warren_mqtt::Mqtt::start(Arc::clone(broker), crate::frontends::mqtt::frontend_settings(settings));
-    let crate::frontends::mqtt::Mqtt { native, web, web_tls, .. } = &settings.mqtt;
-    let (stream, websocket) = (frontend.handler(), frontend.websocket_handler());
-    let rows = [
-        ("mqtt", "MQTT", native, &native.plain, &None, &stream),
-        ("mqtt/ssl", "MQTT over TLS", native, &native.secure, &settings.tls.clients, &stream),
-        ("http/web-mqtt", "MQTT over WebSockets", web, &web.plain, &None, &websocket),
-        ("https/web-mqtt", "MQTT over WebSockets and TLS", web, &web.secure, web_tls, &websocket),
-    ];
-    rows.map(|(protocol, purpose, endpoints, addresses, tls, handler)| Service {
-        addresses: addresses.clone(),
-        protocol,
-        purpose,
-        options: ListenerOptions {
-            tcp: endpoints.tcp.clone(),
-            proxy_protocol: endpoints.proxy_protocol,
-            tls: tls.clone(),
-            ..common.clone()
-        },
-        handler: handler.clone(),
-    })
 }
 
 fn bytes(limit: Option<u64>) -> Option<usize> {

@@ -132,7 +132,7 @@ pub fn run(options: Options) -> Exit {
 /// Creates the directory under `stream.data_dir`. Fails if that would leave stored streams behind.
 fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Refused> {
     let Configuration { node, settings, .. } = configuration;
-    if settings.stream.data_dir.is_none() {
+    if settings.stream_data_dir.is_none() {
         return Ok(());
     }
     let parent = settings.streams_dir(node, own);
@@ -428,7 +428,7 @@ impl Server {
         })?;
         let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let amqp091 = amqp091_settings(settings, broker);
-        let mut listeners = ClientListeners::new(settings, amqp091, Arc::clone(broker));
+        let mut listeners = ClientListeners::new(settings, &amqp091, broker);
         crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
         let listeners = Arc::new(listeners);
         listeners.open().await?;

@@ -1,14 +1,12 @@
 //! Built-in features that are switched on and off under the names of RabbitMQ's plugins.
 
-/// A feature that can be disabled.
+/// A feature that code asks about. A frontend whose plugin only opens listeners needs no variant: it gives the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plugin {
     /// The HTTP API and the web UI.
     Management,
     /// The metrics endpoint.
     Prometheus,
-    /// MQTT listeners.
-    Mqtt,
     /// MQTT over WebSocket.
     WebMqtt,
     /// Stream protocol listeners. Stream queues work without them.
@@ -22,24 +20,11 @@ pub enum Plugin {
 }
 
 impl Plugin {
-    /// The plugin that owns the listeners of a protocol, named as in listings.
-    pub fn of_listener(protocol: &str) -> Option<Plugin> {
-        match protocol {
-            "http" | "https" => Some(Plugin::Management),
-            "http/prometheus" | "https/prometheus" => Some(Plugin::Prometheus),
-            "mqtt" | "mqtt/ssl" => Some(Plugin::Mqtt),
-            "http/web-mqtt" | "https/web-mqtt" => Some(Plugin::WebMqtt),
-            "stream" | "stream/ssl" => Some(Plugin::Stream),
-            _ => None,
-        }
-    }
-
     /// Its name in `enabled_plugins`.
-    pub fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Plugin::Management => "rabbitmq_management",
             Plugin::Prometheus => "rabbitmq_prometheus",
-            Plugin::Mqtt => "rabbitmq_mqtt",
             Plugin::WebMqtt => "rabbitmq_web_mqtt",
             Plugin::Stream => "rabbitmq_stream",
             Plugin::Shovel => "rabbitmq_shovel",
@@ -49,8 +34,8 @@ impl Plugin {
     }
 }
 
-/// Every plugin name that Warren provides, with its direct dependencies. Names that lead to no [`Plugin`] stand for
-/// features that are always available.
+/// Every plugin name that Warren provides, with its direct dependencies. Names that neither a [`Plugin`] nor a
+/// listener has stand for features that are always available. Sorted.
 const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_amqp1_0", &[]),
     ("rabbitmq_auth_backend_cache", &[]),

@@ -36,6 +36,9 @@ mod plugins;
 #[path = "../../src/config/problem.rs"]
 mod problem;
 #[allow(dead_code)]
+#[path = "../../src/config/section.rs"]
+mod section;
+#[allow(dead_code)]
 #[path = "../../src/config/syntax.rs"]
 mod syntax;
 #[allow(dead_code)]
@@ -82,6 +85,24 @@ mod files {
 
     pub fn read(path: &Path) -> std::io::Result<String> {
         Ok(path.display().to_string())
+    }
+}
+
+/// Replaces the descriptions of the frontends, which need the broker.
+mod frontends {
+    use crate::erlang::Shape;
+    use crate::section::Section;
+
+    static SECTION: Section = Section {
+        plugin: "rabbitmq_mqtt",
+        prefix: "mqtt",
+        enables_plugin: true,
+        renamed: &[("tcp_listeners", "mqtt.listeners.tcp")],
+        shapes: &[("mqtt.listeners.tcp", Shape::Listeners)],
+    };
+
+    pub fn sections() -> impl Iterator<Item = &'static Section> {
+        std::iter::once(&SECTION)
     }
 }
 

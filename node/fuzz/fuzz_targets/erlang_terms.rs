@@ -11,10 +11,31 @@ mod pattern;
 #[path = "../../src/config/problem.rs"]
 mod problem;
 #[allow(dead_code)]
+#[path = "../../src/config/section.rs"]
+mod section;
+#[allow(dead_code)]
 #[path = "../../src/config/syntax.rs"]
 mod syntax;
 
 use problem::Origin;
+
+/// Replaces the descriptions of the frontends, which need the broker.
+mod frontends {
+    use crate::erlang::Shape;
+    use crate::section::Section;
+
+    static SECTION: Section = Section {
+        plugin: "rabbitmq_mqtt",
+        prefix: "mqtt",
+        enables_plugin: true,
+        renamed: &[("tcp_listeners", "mqtt.listeners.tcp")],
+        shapes: &[("mqtt.listeners.tcp", Shape::Listeners)],
+    };
+
+    pub fn sections() -> impl Iterator<Item = &'static Section> {
+        std::iter::once(&SECTION)
+    }
+}
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let text = String::from_utf8_lossy(data);

@@ -55,7 +55,7 @@ pub fn port_listener(state: &NodeState, request: &Request) -> Outcome {
 }
 
 pub fn protocol_listener(state: &NodeState, request: &Request) -> Outcome {
-    let wanted = health::canonical_protocol(request.text("protocol")?);
+    let wanted = health::canonical_protocol(state, request.text("protocol")?);
     let (node, listeners) = (state.configuration.node.as_str(), listeners(state));
     let found: Vec<&str> = listeners.iter().map(|listener| listener.protocol.as_str()).collect();
     if health::has_protocol_listener(state, &wanted) {

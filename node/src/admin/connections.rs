@@ -1,13 +1,29 @@
-//! Commands that close client connections.
+//! Commands that list and close client connections.
 
 use std::time::Duration;
 
 use warren_broker::{Broker, CloseReason};
+use warren_management::Listing;
 use warren_management::connections::{self, Filter};
 use warren_management::wire::Request;
 
-use super::response::{Outcome, reply};
+use super::response::{Outcome, listing, reply};
 use super::{OPERATOR, item_timeout};
+use crate::frontends::{self, ConnectionListing};
+
+/// The connections of the protocols that have no listing of their own.
+pub async fn list(broker: &Broker, timeout: Duration) -> Outcome {
+    let mut all = connections::list(broker, timeout).await;
+    all.items.retain(|connection| !frontends::listings().any(|own| own.covers(connection)));
+    listing(all, "nodes")
+}
+
+/// The connections of one protocol, with its columns.
+pub async fn list_protocol(broker: &Broker, own: &ConnectionListing, timeout: Duration) -> Outcome {
+    let Listing { items, unresponsive } = connections::list(broker, timeout).await;
+    let items = items.into_iter().filter(|connection| own.covers(connection)).map(own.row).collect();
+    listing(Listing { items, unresponsive }, "nodes")
+}
 
 pub async fn close(broker: &Broker, request: &Request) -> Outcome {
     reply(connections::close(broker, OPERATOR, &request.text("pid")?.parse()?, request.text("reason")?).await)

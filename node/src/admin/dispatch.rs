@@ -258,10 +258,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "versions" => queues::versions(broker, request).await,
 
         // Clients.
-        "list_connections" => listing(management::mqtt::list_others(broker, timeout).await, "nodes"),
+        "list_connections" => connections::list(broker, timeout).await,
         "list_channels" => listing(management::connections::channels(broker, timeout).await, "nodes"),
-        "list_mqtt_connections" => listing(management::mqtt::list(broker, "MQTT", timeout).await, "nodes"),
-        "list_web_mqtt_connections" => listing(management::mqtt::list(broker, "Web MQTT", timeout).await, "nodes"),
         "list_node_auth_attempt_stats" if request.flag("by-source") => rows(management::logins::by_source(broker)),
         "list_node_auth_attempt_stats" => rows(management::logins::by_protocol(broker)),
         "close_connection" => connections::close(broker, request).await,
@@ -289,6 +287,9 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         wire::LOCAL_CHECKPOINT => reply(members::snapshot_local(broker, GroupId(request.integer("group")?))),
         wire::LOCAL_PURGE_LEGACY_STORE => value(broker.purge_legacy_store().await?),
         wire::LOCAL_SEES => value(forget::sees(broker, arg("member")?).await),
-        _ => Err(unavailable(format!("node {} does not support the command `{command}`", broker.name()))),
+        _ => match crate::frontends::listings().find(|listing| listing.command == command) {
+            Some(listing) => connections::list_protocol(broker, listing, timeout).await,
+            None => Err(unavailable(format!("node {} does not support the command `{command}`", broker.name()))),
+        },
     }
 }

@@ -83,6 +83,7 @@ pub fn effective(state: &NodeState) -> Value {
         all.extend(flags(settings));
         all.extend(alarms(settings));
         all.extend(new_vhosts(settings));
+        all.extend(crate::frontends::ALL.iter().flat_map(|frontend| (frontend.effective)(settings)));
     }
     all
 }
@@ -176,14 +177,6 @@ fn limits(settings: &Settings) -> Row {
         ),
         ("metadata_store.visibility_wait", json!(millis(settings.metadata.visibility_wait))),
         ("metadata_store.voter_replacement_after", json!(millis(settings.metadata.voter_replacement))),
-        ("session_max_per_connection", json!(settings.amqp10.max_sessions)),
-        ("link_max_per_session", json!(settings.amqp10.max_links)),
-        ("amqp10.max_link_credit", json!(settings.amqp10.max_link_credit)),
-        ("amqp10.max_queue_credit", json!(settings.amqp10.max_queue_credit)),
-        ("amqp10.max_incoming_window", json!(settings.amqp10.max_incoming_window)),
-        ("amqp10.forced_close_condition", json!(settings.amqp10.forced_close_condition)),
-        ("amqp10.unauthorized_scope", json!(format!("{:?}", settings.amqp10.unauthorized_scope).to_lowercase())),
-        ("amqp10.management_request_timeout", json!(millis(settings.amqp10.management_request_timeout))),
         ("classic_queue.fsync", json!(settings.queues.classic_fsync)),
         ("raft.disk_stall_timeout", json!(millis(settings.disk_stall))),
     ])

@@ -11,6 +11,7 @@ use warren_broker::Broker;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_broker::stats::MetricFamily;
 use warren_env::time::Instant;
 use warren_management::{App, Code, Error, Listening, Process, ProcessFuture, ProcessInfo, Transition};
 use warren_raft::transport::Transport;
@@ -18,7 +19,7 @@ use warren_raft::transport::Transport;
 use crate::config::Configuration;
 use crate::listeners::ClientListeners;
 use crate::logging::LogFile;
-use crate::{allocator, data_dir, memory};
+use crate::{allocator, data_dir, frontends, memory};
 
 /// Delay before a requested exit or restart, so that its reply is sent first.
 const REPLY_DELAY: Duration = Duration::from_millis(100);
@@ -138,6 +139,15 @@ impl Process for NodeState {
 
     fn data(&self) -> PathBuf {
         data_dir::node_dir(&self.configuration.data_dir, &self.configuration.node)
+    }
+
+    fn protocol_of_alias(&self, alias: &str) -> Option<&'static str> {
+        frontends::listeners().find(|kind| kind.aliases.contains(&alias)).map(|kind| kind.protocol)
+    }
+
+    fn frontend_metrics(&self, broker: &Broker) -> Vec<MetricFamily> {
+        // The page has the plugins' metrics before those of AMQP.
+        frontends::ALL.iter().rev().flat_map(|frontend| (frontend.metrics)(broker)).collect()
     }
 
     fn effective_config(&self) -> serde_json::Value {

@@ -1,6 +1,6 @@
 //! Generates the command tables of `docs/cli.md`, and checks that the file has them.
 
-use super::commands::{Command, GROUPS, Kind};
+use super::commands::{Command, Kind, groups};
 use super::{Tool, usage};
 
 const MARKER: &str = "<!-- Generated from node/src/cli/commands. To update: WARREN_UPDATE_DOCS=1 cargo test --bin warren reference -->\n";
@@ -23,7 +23,7 @@ fn columns(command: &Command) -> Option<String> {
 
 fn tables() -> String {
     let mut text = String::new();
-    for (title, commands) in GROUPS {
+    for (title, commands) in groups() {
         text += &format!("\n## {title}\n\n| command | description | also in | timeout |\n|---|---|---|---|\n");
         text.extend(commands.iter().map(row));
     }

@@ -2,7 +2,7 @@
 
 use super::Tool;
 use super::arguments::takes_value;
-use super::commands::{self, Command, GROUPS, Kind};
+use super::commands::{self, Command, Kind};
 use crate::exit::Exit;
 
 /// A command's name, arguments and options.
@@ -43,7 +43,7 @@ fn overview(tool: Tool) -> String {
     let mut text = String::from(
         "Usage: warren ctl|diagnostics|plugins|queues|upgrade [--node <node>] [options] <command> [<arguments>]\n",
     );
-    for (title, group) in GROUPS {
+    for (title, group) in commands::groups() {
         let mut listed = group.iter().filter(|command| command.is_listed(tool)).peekable();
         if listed.peek().is_some() {
             text.push_str(&format!("\n{title}:\n"));

@@ -1,7 +1,6 @@
 //! Files as operators have them.
 
 use tempfile::TempDir;
-use warren_broker::plugins::Plugin;
 
 use super::tests::{load_file, load_text};
 use super::*;
@@ -102,7 +101,7 @@ fn a_list_of_plugins_replaces_the_defaults() {
     assert_eq!(found.settings.plugins.names(), ["rabbitmq_mqtt", "rabbitmq_web_mqtt"]);
     assert!(found.warnings[0].text.contains("rabbitmq_top"));
     assert!(load_tree(&[("w.conf", b""), ("enabled_plugins", b"[rabbitmq_mqtt rabbitmq_stream].")]).is_err());
-    let has_mqtt = |text, variables| load_text(text, variables).unwrap().settings.plugins.is_enabled(Plugin::Mqtt);
+    let has_mqtt = |text, variables| load_text(text, variables).unwrap().settings.plugins.contains("rabbitmq_mqtt");
     assert!(!has_mqtt("", &[]) && has_mqtt("mqtt.vhost = /", &[]));
     assert!(!has_mqtt("mqtt.vhost = /", &[("RABBITMQ_ENABLED_PLUGINS", "")]));
 }

@@ -13,13 +13,16 @@ pub enum Why {
 
 type Check = fn(&str) -> Result<(), ValueError>;
 
-fn any(_: &str) -> Result<(), ValueError> {
+/// Takes every value.
+pub fn any(_: &str) -> Result<(), ValueError> {
     Ok(())
 }
-fn boolean(text: &str) -> Result<(), ValueError> {
+/// Takes a boolean.
+pub fn boolean(text: &str) -> Result<(), ValueError> {
     value::boolean(text).map(drop)
 }
-fn integer(text: &str) -> Result<(), ValueError> {
+/// Takes a non-negative integer.
+pub fn integer(text: &str) -> Result<(), ValueError> {
     value::integer(text, 0..=u64::MAX).map(drop)
 }
 fn limit(text: &str) -> Result<(), ValueError> {
@@ -35,8 +38,16 @@ fn fraction(text: &str) -> Result<(), ValueError> {
     value::number(text, f64::MAX).map(drop)
 }
 
-/// The keys. `*` matches one part, a last `**` all that follow.
-pub const INERT: &[(&str, Check, Why)] = &[
+/// A pattern of keys, the check of their values, and why they have no effect. `*` matches one part, a last `**` all that
+/// follow.
+pub type InertKey = (&'static str, Check, Why);
+
+/// The keys of the core and of the frontends. The first match counts.
+pub fn all() -> impl Iterator<Item = &'static InertKey> {
+    INERT.iter().chain(crate::frontends::rows(|frontend| frontend.inert_keys))
+}
+
+const INERT: &[InertKey] = &[
     ("listeners.startup_delay", integer, Why::NotYet),
     ("ssl_options.crl_sources.*.*", any, Why::NotYet),
     ("ssl_allow_poodle_attack", boolean, Why::NoMeaning),
@@ -44,8 +55,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("tcp_listen_options", any, Why::NoMeaning),
     ("tcp_listen_options.**", any, Why::NotYet),
     ("reverse_dns_lookups", boolean, Why::NotYet),
-    ("amqp10.**", any, Why::NotYet),
-    ("amqp1_0.**", any, Why::NotYet),
     ("amqp_client.**", any, Why::NotYet),
     ("amqp10_client.**", any, Why::NotYet),
     ("consumer_timeout_response", any, Why::NotYet),
@@ -86,25 +95,9 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("management_agent.**", any, Why::NotYet),
     ("prometheus.**", any, Why::NotYet),
     ("http_dispatch.**", any, Why::NotYet),
-    ("mqtt.tcp_listen_options|retained_message_store_dets_sync_interval", any, Why::NoMeaning),
-    ("mqtt.tcp_listen_options.**", any, Why::NotYet),
-    (
-        "mqtt.subscription_ttl",
-        |_| Err(ValueError::Replaced { by: "mqtt.max_session_expiry_interval_seconds" }),
-        Why::NoMeaning,
-    ),
-    (
-        "mqtt.default_user|default_pass",
-        |_| Err(ValueError::Replaced { by: "anonymous_login_user and its _pass" }),
-        Why::NoMeaning,
-    ),
-    ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
-    ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
-    ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
     ("stomp.**", any, Why::NotYet),
     ("web_stomp.**", any, Why::NotYet),
     ("web_amqp.**", any, Why::NotYet),
-    ("stream.**", any, Why::NotYet),
     ("definitions.https.**", any, Why::NotYet),
     ("definitions.tls.**", any, Why::NotYet),
     ("deprecated_features.permit.*", boolean, Why::NotYet),

@@ -8,23 +8,24 @@ mod discovery;
 mod encrypted;
 mod env_file;
 pub mod environment;
-mod erlang;
+pub mod erlang;
 mod files;
 mod identity;
-mod inert;
+pub mod inert;
 pub mod keys;
 pub mod listener_list;
 pub mod management;
 mod new_vhosts;
 mod node_name;
 mod outgoing_tls;
-mod overlay;
+pub mod overlay;
 mod passwords;
 mod pattern;
 pub mod plugins;
 pub mod problem;
 mod prometheus;
-mod protective;
+pub mod protective;
+pub mod section;
 pub mod settings;
 mod syntax;
 pub mod tls;
@@ -33,7 +34,6 @@ mod variables;
 
 use std::path::{Path, PathBuf};
 
-use crate::frontends::stream;
 use environment::Environment;
 use files::Files;
 use keys::Draft;
@@ -202,7 +202,7 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
             return;
         }
     }
-    for (key, check, why) in inert::INERT {
+    for (key, check, why) in inert::all() {
         if pattern::matches(key, &assignment.key).is_none() {
             continue;
         }
@@ -236,7 +236,7 @@ fn warn_once(warnings: &mut Vec<Problem>, assignment: &syntax::Assignment, text:
 fn unknown(assignment: &syntax::Assignment) -> String {
     let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
-    let known = keys::all().map(|(key, _)| *key).chain(inert::INERT.iter().map(|(key, ..)| *key));
+    let known = keys::all().map(|(key, _)| *key).chain(inert::all().map(|(key, ..)| *key));
     let near = known
         .filter(plain)
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
@@ -256,15 +256,11 @@ fn ordered<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
 }
 
 /// Turns what the lines said into settings.
-fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
+fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
     let mut settings = draft.settings;
     settings.prometheus.finish(problems);
     draft.management.finish(&mut settings.management, problems, warnings);
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
-    let stream_listeners = draft.stream_listeners.finish("stream.listeners.tcp", warnings);
-    settings.stream.tcp.addresses = stream_listeners.unwrap_or_else(|| vec![stream::DEFAULT_LISTENER]);
-    settings.stream.ssl.addresses =
-        draft.stream_ssl_listeners.finish("stream.listeners.ssl", warnings).unwrap_or_default();
     settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
     if draft.discovery == discovery::Backend::Dns {
         match draft.dns_hostname {
@@ -330,7 +326,9 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
         (Some("none"), _) => None,
         (user, pass) => Some((user.unwrap_or("guest").to_owned(), pass.unwrap_or_else(|| "guest".to_owned()))),
     };
-    draft.mqtt.finish(&mut settings, problems, warnings);
+    for frontend in crate::frontends::ALL {
+        (frontend.finish)(&mut draft.frontends, &mut settings, problems, warnings);
+    }
     let mut seen = Vec::new();
     for seed in &settings.cluster.seeds {
         if seen.contains(&&seed.node) {

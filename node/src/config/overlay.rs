@@ -6,12 +6,13 @@ use super::syntax::Assignment;
 use super::{encrypted, keys, pattern, protective};
 
 /// Erlang settings without a twin that restrict access or place data, with the values that ask for neither and the cure.
-const PROTECTIVE: &[(&str, &[&str], &str)] = &[
+pub type ProtectiveTerm = (&'static str, &'static [&'static str], &'static str);
+
+const PROTECTIVE: &[ProtectiveTerm] = &[
     ("mnesia.dir", &[], "set WARREN_DATA_DIR"),
     ("rabbit.data_dir|mnesia_base_dir", &[], "set WARREN_DATA_DIR"),
     ("rabbit.enabled_plugins_file", &[], "set WARREN_ENABLED_PLUGINS_FILE"),
-    ("rabbit|rabbitmq_mqtt|rabbitmq_stream.tcp_listen_options.ip|ifaddr", &[], "give each listener its address"),
-    ("rabbitmq_mqtt.default_user", &["guest"], "set anonymous_login_user and anonymous_login_pass"),
+    ("rabbit.tcp_listen_options.ip|ifaddr", &[], "give each listener its address"),
     ("ssl.protocol_version", &["tlsv1.2"], "set the `versions` of each listener"),
 ];
 
@@ -58,7 +59,8 @@ fn is_withheld(setting: &Setting, line: &Assignment, findings: &mut Findings) ->
 fn judge(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
     let name = path.join(".");
     let mut paths = subkeys.iter().map(|key| [&path[..], std::slice::from_ref(key)].concat()).chain([path.clone()]);
-    let row = paths.find_map(|path| PROTECTIVE.iter().find(|(known, ..)| pattern::matches(known, &path).is_some()));
+    let protective = || PROTECTIVE.iter().chain(crate::frontends::rows(|frontend| frontend.protective_terms));
+    let row = paths.find_map(|path| protective().find(|(known, ..)| pattern::matches(known, &path).is_some()));
     let verdict = match row {
         Some((_, open, _)) if twin.value.split(',').any(|value| open.contains(&value)) => protective::Ignored::Harmless,
         Some((.., cure)) => protective::Ignored::Refused(format!("Warren cannot apply it; {cure} instead")),

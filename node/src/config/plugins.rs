@@ -11,17 +11,18 @@ use super::{Files, Origin, Problem};
 /// Enabled on a node that has no list.
 const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Federation];
 
-/// The first part of each plugin's configuration keys.
-const PREFIXES: [(&str, Plugin); 8] = [
-    ("management", Plugin::Management),
-    ("prometheus", Plugin::Prometheus),
-    ("mqtt", Plugin::Mqtt),
-    ("web_mqtt", Plugin::WebMqtt),
-    ("stream", Plugin::Stream),
-    ("shovel", Plugin::Shovel),
-    ("federation", Plugin::Federation),
-    ("event_exchange", Plugin::EventExchange),
-];
+/// Plugins with the first part of their configuration keys, in the order of their warnings.
+fn prefixes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let named = |(prefix, plugin): (&'static str, Plugin)| (prefix, plugin.name());
+    let http = [("management", Plugin::Management), ("prometheus", Plugin::Prometheus)];
+    let frontends = crate::frontends::sections().filter(|section| section.enables_plugin);
+    let services =
+        [("shovel", Plugin::Shovel), ("federation", Plugin::Federation), ("event_exchange", Plugin::EventExchange)];
+    http.map(named)
+        .into_iter()
+        .chain(frontends.map(|section| (section.prefix, section.plugin)))
+        .chain(services.map(named))
+}
 
 /// The plugins of a node, running or not.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -44,7 +45,7 @@ pub struct PluginSource {
     /// The value of `ENABLED_PLUGINS`, which overrides the file.
     pub variable: Option<(String, Origin)>,
     /// Plugins that have a key in the configuration.
-    configured: Vec<Plugin>,
+    configured: Vec<&'static str>,
     /// Further lists, which `file` hides.
     hidden: Vec<PathBuf>,
 }
@@ -66,7 +67,7 @@ impl PluginSource {
         PluginSource {
             file: std::path::absolute(&file).unwrap_or(file),
             variable: environment.given("ENABLED_PLUGINS"),
-            configured: PREFIXES.iter().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| *plugin).collect(),
+            configured: prefixes().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| plugin).collect(),
             hidden: lists,
         }
     }
@@ -99,7 +100,7 @@ impl PluginSource {
             Some((list, _)) if list == "ALL" => Ok(Plugins::ALL.names().into_iter().map(str::to_owned).collect()),
             Some((list, _)) => list.split([',', ' ']).filter(|name| !name.is_empty()).map(atom).collect(),
             None if !super::files::may_exist(&self.file) => {
-                Ok(DEFAULTS.iter().chain(&self.configured).map(|plugin| plugin.name().to_owned()).collect())
+                Ok(DEFAULTS.map(Plugin::name).iter().chain(&self.configured).map(|name| (*name).to_owned()).collect())
             }
             None => read_file(&self.file),
         };
@@ -120,8 +121,8 @@ impl PluginSource {
             warnings.push(Problem::new(Origin::File(list.clone()), text));
         }
         let plugins = Plugins::resolve(&names);
-        for plugin in self.configured.iter().filter(|plugin| !plugins.is_enabled(**plugin)) {
-            warnings.push(self.problem(format!("plugin {} is configured but not enabled", plugin.name())));
+        for plugin in self.configured.iter().filter(|plugin| !plugins.contains(plugin)) {
+            warnings.push(self.problem(format!("plugin {plugin} is configured but not enabled")));
         }
         plugins
     }

@@ -2,14 +2,16 @@
 
 use super::syntax::Assignment;
 use super::{keys, pattern};
+use crate::frontends;
 
 /// Edits within which a key counts as a misspelling of another.
 const MAX_EDITS: usize = 2;
 
 /// Keys that restrict access or keep data safe, with the values that ask for no restriction. Whether a key is
 /// implemented does not matter here: then only its misspellings arrive.
-const PROTECTIVE: &[(&str, &[&str])] = &[
-    ("amqp1_0.default_user", &[]),
+pub type ProtectiveKey = (&'static str, &'static [&'static str]);
+
+const PROTECTIVE: &[ProtectiveKey] = &[
     ("amqp_client|amqp10_client.ssl_options.cacertfile|crl_check|depth", &["false"]),
     ("amqp_client|amqp10_client.ssl_options.versions|ciphers.*", &[]),
     ("classic_queue.fsync", &["false"]),
@@ -21,11 +23,8 @@ const PROTECTIVE: &[(&str, &[&str])] = &[
     ("management.http.max_body_size", &[]),
     ("management.listener.ip|ssl", &["false"]),
     ("management.restrictions.*.disabled", &["false"]),
-    ("management|prometheus|web_mqtt.tcp.listener", &[]),
-    ("management|prometheus|web_mqtt.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
-    ("mqtt.allow_anonymous", &["true"]),
-    ("mqtt.max_packet_size_authenticated|max_packet_size_unauthenticated|ssl_cert_client_id_from", &[]),
-    ("mqtt|stream|web_mqtt.max_connections|proxy_protocol", &["infinity", "false"]),
+    ("management|prometheus.tcp.listener", &[]),
+    ("management|prometheus.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
     ("permit_deprecated_features.*", &["true"]),
     ("prometheus.authentication.enabled", &["false"]),
     ("raft|stream.data_dir", &[]),
@@ -34,8 +33,7 @@ const PROTECTIVE: &[(&str, &[&str])] = &[
 ];
 
 /// Addresses of listeners. A misspelt one would leave the default, which is all interfaces.
-const ADDRESSES: [&str; 3] =
-    ["management|prometheus|web_mqtt.tcp.ip", "mqtt|stream.listeners.tcp", "mqtt|stream.listeners.tcp|ssl.*"];
+const ADDRESSES: &[&str] = &["management|prometheus.tcp.ip"];
 
 /// What becomes of a key without effect.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,10 +46,11 @@ pub enum Ignored {
     Refused(String),
 }
 
-/// Judges a line that only a row of [`INERT`](super::inert::INERT) matches.
+/// Judges a line that only an [inert key](super::inert::all) matches.
 pub fn judge(assignment: &Assignment) -> Ignored {
     let (key, name) = (&assignment.key, assignment.name());
-    if let Some((_, open)) = PROTECTIVE.iter().find(|(known, _)| pattern::matches(known, key).is_some()) {
+    let protective = || PROTECTIVE.iter().chain(frontends::rows(|frontend| frontend.protective_keys));
+    if let Some((_, open)) = protective().find(|(known, _)| pattern::matches(known, key).is_some()) {
         return match open.contains(&assignment.value.as_str()) {
             true => Ignored::Harmless,
             false => {
@@ -60,7 +59,8 @@ pub fn judge(assignment: &Assignment) -> Ignored {
         };
     }
     let unknown = |meant| format!("unknown key `{name}`; did you mean `{meant}`?");
-    match nearest(PROTECTIVE.iter().map(|(known, _)| *known).chain(ADDRESSES), key) {
+    let addresses = ADDRESSES.iter().chain(frontends::rows(|frontend| frontend.address_keys)).copied();
+    match nearest(protective().map(|(known, _)| *known).chain(addresses), key) {
         Some(meant) if meant == name => Ignored::Harmless,
         Some(meant) => Ignored::Refused(unknown(meant)),
         None => {

@@ -32,14 +32,10 @@ pub struct Settings {
     pub statistics: warren_broker::stats::StatsSettings,
     /// What AMQP 0.9.1 connections negotiate.
     pub amqp091: Amqp091,
-    /// What only AMQP 1.0 has.
-    pub amqp10: warren_amqp10::Tuning,
-    /// The stream protocol.
-    pub stream: crate::frontends::stream::StreamSettings,
+    /// What each protocol has of its own.
+    pub frontends: crate::frontends::Settings,
     /// Shovels and federation.
     pub shovel: warren_shovel::Settings,
-    /// MQTT, also over WebSocket.
-    pub mqtt: crate::frontends::mqtt::Mqtt,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -70,6 +66,8 @@ pub struct Settings {
     pub alarms: Alarms,
     /// Where the queue log lies, if not in the data directory.
     pub raft_data_dir: Option<PathBuf>,
+    /// Where the messages of streams lie, if not beside the queue log.
+    pub stream_data_dir: Option<PathBuf>,
     /// A write to disk that takes longer costs the node its leaderships; six times that ends it.
     pub disk_stall: Duration,
     /// How long an orderly stop may take.
@@ -455,7 +453,7 @@ impl Settings {
 
     /// The parent of that node's `streams` directory.
     pub fn streams_dir(&self, node: &NodeName, own: &Path) -> PathBuf {
-        self.stream.data_dir.as_ref().map_or_else(|| self.queues_dir(node, own), |dir| dir.join(node.as_str()))
+        self.stream_data_dir.as_ref().map_or_else(|| self.queues_dir(node, own), |dir| dir.join(node.as_str()))
     }
 }
 
@@ -480,10 +478,8 @@ impl Default for Settings {
                 sndbuf: None,
                 recbuf: None,
             },
-            amqp10: warren_amqp10::Tuning::default(),
-            stream: Default::default(),
+            frontends: Default::default(),
             shovel: warren_shovel::Settings::default(),
-            mqtt: Default::default(),
             amqp091: Amqp091 {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),
@@ -579,6 +575,7 @@ impl Default for Settings {
             passwords: Default::default(),
             prevent_startup_if_reset: false,
             raft_data_dir: None,
+            stream_data_dir: None,
             disk_stall: Duration::from_secs(10),
             shutdown_timeout: Duration::from_secs(60),
         }

@@ -382,3 +382,13 @@ fn setting_a_key_to_its_default_in_the_reference_changes_nothing() {
         assert_eq!(settings(&line), settings(""), "{line}");
     }
 }
+
+#[test]
+fn the_lines_of_a_local_listener_enable_its_plugin_and_set_its_address() {
+    for kind in crate::frontends::listeners() {
+        let Some(local) = &kind.local else { continue };
+        let settings = load_text(&(local.configuration)(4321), &[]).unwrap().settings;
+        assert_eq!((kind.addresses)(&settings), [value::listener("127.0.0.1:4321").unwrap()], "{}", kind.protocol);
+        assert!(kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)), "{}", kind.protocol);
+    }
+}

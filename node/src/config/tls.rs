@@ -141,6 +141,6 @@ impl TlsDraft {
 impl Settings {
     /// Whether any protocol has a listener that takes its certificates from `ssl_options`.
     fn uses_ssl_options(&self) -> bool {
-        !self.listeners.ssl.is_empty() || !self.stream.ssl.addresses.is_empty() || !self.mqtt.native.secure.is_empty()
+        crate::frontends::listeners().any(|kind| kind.uses_ssl_options && !(kind.addresses)(self).is_empty())
     }
 }

@@ -1,14 +1,131 @@
-//! The settings of the AMQP 1.0 frontend.
+//! AMQP 0-9-1 and AMQP 1.0, which share their listeners: a connection's first bytes tell them apart. The keys here are
+//! those of AMQP 1.0. The listeners' and those of AMQP 0-9-1 belong to the core, since other protocols follow them.
 
-use warren_amqp10::Mechanism;
+use std::sync::Arc;
 
-use crate::config::settings::{self, Settings};
+use serde_json::json;
+use warren_amqp10::{ErrorScope, Mechanism};
+use warren_management::wire::Row;
+use warren_net::AmqpDispatch;
+
+use super::{Context, Frontend, ListenerKind};
+use crate::config::inert::{InertKey, Why, any};
+use crate::config::keys::{Apply, name, set};
+use crate::config::section::Section;
+use crate::config::settings::{self, AMQP_PORT, Settings as NodeSettings};
+use crate::config::value;
+use crate::listeners::Service;
 
 /// Room in a frame for the performative beside the largest message, in bytes.
 const FRAME_OVERHEAD: u32 = 4096;
 
+pub type Settings = warren_amqp10::Tuning;
+/// No key depends on another.
+pub type Draft = Settings;
+
+pub const FRONTEND: Frontend = Frontend {
+    sections: &[Section {
+        plugin: "rabbitmq_amqp1_0",
+        prefix: "amqp1_0",
+        enables_plugin: false,
+        renamed: &[],
+        shapes: &[],
+    }],
+    keys: KEYS,
+    inert_keys: INERT_KEYS,
+    protective_keys: &[("amqp1_0.default_user", &[])],
+    address_keys: &[],
+    protective_terms: &[],
+    finish: |drafts, settings, _, _| settings.frontends.amqp = std::mem::take(&mut drafts.amqp),
+    effective,
+    listeners: &[PLAIN, SECURE],
+    start,
+    listings: &[],
+    metrics: warren_amqp10::metrics,
+};
+
+const PLAIN: ListenerKind = ListenerKind {
+    protocol: "amqp",
+    aliases: &["amqp091", "amqp0.9.1", "amqp0-9-1", "amqp0_9_1", "amqp09", "amqp10", "amqp1.0", "amqp1-0", "amqp1_0"],
+    purpose: "AMQP 0-9-1 and AMQP 1.0",
+    plugin: None,
+    default_port: Some(AMQP_PORT),
+    uses_ssl_options: false,
+    addresses: |settings| settings.listeners.amqp(),
+    local: None,
+};
+
+const SECURE: ListenerKind = ListenerKind {
+    protocol: "amqp/ssl",
+    aliases: &["amqps"],
+    purpose: "AMQP 0-9-1 and AMQP 1.0 over TLS",
+    plugin: None,
+    default_port: None,
+    uses_ssl_options: true,
+    addresses: |settings| settings.listeners.ssl.clone(),
+    local: None,
+};
+
+const KEYS: &[(&str, Apply)] = &[
+    ("session_max_per_connection", |d, _, v| {
+        set(&mut d.frontends.amqp.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
+    }),
+    ("link_max_per_session", |d, _, v| {
+        set(&mut d.frontends.amqp.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
+    }),
+    ("amqp10.max_link_credit", |d, _, v| {
+        set(&mut d.frontends.amqp.max_link_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
+    }),
+    ("amqp10.max_queue_credit", |d, _, v| {
+        set(&mut d.frontends.amqp.max_queue_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
+    }),
+    ("amqp10.max_incoming_window", |d, _, v| {
+        set(&mut d.frontends.amqp.max_incoming_window, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
+    }),
+    ("amqp10.forced_close_condition", |d, _, v| name(&mut d.frontends.amqp.forced_close_condition, v)),
+    ("amqp10.unauthorized_scope", |d, _, v| {
+        let scopes = [("session", ErrorScope::Session), ("link", ErrorScope::Link)];
+        set(&mut d.frontends.amqp.unauthorized_scope, value::word(v, &scopes))
+    }),
+    ("amqp10.management_request_timeout", |d, _, v| {
+        set(&mut d.frontends.amqp.management_request_timeout, value::milliseconds(v))
+    }),
+    ("amqp1_0.default_user", |d, _, v| {
+        d.anonymous_user.get_or_insert_with(|| v.to_owned());
+        Ok(())
+    }),
+];
+
+const INERT_KEYS: &[InertKey] = &[("amqp10.**", any, Why::NotYet), ("amqp1_0.**", any, Why::NotYet)];
+
+fn effective(settings: &NodeSettings) -> Row {
+    let tuning = &settings.frontends.amqp;
+    let request_timeout = u64::try_from(tuning.management_request_timeout.as_millis()).unwrap_or(u64::MAX);
+    let values = [
+        ("session_max_per_connection", json!(tuning.max_sessions)),
+        ("link_max_per_session", json!(tuning.max_links)),
+        ("amqp10.max_link_credit", json!(tuning.max_link_credit)),
+        ("amqp10.max_queue_credit", json!(tuning.max_queue_credit)),
+        ("amqp10.max_incoming_window", json!(tuning.max_incoming_window)),
+        ("amqp10.forced_close_condition", json!(tuning.forced_close_condition)),
+        ("amqp10.unauthorized_scope", json!(format!("{:?}", tuning.unauthorized_scope).to_lowercase())),
+        ("amqp10.management_request_timeout", json!(request_timeout)),
+    ];
+    values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
+    let handler = AmqpDispatch {
+        timeout: shared.handshake_timeout,
+        amqp091: warren_amqp091::handler(Arc::clone(broker), shared.clone()),
+        amqp10: Some(warren_amqp10::handler(Arc::clone(broker), amqp10_settings(settings, shared))),
+    }
+    .into_handler();
+    [PLAIN, SECURE].map(|kind| kind.service(settings, plain.clone(), handler.clone())).into()
+}
+
 /// Combines the protocol's own keys with those that both versions of AMQP share.
-pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings) -> warren_amqp10::Settings {
+fn amqp10_settings(settings: &NodeSettings, shared: &warren_amqp091::Settings) -> warren_amqp10::Settings {
     let mechanisms = settings.auth.mechanisms.iter().filter_map(|mechanism| match mechanism {
         settings::Mechanism::Plain => Some(Mechanism::Plain),
         settings::Mechanism::AmqPlain => None,
@@ -33,6 +150,6 @@ pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings)
         server_properties: shared.server_properties.clone(),
         cluster_name: shared.cluster_name.clone(),
         default_vhost: settings.defaults.vhost.clone(),
-        tuning: settings.amqp10.clone(),
+        tuning: settings.frontends.amqp.clone(),
     }
 }

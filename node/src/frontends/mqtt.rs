@@ -1,37 +1,282 @@
-//! The keys `mqtt.*` and `web_mqtt.*`.
+//! MQTT, also over WebSocket: its keys `mqtt.*` and `web_mqtt.*`, its listeners and its listings.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use serde_json::{Value, json};
+use warren_broker::plugins::Plugin;
+use warren_management::connections::ConnectionInfo;
+use warren_management::wire::Row;
 use warren_metastore::records::QueueKind;
-use warren_net::{LoginFrom, SanType, TcpOptions, TlsAcceptor, TlsOptions};
+use warren_net::{ListenerOptions, LoginFrom, SanType, TcpOptions, TlsAcceptor, TlsOptions};
 use warren_proto::mqtt::topic::Translation;
 use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
 
-use crate::config::keys::Draft;
+use super::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
+use crate::config::erlang::Shape;
+use crate::config::inert::{InertKey, Why, any, boolean, integer};
+use crate::config::keys::{Apply, Draft as NodeDraft, set};
 use crate::config::listener_list::ListenerList;
-use crate::config::settings::Settings;
+use crate::config::protective::ProtectiveKey;
+use crate::config::section::Section;
+use crate::config::settings::Settings as NodeSettings;
 use crate::config::value::{self, Listen, ValueError};
 use crate::config::{Origin, Problem, tls};
+use crate::listeners::Service;
 
+const PLUGIN: &str = "rabbitmq_mqtt";
+const WEB_PLUGIN: &str = Plugin::WebMqtt.name();
 const PORT: u16 = 1883;
-const WEB_PORT: u16 = 15675;
-const WEB_TLS_PORT: u16 = 15676;
 /// Devices reconnect all at once after an outage.
 const BACKLOG: u32 = 1024;
 /// The most that the parser of upgrade requests takes.
 const MAX_HEADERS: usize = 124;
 
+pub const FRONTEND: Frontend = Frontend {
+    sections: SECTIONS,
+    keys: KEYS,
+    inert_keys: INERT_KEYS,
+    protective_keys: PROTECTIVE_KEYS,
+    address_keys: &["mqtt.listeners.tcp", "mqtt.listeners.tcp|ssl.*", "web_mqtt.tcp.ip"],
+    protective_terms: &[
+        ("rabbitmq_mqtt.tcp_listen_options.ip|ifaddr", &[], "give each listener its address"),
+        ("rabbitmq_mqtt.default_user", &["guest"], "set anonymous_login_user and anonymous_login_pass"),
+    ],
+    finish: |drafts, settings, problems, warnings| {
+        std::mem::take(&mut drafts.mqtt).finish(settings, problems, warnings)
+    },
+    effective: |_| Row::new(),
+    listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
+    start,
+    listings: &[LISTING, WEB_LISTING],
+    metrics: warren_mqtt::metrics,
+};
+
+const PLAIN: ListenerKind = ListenerKind {
+    protocol: "mqtt",
+    aliases: &[],
+    purpose: "MQTT",
+    plugin: Some(PLUGIN),
+    default_port: Some(PORT),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.mqtt.native.plain.clone(),
+    local: Some(LocalListener {
+        heading: "MQTT",
+        path: "",
+        first_port: |_| PORT,
+        configuration: |port| format!("mqtt.listeners.tcp.1 = 127.0.0.1:{port}\n"),
+    }),
+};
+
+const SECURE: ListenerKind = ListenerKind {
+    protocol: "mqtt/ssl",
+    aliases: &[],
+    purpose: "MQTT over TLS",
+    plugin: Some(PLUGIN),
+    default_port: None,
+    uses_ssl_options: true,
+    addresses: |settings| settings.frontends.mqtt.native.secure.clone(),
+    local: None,
+};
+
+const WEB: ListenerKind = ListenerKind {
+    protocol: "http/web-mqtt",
+    aliases: &[],
+    purpose: "MQTT over WebSockets",
+    plugin: Some(WEB_PLUGIN),
+    default_port: Some(15675),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.mqtt.web.plain.clone(),
+    local: Some(LocalListener {
+        heading: "Web MQTT",
+        path: "/ws",
+        // Behind the web UIs, which reach 15675 in a larger cluster.
+        first_port: |nodes| 15672 + nodes.max(3),
+        configuration: |port| format!("web_mqtt.tcp.listener = 127.0.0.1:{port}\n"),
+    }),
+};
+
+/// It has its own certificates, in `web_mqtt.ssl`, and its default port only if one of those keys is set.
+const WEB_SECURE: ListenerKind = ListenerKind {
+    protocol: "https/web-mqtt",
+    aliases: &[],
+    purpose: "MQTT over WebSockets and TLS",
+    plugin: Some(WEB_PLUGIN),
+    default_port: Some(15676),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.mqtt.web.secure.clone(),
+    local: None,
+};
+
+fn start(&Context { broker, settings, plain, .. }: &Context<'_>) -> Vec<Service> {
+    let Settings { frontend, native, web, web_tls } = &settings.frontends.mqtt;
+    // `ssl_cert_login_from` is complete only once the TLS keys are, which is after `finish`.
+    let certificate_login = frontend.certificate_login.map(|_| settings.tls.login_from);
+    let mqtt =
+        warren_mqtt::Mqtt::start(Arc::clone(broker), warren_mqtt::Settings { certificate_login, ..frontend.clone() });
+    let (stream, websocket) = (mqtt.handler(), mqtt.websocket_handler());
+    let options = |endpoints: &Endpoints| ListenerOptions {
+        tcp: endpoints.tcp.clone(),
+        proxy_protocol: endpoints.proxy_protocol,
+        ..plain.clone()
+    };
+    vec![
+        PLAIN.service(settings, options(native), stream.clone()),
+        SECURE.service(settings, options(native), stream),
+        WEB.service(settings, options(web), websocket.clone()),
+        WEB_SECURE.service(settings, ListenerOptions { tls: web_tls.clone(), ..options(web) }, websocket),
+    ]
+}
+
+const LISTING: ConnectionListing = ConnectionListing {
+    command: "list_mqtt_connections",
+    banner: "Listing MQTT connections ...",
+    about: "Lists the MQTT connections of all nodes",
+    protocol: "MQTT",
+    columns: &[
+        "pid",
+        "protocol",
+        "host",
+        "port",
+        "peer_host",
+        "peer_port",
+        "ssl",
+        "ssl_protocol",
+        "ssl_key_exchange",
+        "ssl_cipher",
+        "ssl_hash",
+        "vhost",
+        "user",
+        "client_id",
+        "conn_name",
+        "user_property",
+        "connection_state",
+        "ssl_login_name",
+        "recv_cnt",
+        "recv_oct",
+        "send_cnt",
+        "send_oct",
+        "send_pend",
+        "clean_sess",
+        "will_msg",
+        "retainer_pid",
+        "exchange",
+        "prefetch",
+        "messages_unconfirmed",
+        "messages_unacknowledged",
+    ],
+    default_columns: &["client_id", "conn_name"],
+    row: connection_row,
+};
+
+const WEB_LISTING: ConnectionListing = ConnectionListing {
+    command: "list_web_mqtt_connections",
+    banner: "Listing Web MQTT connections ...",
+    about: "Lists the MQTT connections over WebSocket of all nodes",
+    protocol: "Web MQTT",
+    ..LISTING
+};
+
+fn connection_row(connection: ConnectionInfo) -> Value {
+    let (mut row, properties) = (json!(connection), &connection.client_properties);
+    row["client_id"] = properties["client_id"].clone();
+    row["conn_name"] = json!(connection.name);
+    row["connection_state"] = json!(connection.state);
+    row["clean_sess"] = properties["clean_start"].clone();
+    row["will_msg"] = properties["will"].clone();
+    row["user_property"] = properties["user_property"].clone();
+    // Retained messages are in the metadata, and no process owns them.
+    row["retainer_pid"] = json!("");
+    row
+}
+
+const SECTIONS: &[Section] = &[
+    Section {
+        plugin: PLUGIN,
+        prefix: "mqtt",
+        enables_plugin: true,
+        renamed: &[("ssl_listeners", "mqtt.listeners.ssl"), ("tcp_listeners", "mqtt.listeners.tcp")],
+        shapes: &[("mqtt.listeners.tcp|ssl", Shape::Listeners)],
+    },
+    Section {
+        plugin: WEB_PLUGIN,
+        prefix: "web_mqtt",
+        enables_plugin: true,
+        renamed: &[
+            ("cowboy_ws_opts", "web_mqtt.ws_opts"),
+            ("ssl_config", "web_mqtt.ssl"),
+            ("tcp_config", "web_mqtt.tcp"),
+        ],
+        shapes: &[("web_mqtt.tcp", Shape::Endpoint)],
+    },
+];
+
+const KEYS: &[(&str, Apply)] = &[
+    ("mqtt.listeners.tcp|ssl", listener),
+    ("mqtt.listeners.tcp|ssl.*", listener),
+    ("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf|send_timeout", socket_option),
+    ("mqtt.allow_anonymous", |d, _, v| login(d, &["allow_anonymous"], v)),
+    ("mqtt.vhost|ignore_colons_in_username|login_timeout|proxy_protocol", login),
+    ("mqtt.ssl_cert_login|ssl_cert_client_id_from|ssl_cert_login_san_type|ssl_cert_login_san_index", login),
+    ("mqtt.prefetch|receive_maximum|topic_alias_maximum|mailbox_soft_limit|max_connections", bound),
+    ("mqtt.max_qos|max_keepalive|max_topic_slashes|max_session_expiry_interval_seconds", bound),
+    ("mqtt.max_packet_size_unauthenticated|max_packet_size_authenticated", bound),
+    ("mqtt.retained_message_store.max_messages|max_size_bytes", bound),
+    ("mqtt.exchange|disconnect_on_unauthorized|durable_queue_type", behaviour),
+    ("mqtt.shared_subscriptions|sparkplug|retained_message_store", behaviour),
+    ("mqtt.topic_translation", |_, _, v| value::word(v, &[("compat", ())])),
+    ("mqtt.validation", |_, _, v| value::word(v, &[("strict", ())])),
+    ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", |d, _, v| {
+        set(&mut d.settings.frontends.mqtt.frontend.annotate_client_id, value::boolean(v))
+    }),
+    ("web_mqtt.tcp|ssl.listener|ip|port|backlog", web_listener),
+    ("web_mqtt.ssl.*", web_tls),
+    ("web_mqtt.ssl.*.*", web_tls),
+    ("web_mqtt.ws_path|max_connections|proxy_protocol", web),
+    ("web_mqtt.ws_opts.compress|max_frame_size|idle_timeout", web),
+    ("web_mqtt.cowboy_opts.max_headers|max_request_line_length", web_request),
+    ("web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length", web_request),
+    ("web_mqtt.allow_origins.*", |d, _, v| web(d, &["allow_origins"], v)),
+    ("web_mqtt.hsts.policy", |d, _, v| web(d, &["hsts"], v)),
+];
+
+const INERT_KEYS: &[InertKey] = &[
+    ("mqtt.tcp_listen_options|retained_message_store_dets_sync_interval", any, Why::NoMeaning),
+    ("mqtt.tcp_listen_options.**", any, Why::NotYet),
+    (
+        "mqtt.subscription_ttl",
+        |_| Err(ValueError::Replaced { by: "mqtt.max_session_expiry_interval_seconds" }),
+        Why::NoMeaning,
+    ),
+    (
+        "mqtt.default_user|default_pass",
+        |_| Err(ValueError::Replaced { by: "anonymous_login_user and its _pass" }),
+        Why::NoMeaning,
+    ),
+    ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
+    ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
+    ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
+];
+
+const PROTECTIVE_KEYS: &[ProtectiveKey] = &[
+    ("mqtt.allow_anonymous", &["true"]),
+    ("mqtt.max_packet_size_authenticated|max_packet_size_unauthenticated|ssl_cert_client_id_from", &[]),
+    ("mqtt|web_mqtt.max_connections|proxy_protocol", &["infinity", "false"]),
+    ("web_mqtt.tcp.listener", &[]),
+    ("web_mqtt.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
+];
+
 /// The listeners of MQTT, or of MQTT over WebSocket.
 #[derive(Clone, Debug)]
-pub struct Endpoints {
+struct Endpoints {
     /// Addresses without TLS.
-    pub plain: Vec<Listen>,
+    plain: Vec<Listen>,
     /// Addresses with TLS.
-    pub secure: Vec<Listen>,
+    secure: Vec<Listen>,
     /// Socket options.
-    pub tcp: TcpOptions,
+    tcp: TcpOptions,
     /// Whether connections begin with a PROXY header.
-    pub proxy_protocol: bool,
+    proxy_protocol: bool,
 }
 
 impl Default for Endpoints {
@@ -47,15 +292,15 @@ impl Default for Endpoints {
 
 /// The MQTT settings of a node.
 #[derive(Clone, Debug, Default)]
-pub struct Mqtt {
+pub struct Settings {
     /// The protocol's own.
-    pub frontend: warren_mqtt::Settings,
+    frontend: warren_mqtt::Settings,
     /// `mqtt.listeners`.
-    pub native: Endpoints,
+    native: Endpoints,
     /// `web_mqtt.tcp` and `web_mqtt.ssl`.
-    pub web: Endpoints,
+    web: Endpoints,
     /// From `web_mqtt.ssl`.
-    pub web_tls: Option<TlsAcceptor>,
+    web_tls: Option<TlsAcceptor>,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +323,7 @@ impl WebListener {
 
 /// The keys that depend on others.
 #[derive(Debug, Default)]
-pub struct MqttDraft {
+pub struct Draft {
     plain: ListenerList,
     secure: ListenerList,
     web_plain: WebListener,
@@ -117,13 +362,13 @@ fn unknown() -> Result<(), ValueError> {
     Err(ValueError::UnknownKey)
 }
 
-pub fn listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let list = if key[0] == "tcp" { &mut draft.mqtt.plain } else { &mut draft.mqtt.secure };
+fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let list = if key[0] == "tcp" { &mut draft.frontends.mqtt.plain } else { &mut draft.frontends.mqtt.secure };
     list.set(&key[1..], text)
 }
 
-pub fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
+fn socket_option(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let Settings { frontend, native, .. } = &mut draft.settings.frontends.mqtt;
     match key[0] {
         "backlog" => native.tcp.backlog = short(text, 1)?.into(),
         "nodelay" => native.tcp.nodelay = value::boolean(text)?,
@@ -136,25 +381,25 @@ pub fn socket_option(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), 
     Ok(())
 }
 
-pub fn login(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Mqtt { frontend, native, .. } = &mut draft.settings.mqtt;
+fn login(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let Settings { frontend, native, .. } = &mut draft.settings.frontends.mqtt;
     match key[0] {
         "vhost" => frontend.vhost = text.to_owned(),
-        "allow_anonymous" => draft.mqtt.denies_anonymous = !value::boolean(text)?,
+        "allow_anonymous" => draft.frontends.mqtt.denies_anonymous = !value::boolean(text)?,
         "ignore_colons_in_username" => frontend.ignore_colons_in_username = value::boolean(text)?,
         "login_timeout" => frontend.login_timeout = timeout(text)?,
         "proxy_protocol" => native.proxy_protocol = value::boolean(text)?,
-        "ssl_cert_login" => draft.mqtt.certificate_login = value::boolean(text)?,
+        "ssl_cert_login" => draft.frontends.mqtt.certificate_login = value::boolean(text)?,
         "ssl_cert_client_id_from" => frontend.certificate_client_id = Some(tls::login_from(text)?),
-        "ssl_cert_login_san_type" => draft.mqtt.san_type = tls::san_type(text)?,
-        "ssl_cert_login_san_index" => draft.mqtt.san_index = short(text, 0)?.into(),
+        "ssl_cert_login_san_type" => draft.frontends.mqtt.san_type = tls::san_type(text)?,
+        "ssl_cert_login_san_index" => draft.frontends.mqtt.san_index = short(text, 0)?.into(),
         _ => return unknown(),
     }
     Ok(())
 }
 
-pub fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let frontend = &mut draft.settings.mqtt.frontend;
+fn bound(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let frontend = &mut draft.settings.frontends.mqtt.frontend;
     match key[0] {
         "prefetch" => frontend.prefetch = value::integer(text, 1..=30_000)? as u16,
         "receive_maximum" => frontend.receive_maximum = short(text, 1)?,
@@ -168,7 +413,7 @@ pub fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueErr
             frontend.max_session_expiry = limit(text)?.try_into().unwrap_or(u32::MAX)
         }
         "max_packet_size_unauthenticated" => frontend.max_connect_size = packet_size(text)?,
-        "max_packet_size_authenticated" => draft.mqtt.max_packet_size = Some(packet_size(text)?),
+        "max_packet_size_authenticated" => draft.frontends.mqtt.max_packet_size = Some(packet_size(text)?),
         "max_messages" => frontend.max_retained_messages = limit(text)?,
         "max_size_bytes" => frontend.max_retained_bytes = byte_limit(text)?,
         _ => return unknown(),
@@ -176,8 +421,8 @@ pub fn bound(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueErr
     Ok(())
 }
 
-pub fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let frontend = &mut draft.settings.mqtt.frontend;
+fn behaviour(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let frontend = &mut draft.settings.frontends.mqtt.frontend;
     match key[0] {
         "exchange" if text.is_empty() => return Err(ValueError::Must { rule: "name a topic exchange" }),
         "exchange" => frontend.exchange = text.to_owned(),
@@ -199,8 +444,9 @@ pub fn behaviour(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Valu
     Ok(())
 }
 
-pub fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let listener = if key[0] == "tcp" { &mut draft.mqtt.web_plain } else { &mut draft.mqtt.web_secure };
+fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let listener =
+        if key[0] == "tcp" { &mut draft.frontends.mqtt.web_plain } else { &mut draft.frontends.mqtt.web_secure };
     match (key[1], text) {
         ("listener", "none") => listener.off = true,
         ("listener", _) => match value::listener(text)? {
@@ -209,19 +455,19 @@ pub fn web_listener(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), V
         },
         ("ip", _) => listener.ip = Some(value::ip(text)?),
         ("port", _) => listener.port = Some(value::port(text)?),
-        ("backlog", _) => draft.settings.mqtt.web.tcp.backlog = short(text, 1)?.into(),
+        ("backlog", _) => draft.settings.frontends.mqtt.web.tcp.backlog = short(text, 1)?.into(),
         _ => return unknown(),
     }
     Ok(())
 }
 
-pub fn web_tls(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = tls::set_option(draft.mqtt.web_tls.get_or_insert_default(), key, text)?;
+fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    draft.no_effect = tls::set_option(draft.frontends.mqtt.web_tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
-pub fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let websocket = &mut draft.settings.mqtt.frontend.websocket;
+fn web(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let websocket = &mut draft.settings.frontends.mqtt.frontend.websocket;
     match key[0] {
         "ws_path" if !text.starts_with('/') => return Err(ValueError::Must { rule: "begin with `/`" }),
         "ws_path" => websocket.path = text.to_owned(),
@@ -231,14 +477,14 @@ pub fn web(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError
         "compress" => websocket.compress = value::boolean(text)?,
         "max_frame_size" => websocket.max_frame_size = byte_limit(text)?,
         "idle_timeout" => websocket.idle_timeout = timeout(text)?,
-        "proxy_protocol" => draft.settings.mqtt.web.proxy_protocol = value::boolean(text)?,
+        "proxy_protocol" => draft.settings.frontends.mqtt.web.proxy_protocol = value::boolean(text)?,
         _ => return unknown(),
     }
     Ok(())
 }
 
-pub fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let limits = &mut draft.settings.mqtt.frontend.websocket.request;
+fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let limits = &mut draft.settings.frontends.mqtt.frontend.websocket.request;
     let limit = Some(value::integer(text, 1..=u32::MAX.into())? as usize);
     match key[0] {
         "max_headers" if limit > Some(MAX_HEADERS) => {
@@ -253,18 +499,15 @@ pub fn web_request(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), Va
     Ok(())
 }
 
-impl MqttDraft {
+impl Draft {
     /// Combines the keys with those of the core.
-    pub fn finish(self, settings: &mut Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    fn finish(self, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
         let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
-        let Mqtt { frontend, native, web, web_tls } = &mut settings.mqtt;
-        native.plain = self
-            .plain
-            .finish("mqtt.listeners.tcp", warnings)
-            .unwrap_or_else(|| vec![Listen::Tcp { ip: None, port: PORT }]);
+        let Settings { frontend, native, web, web_tls } = &mut settings.frontends.mqtt;
+        native.plain = self.plain.finish("mqtt.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
         native.secure = self.secure.finish("mqtt.listeners.ssl", warnings).unwrap_or_default();
-        web.plain = self.web_plain.addresses(Some(WEB_PORT));
-        web.secure = self.web_secure.addresses(self.web_tls.as_ref().map(|_| WEB_TLS_PORT));
+        web.plain = self.web_plain.addresses(WEB.default_port);
+        web.secure = self.web_secure.addresses(self.web_tls.as_ref().and(WEB_SECURE.default_port));
         if !web.secure.is_empty() {
             *web_tls = TlsAcceptor::new(&self.web_tls.unwrap_or_default())
                 .map(|acceptor| acceptor.with_alpn(warren_mqtt::Mqtt::WEBSOCKET_ALPN))
@@ -285,8 +528,15 @@ impl MqttDraft {
     }
 }
 
-/// The settings of the frontend. `ssl_cert_login_from` is complete only once the TLS keys are.
-pub fn frontend_settings(settings: &Settings) -> warren_mqtt::Settings {
-    let frontend = settings.mqtt.frontend.clone();
-    warren_mqtt::Settings { certificate_login: frontend.certificate_login.map(|_| settings.tls.login_from), ..frontend }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_keeps_the_columns_that_the_connections_node_has_sent() {
+        let sent = json!({"name": "a -> b", "prefetch": 10, "client_properties": {"client_id": "sensor"}});
+        let row = connection_row(serde_json::from_value(sent).unwrap());
+        assert_eq!([&row["conn_name"], &row["client_id"]], ["a -> b", "sensor"]);
+        assert_eq!(row["prefetch"], 10);
+    }
 }

@@ -1,43 +1,167 @@
-//! The `stream.*` settings.
+//! The stream protocol: its keys `stream.*` and its listeners. `stream.data_dir` belongs to the core, which stores
+//! streams without this frontend too.
 
-use std::path::PathBuf;
+use std::mem::take;
+use std::sync::Arc;
 
+use warren_broker::plugins::Plugin;
 use warren_broker::stream::Endpoint;
+use warren_management::wire::Row;
 use warren_stream::{Mechanism, Tuning};
 
-use crate::config::settings::{self, Settings};
-use crate::config::value::Listen;
+use super::{Context, Drafts, Frontend, ListenerKind, LocalListener};
+use crate::config::Problem;
+use crate::config::erlang::Shape;
+use crate::config::inert::{Why, any};
+use crate::config::keys::{Apply, name, set};
+use crate::config::listener_list::ListenerList;
+use crate::config::section::Section;
+use crate::config::settings::{self, Settings as NodeSettings};
+use crate::config::value::{self, Listen};
+use crate::listeners::Service;
 
-/// The listener unless `stream.listeners.tcp` is set.
-pub const DEFAULT_LISTENER: Listen = Listen::Tcp { ip: None, port: 5552 };
+const PLUGIN: &str = Plugin::Stream.name();
+const PORT: u16 = 5552;
+
+pub const FRONTEND: Frontend = Frontend {
+    sections: &[Section {
+        plugin: PLUGIN,
+        prefix: "stream",
+        enables_plugin: true,
+        renamed: &[("ssl_listeners", "stream.listeners.ssl"), ("tcp_listeners", "stream.listeners.tcp")],
+        shapes: &[
+            ("stream.listeners.tcp|ssl", Shape::Listeners),
+            ("stream.advertised_host|advertised_port|advertised_tls_host|advertised_tls_port", Shape::Optional),
+        ],
+    }],
+    keys: KEYS,
+    inert_keys: &[("stream.**", any, Why::NotYet)],
+    protective_keys: &[("stream.max_connections|proxy_protocol", &["infinity", "false"])],
+    address_keys: &["stream.listeners.tcp", "stream.listeners.tcp|ssl.*"],
+    protective_terms: &[("rabbitmq_stream.tcp_listen_options.ip|ifaddr", &[], "give each listener its address")],
+    finish,
+    effective: |_| Row::new(),
+    listeners: &[PLAIN, SECURE],
+    start,
+    listings: &[],
+    metrics: |_| Vec::new(),
+};
+
+const PLAIN: ListenerKind = ListenerKind {
+    protocol: "stream",
+    aliases: &[],
+    purpose: "the stream protocol",
+    plugin: Some(PLUGIN),
+    default_port: Some(PORT),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.stream.tcp.addresses.clone(),
+    local: Some(LocalListener {
+        heading: "streams",
+        path: "",
+        first_port: |_| PORT,
+        configuration: |port| {
+            format!("stream.listeners.tcp.1 = 127.0.0.1:{port}\nstream.advertised_host = 127.0.0.1\n")
+        },
+    }),
+};
+
+const SECURE: ListenerKind = ListenerKind {
+    protocol: "stream/ssl",
+    aliases: &[],
+    purpose: "the stream protocol over TLS",
+    plugin: Some(PLUGIN),
+    default_port: None,
+    uses_ssl_options: true,
+    addresses: |settings| settings.frontends.stream.ssl.addresses.clone(),
+    local: None,
+};
+
+const KEYS: &[(&str, Apply)] = &[
+    ("stream.listeners.tcp", |d, key, v| d.frontends.stream.tcp.set(key, v)),
+    ("stream.listeners.tcp.*", |d, key, v| d.frontends.stream.tcp.set(key, v)),
+    ("stream.advertised_host", |d, _, v| {
+        name(d.settings.frontends.stream.tcp.advertised_host.insert(String::new()), v)
+    }),
+    ("stream.advertised_port", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tcp.advertised_port, value::port(v).map(Some))
+    }),
+    ("stream.listeners.ssl", |d, key, v| d.frontends.stream.ssl.set(key, v)),
+    ("stream.listeners.ssl.*", |d, key, v| d.frontends.stream.ssl.set(key, v)),
+    ("stream.advertised_tls_host", |d, _, v| {
+        name(d.settings.frontends.stream.ssl.advertised_host.insert(String::new()), v)
+    }),
+    ("stream.advertised_tls_port", |d, _, v| {
+        set(&mut d.settings.frontends.stream.ssl.advertised_port, value::port(v).map(Some))
+    }),
+    ("stream.frame_max", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
+    }),
+    ("stream.heartbeat", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))
+    }),
+    ("stream.initial_credits", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.initial_credits, value::integer(v, 1..=u32::MAX.into()))
+    }),
+    ("stream.credits_required_for_unblocking", |d, _, v| {
+        set(
+            &mut d.settings.frontends.stream.tuning.credits_required_for_unblocking,
+            value::integer(v, 0..=u32::MAX.into()),
+        )
+    }),
+    ("stream.max_connections", |d, _, v| set(&mut d.settings.frontends.stream.tuning.max_connections, value::limit(v))),
+    ("stream.max_super_stream_partitions", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.max_super_stream_partitions, value::limit(v))
+    }),
+    ("stream.max_uncompressed_sub_entry_batch_size", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.max_uncompressed_sub_entry_batch_size, value::bytes(v))
+    }),
+];
 
 /// The settings of the stream protocol.
 #[derive(Clone, Debug, Default)]
-pub struct StreamSettings {
+pub struct Settings {
     /// Without TLS.
-    pub tcp: StreamListeners,
+    tcp: StreamListeners,
     /// With TLS.
-    pub ssl: StreamListeners,
+    ssl: StreamListeners,
     /// Limits.
-    pub tuning: Tuning,
-    /// Where messages are stored, if not beside the queue log.
-    pub data_dir: Option<PathBuf>,
+    tuning: Tuning,
 }
 
 /// Listeners, and where clients are told to find them.
 #[derive(Clone, Debug, Default)]
-pub struct StreamListeners {
+struct StreamListeners {
     /// The addresses to bind.
-    pub addresses: Vec<Listen>,
+    addresses: Vec<Listen>,
     /// By default, the host in the node's name.
-    pub advertised_host: Option<String>,
+    advertised_host: Option<String>,
     /// By default, the first listener's.
-    pub advertised_port: Option<u16>,
+    advertised_port: Option<u16>,
 }
 
-impl StreamSettings {
+/// The lines of `stream.listeners` that have been read.
+#[derive(Debug, Default)]
+pub struct Draft {
+    tcp: ListenerList,
+    ssl: ListenerList,
+}
+
+fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, _: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    let (Draft { tcp, ssl }, own) = (take(&mut drafts.stream), &mut settings.frontends.stream);
+    own.tcp.addresses = tcp.finish("stream.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
+    own.ssl.addresses = ssl.finish("stream.listeners.ssl", warnings).unwrap_or_default();
+}
+
+fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
+    let handler = warren_stream::handler(Arc::clone(broker), frontend_settings(settings, shared));
+    let endpoints = settings.frontends.stream.endpoints(broker.name());
+    broker.router().streams().clients.advertise(endpoints, broker.plugin_changes());
+    [PLAIN, SECURE].map(|kind| kind.service(settings, plain.clone(), handler.clone())).into()
+}
+
+impl Settings {
     /// What `Metadata` responses say of the node of this name.
-    pub fn endpoints(&self, node: &str) -> Vec<Endpoint> {
+    fn endpoints(&self, node: &str) -> Vec<Endpoint> {
         let host = self.tcp.advertised_host.as_deref().or(node.rsplit('@').next()).unwrap_or_default();
         let endpoint = |(listeners, tls): (&StreamListeners, bool)| {
             let Listen::Tcp { port, .. } = listeners.addresses.first()? else { return None };
@@ -49,7 +173,7 @@ impl StreamSettings {
 }
 
 /// The frontend's settings. `shared` has those that all protocols share.
-pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings) -> warren_stream::Settings {
+fn frontend_settings(settings: &NodeSettings, shared: &warren_amqp091::Settings) -> warren_stream::Settings {
     let mechanisms = settings.auth.mechanisms.iter().filter_map(|mechanism| match mechanism {
         settings::Mechanism::Plain => Some(Mechanism::Plain),
         settings::Mechanism::External => Some(Mechanism::External(shared.login_from)),
@@ -67,6 +191,6 @@ pub fn frontend_settings(settings: &Settings, shared: &warren_amqp091::Settings)
             .into_iter()
             .chain(properties)
             .collect(),
-        tuning: settings.stream.tuning.clone(),
+        tuning: settings.frontends.stream.tuning.clone(),
     }
 }

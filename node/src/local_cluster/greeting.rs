@@ -5,6 +5,7 @@ use std::path::Path;
 
 use comfy_table::Table;
 
+use super::layout::local_listeners;
 use super::{Layout, Node};
 
 /// Prints the addresses and what to try.
@@ -12,25 +13,18 @@ pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
     let Some(first) = nodes.first() else { return };
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.set_header([
-        "node",
-        "AMQP 0-9-1 and 1.0",
-        "web UI and HTTP API",
-        "Prometheus",
-        "MQTT",
-        "Web MQTT",
-        "streams",
-    ]);
-    for Layout { name, amqp, http, metrics, mqtt, web_mqtt, stream, .. } in nodes.iter().map(|node| &node.layout) {
-        table.add_row([
+    let headings = ["node", "AMQP 0-9-1 and 1.0", "web UI and HTTP API", "Prometheus"];
+    table.set_header(headings.into_iter().chain(local_listeners().map(|listener| listener.heading)));
+    for layout in nodes.iter().map(|node| &node.layout) {
+        let Layout { name, amqp, http, metrics, .. } = layout;
+        let mut row = vec![
             format!("{name}@localhost"),
             format!("amqp://127.0.0.1:{amqp}"),
             if_open(*http, format!("http://127.0.0.1:{http}")),
             if_open(*metrics, format!(":{metrics}/metrics")),
-            if_open(*mqtt, format!(":{mqtt}")),
-            if_open(*web_mqtt, format!(":{web_mqtt}/ws")),
-            if_open(*stream, format!(":{stream}")),
-        ]);
+        ];
+        row.extend(layout.frontend_ports().map(|(listener, port)| if_open(port, format!(":{port}{}", listener.path))));
+        table.add_row(row);
     }
     let (port, data, program) = (first.layout.amqp, quoted(&directory.join("data")), quoted(program));
     say!(

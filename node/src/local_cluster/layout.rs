@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use super::Error;
 use crate::config::environment;
 use crate::config::settings::{AMQP_PORT, PEER_PORT};
+use crate::frontends::{self, LocalListener};
 
 /// One node's name and ports, all on 127.0.0.1.
 pub struct Layout {
@@ -14,9 +15,13 @@ pub struct Layout {
     pub peer: u16,
     pub http: u16,
     pub metrics: u16,
-    pub mqtt: u16,
-    pub web_mqtt: u16,
-    pub stream: u16,
+    /// One for each of the [`local_listeners`].
+    frontends: Vec<u16>,
+}
+
+/// The listeners that a node has beside AMQP, the web UI and the metrics.
+pub fn local_listeners() -> impl Iterator<Item = &'static LocalListener> {
+    frontends::listeners().filter_map(|kind| kind.local.as_ref())
 }
 
 impl Layout {
@@ -44,18 +49,22 @@ impl Layout {
                 peer,
                 http: prefer(15672 + index)?,
                 metrics: prefer(15692 + index)?,
-                mqtt: prefer(1883 + index)?,
-                // Behind the web UIs, which reach 15675 in a larger cluster.
-                web_mqtt: prefer(15672 + count.max(3) + index)?,
-                stream: prefer(5552 + index)?,
+                frontends: local_listeners()
+                    .map(|listener| prefer((listener.first_port)(count) + index))
+                    .collect::<Result<_, _>>()?,
             });
         }
         Ok(nodes)
     }
 
+    /// Each of the [`local_listeners`] with its port.
+    pub fn frontend_ports(&self) -> impl Iterator<Item = (&'static LocalListener, u16)> {
+        local_listeners().zip(self.frontends.iter().copied())
+    }
+
     /// The node's configuration file.
     pub fn configuration(&self, cluster: &[Layout]) -> String {
-        let Layout { amqp, peer, http, metrics, mqtt, web_mqtt, stream, .. } = self;
+        let Layout { amqp, peer, http, metrics, .. } = self;
         let mut text = format!(
             "# Rewritten by each start of `warren local-cluster`. WARREN_RUN_CONFIG adds lines.
 listeners.tcp.1 = 127.0.0.1:{amqp}
@@ -65,12 +74,9 @@ management.tcp.ip = 127.0.0.1
 management.tcp.port = {http}
 prometheus.tcp.ip = 127.0.0.1
 prometheus.tcp.port = {metrics}
-mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
-web_mqtt.tcp.listener = 127.0.0.1:{web_mqtt}
-stream.listeners.tcp.1 = 127.0.0.1:{stream}
-stream.advertised_host = 127.0.0.1
 "
         );
+        text.extend(self.frontend_ports().map(|(listener, port)| (listener.configuration)(port)));
         for Layout { name, peer, .. } in cluster {
             text += &format!("cluster_formation.classic_config.nodes.{name} = {name}@localhost:{peer}\n");
         }

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use warren_broker::Broker;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::{Member, MemberRole};
 
@@ -36,12 +35,7 @@ impl Affected {
             readable_name: format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
             name: queue.name.to_string(),
             virtual_host: Some(queue.vhost.to_string()),
-            kind: match queue.kind {
-                QueueKind::MqttQos0 => "rabbit_mqtt_qos0_queue",
-                QueueKind::Classic => "rabbit_classic_queue",
-                QueueKind::Quorum => "rabbit_quorum_queue",
-                QueueKind::Stream => "rabbit_stream_queue",
-            },
+            kind: warren_broker::identity::queue_type(queue.kind),
         }
     }
 }
@@ -144,20 +138,17 @@ pub fn has_port_listener(process: &dyn Process, port: u16) -> bool {
 
 /// Whether the node has a listener for a protocol, given by any of its names.
 pub fn has_protocol_listener(process: &dyn Process, protocol: &str) -> bool {
-    let protocol = canonical_protocol(protocol);
+    let protocol = canonical_protocol(process, protocol);
     process.listeners().iter().any(|listener| listener.protocol == protocol)
 }
 
 /// Resolves the aliases that RabbitMQ accepts for a listener's protocol.
-pub fn canonical_protocol(name: &str) -> String {
+pub fn canonical_protocol(process: &dyn Process, name: &str) -> String {
     let name = name.to_lowercase();
     match name.as_str() {
-        "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp0_9_1" | "amqp09" | "amqp10" | "amqp1.0" | "amqp1-0"
-        | "amqp1_0" => "amqp".to_owned(),
-        "amqps" => "amqp/ssl".to_owned(),
         "cli" | "distribution" | "distributed" | "erlang" => "clustering".to_owned(),
         "management" => "http".to_owned(),
-        _ => name,
+        alias => process.protocol_of_alias(alias).unwrap_or(alias).to_owned(),
     }
 }
 

@@ -29,7 +29,6 @@ pub mod message_sizes;
 pub mod messages;
 pub mod metrics;
 pub mod migration;
-pub mod mqtt;
 pub mod node;
 mod peers;
 mod pid;

@@ -1,12 +1,12 @@
 //! This node's metrics in Prometheus' text format.
 
 use std::fmt::Write as _;
-use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
-use warren_metastore::records::{MqttRetained, MqttSession, MqttShare, QueueKind};
+use warren_broker::identity::queue_type;
+use warren_metastore::records::QueueKind;
 use warren_raft::log_store::StoreFigures;
 use warren_raft::runtime::HostFigures;
 use warren_raft::transport::Lane;
@@ -114,8 +114,9 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     dead_letters(&mut page, broker);
     classic_store(&mut page, broker);
     streams(&mut page, broker);
-    mqtt(&mut page, broker);
-    amqp10(&mut page, broker);
+    for family in process.frontend_metrics(broker) {
+        page.family(family.name, family.help, family.samples);
+    }
     let [events, traces] = broker.metadata().events().dropped();
     page.family("warren_events_dropped_total", "Events that missed a bound queue for lack of room.", one(events));
     page.family(
@@ -164,7 +165,7 @@ fn alarms(page: &mut Page, broker: &Broker) {
 fn dead_letters(page: &mut Page, broker: &Broker) {
     let dead = broker.dead_letters();
     let labels = |kind: QueueKind, strategy: Treatment| {
-        format!("{{queue_type=\"rabbit_{}_queue\",dead_letter_strategy=\"{}\"}}", kind.name(), strategy.name())
+        format!("{{queue_type=\"{}\",dead_letter_strategy=\"{}\"}}", queue_type(kind), strategy.name())
     };
     for reason in REASONS {
         let name = format!("rabbitmq_global_messages_dead_lettered_{}_total", reason.name());
@@ -174,8 +175,7 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
             samples.extend(of_reason.map(|(_, treatment, count)| (labels(kind, treatment), count)));
         }
         if reason.name() == "maxlen" {
-            let labels = r#"{queue_type="rabbit_mqtt_qos0_queue",dead_letter_strategy="disabled"}"#;
-            samples.push((labels.to_owned(), broker.links().mailboxes().dropped()));
+            samples.push((labels(QueueKind::MqttQos0, Treatment::Disabled), broker.links().mailboxes().dropped()));
         }
         page.family(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
     }
@@ -213,33 +213,6 @@ fn streams(page: &mut Page, broker: &Broker) {
     );
 }
 
-fn mqtt(page: &mut Page, broker: &Broker) {
-    let (stats, tree) = (broker.stats().mqtt(), broker.metadata().tree());
-    let vhosts: Vec<_> = broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
-    let (mut sessions, mut shares, mut messages, mut bytes) = (0, 0, 0, 0);
-    for vhost in &vhosts {
-        sessions += MqttSession::count(&tree, vhost) as u64;
-        shares += MqttShare::count(&tree, vhost) as u64;
-        MqttRetained::visit(&tree, vhost, "", &mut |retained| {
-            messages += 1;
-            bytes += retained.container.len() as u64;
-        });
-    }
-    for (name, help, value) in [
-        ("warren_mqtt_connections", "MQTT connections here.", stats.connections.load(Relaxed)),
-        ("warren_mqtt_inflight_qos2", "Unfinished QoS 2 flows here.", stats.qos2_flows.load(Relaxed)),
-        ("warren_mqtt_takeovers_total", "MQTT connections replaced by newer ones.", stats.takeovers.load(Relaxed)),
-        ("warren_mqtt_sessions", "Stored MQTT sessions in the cluster.", sessions),
-        ("warren_mqtt_shared_groups", "Shared subscriptions in the cluster.", shares),
-        ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),
-        ("warren_mqtt_retained_bytes", "Size of the retained messages in the cluster.", bytes),
-    ] {
-        page.family(name, help, one(value));
-    }
-    let violations = stats.violations().map(|(reason, count)| (format!("{{code=\"{:#x}\"}}", reason.0), count));
-    page.family("warren_mqtt_violations_total", "MQTT connections closed for breaking the protocol.", violations);
-}
-
 fn shovels(page: &mut Page, broker: &Broker) {
     let workers = broker.extension().map(|service| service.worker_states()).unwrap_or_default();
     for (kinds, name, help, failed) in [
@@ -256,13 +229,6 @@ fn shovels(page: &mut Page, broker: &Broker) {
             ["starting", "running", failed].map(|status| (format!("{{status=\"{status}\"}}"), count(status))),
         );
     }
-}
-
-fn amqp10(page: &mut Page, broker: &Broker) {
-    let failures = broker.connections().amqp10_login_failures.load(Relaxed);
-    page.family("warren_amqp10_login_failures_total", "AMQP 1.0 logins that failed.", one(failures));
-    let dropped = broker.connections().amqp10_replies_dropped.load(Relaxed);
-    page.family("warren_amqp10_replies_dropped_total", "Direct replies without credit or window.", one(dropped));
 }
 
 fn of_peers(page: &mut Page, broker: &Broker) {

@@ -11,6 +11,7 @@ use warren_broker::Broker;
 use warren_broker::cluster::formation::Peer;
 use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_broker::stats::MetricFamily;
 use warren_net::TlsAcceptor;
 use warren_raft::transport::Transport;
 
@@ -50,6 +51,10 @@ pub trait Process: Send + Sync {
     fn allocator_stats(&self) -> Vec<(&'static str, u64)>;
     /// The open listeners.
     fn listeners(&self) -> Vec<Listening>;
+    /// The protocol of the client listeners that also go by this name, which is in lower case.
+    fn protocol_of_alias(&self, alias: &str) -> Option<&'static str>;
+    /// The metrics that only one protocol has.
+    fn frontend_metrics(&self, broker: &Broker) -> Vec<MetricFamily>;
     /// Fails until the boot has opened the client listeners.
     fn require_client_listeners(&self) -> Result<()>;
     /// Closes the client listeners. Connections stay open.

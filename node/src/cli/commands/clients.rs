@@ -1,44 +1,21 @@
 //! Clients.
 
+use std::sync::LazyLock;
+
 use super::{Command, DIAGNOSTICS, Kind, command};
+use crate::frontends::{self, ConnectionListing};
 
-const MQTT_CONNECTIONS: Kind = Kind::Listing {
-    columns: &[
-        "pid",
-        "protocol",
-        "host",
-        "port",
-        "peer_host",
-        "peer_port",
-        "ssl",
-        "ssl_protocol",
-        "ssl_key_exchange",
-        "ssl_cipher",
-        "ssl_hash",
-        "vhost",
-        "user",
-        "client_id",
-        "conn_name",
-        "user_property",
-        "connection_state",
-        "ssl_login_name",
-        "recv_cnt",
-        "recv_oct",
-        "send_cnt",
-        "send_oct",
-        "send_pend",
-        "clean_sess",
-        "will_msg",
-        "retainer_pid",
-        "exchange",
-        "prefetch",
-        "messages_unconfirmed",
-        "messages_unacknowledged",
-    ],
-    default: &["client_id", "conn_name"],
-};
+pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+    let of_frontends: Vec<Command> = frontends::listings().map(list_protocol).collect();
+    [LISTINGS, &of_frontends, CLOSING].concat()
+});
 
-pub const COMMANDS: &[Command] = &[
+fn list_protocol(listing: &ConnectionListing) -> Command {
+    let kind = Kind::Listing { columns: listing.columns, default: listing.default_columns };
+    command(listing.command, &[], listing.banner, kind).within(60).of(DIAGNOSTICS).about(listing.about)
+}
+
+const LISTINGS: &[Command] = &[
     command(
         "list_connections",
         &[],
@@ -140,14 +117,9 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists consumers"),
-    command("list_mqtt_connections", &[], "Listing MQTT connections ...", MQTT_CONNECTIONS)
-        .within(60)
-        .of(DIAGNOSTICS)
-        .about("Lists the MQTT connections of all nodes"),
-    command("list_web_mqtt_connections", &[], "Listing Web MQTT connections ...", MQTT_CONNECTIONS)
-        .within(60)
-        .of(DIAGNOSTICS)
-        .about("Lists the MQTT connections over WebSocket of all nodes"),
+];
+
+const CLOSING: &[Command] = &[
     command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
         .about("Closes a connection"),
     command(

@@ -196,27 +196,29 @@ const QUEUES: &[Tool] = &[Tool::Queues];
 const UPGRADE: &[Tool] = &[Tool::Upgrade];
 
 /// The commands by topic, in the order of the help.
-pub const GROUPS: &[(&str, &[Command])] = &[
-    ("Node", node::COMMANDS),
-    ("Health checks", health::COMMANDS),
-    ("Cluster", cluster::COMMANDS),
-    ("Upgrades and feature flags", upgrade::COMMANDS),
-    ("Users and permissions", users::COMMANDS),
-    ("Virtual hosts", vhosts::COMMANDS),
-    ("Policies and parameters", policies::COMMANDS),
-    ("Shovels and federation", shovels::COMMANDS),
-    ("Queues, exchanges and bindings", topology::COMMANDS),
-    ("Clients", clients::COMMANDS),
-    ("Quorum queue replicas", replicas::COMMANDS),
-    ("Streams", streams::COMMANDS),
-    ("Plugins", plugins::COMMANDS),
-    ("Commands that need no node", offline::COMMANDS),
-    ("RabbitMQ commands that do nothing or are refused", unsupported::COMMANDS),
-];
+pub fn groups() -> [(&'static str, &'static [Command]); 15] {
+    [
+        ("Node", node::COMMANDS),
+        ("Health checks", health::COMMANDS),
+        ("Cluster", cluster::COMMANDS),
+        ("Upgrades and feature flags", upgrade::COMMANDS),
+        ("Users and permissions", users::COMMANDS),
+        ("Virtual hosts", vhosts::COMMANDS),
+        ("Policies and parameters", policies::COMMANDS),
+        ("Shovels and federation", shovels::COMMANDS),
+        ("Queues, exchanges and bindings", topology::COMMANDS),
+        ("Clients", clients::COMMANDS.as_slice()),
+        ("Quorum queue replicas", replicas::COMMANDS),
+        ("Streams", streams::COMMANDS),
+        ("Plugins", plugins::COMMANDS),
+        ("Commands that need no node", offline::COMMANDS),
+        ("RabbitMQ commands that do nothing or are refused", unsupported::COMMANDS),
+    ]
+}
 
 /// All commands.
 pub fn all() -> impl Iterator<Item = &'static Command> {
-    GROUPS.iter().flat_map(|(_, commands)| *commands)
+    groups().into_iter().flat_map(|(_, commands)| commands)
 }
 
 /// The columns of a Raft group's members.

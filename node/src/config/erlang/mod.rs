@@ -17,6 +17,7 @@ use super::problem::{Origin, Problem};
 use super::syntax::Assignment;
 use term::Term;
 pub use translation::{Ignored, translate};
+pub use twins::Shape;
 
 /// One key of one application.
 #[derive(Clone, Debug)]

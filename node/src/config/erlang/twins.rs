@@ -2,8 +2,9 @@
 //! prefix of its application.
 
 use super::pattern;
+use crate::frontends::sections;
 
-/// Applications, with the first parts of their keys.
+/// Applications other than frontends, with the first parts of their keys.
 const APPLICATIONS: &[(&str, &str)] = &[
     ("amqp10_client", "amqp10_client"),
     ("amqp_client", "amqp_client"),
@@ -12,7 +13,6 @@ const APPLICATIONS: &[(&str, &str)] = &[
     ("osiris", "osiris"),
     ("ra", "raft"),
     ("rabbit", ""),
-    ("rabbitmq_amqp1_0", "amqp1_0"),
     ("rabbitmq_auth_backend_cache", "auth_cache"),
     ("rabbitmq_auth_backend_http", "auth_http"),
     ("rabbitmq_auth_backend_oauth2", "auth_oauth2"),
@@ -20,13 +20,10 @@ const APPLICATIONS: &[(&str, &str)] = &[
     ("rabbitmq_exchange_federation", "federation.exchanges"),
     ("rabbitmq_management", "management"),
     ("rabbitmq_management_agent", "management_agent"),
-    ("rabbitmq_mqtt", "mqtt"),
     ("rabbitmq_prometheus", "prometheus"),
     ("rabbitmq_queue_federation", "federation.queues"),
     ("rabbitmq_shovel", "shovel"),
-    ("rabbitmq_stream", "stream"),
     ("rabbitmq_web_dispatch", "http_dispatch"),
-    ("rabbitmq_web_mqtt", "web_mqtt"),
     ("ssl", "ssl"),
 ];
 
@@ -124,7 +121,6 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rabbitmq_management_agent", &[("rates_mode", "management.rates_mode")]),
-    ("rabbitmq_mqtt", &[("ssl_listeners", "mqtt.listeners.ssl"), ("tcp_listeners", "mqtt.listeners.tcp")]),
     (
         "rabbitmq_prometheus",
         &[
@@ -143,11 +139,6 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rabbitmq_shovel", &[("shovels", "shovel.static")]),
-    ("rabbitmq_stream", &[("ssl_listeners", "stream.listeners.ssl"), ("tcp_listeners", "stream.listeners.tcp")]),
-    (
-        "rabbitmq_web_mqtt",
-        &[("cowboy_ws_opts", "web_mqtt.ws_opts"), ("ssl_config", "web_mqtt.ssl"), ("tcp_config", "web_mqtt.tcp")],
-    ),
 ];
 
 /// How a term becomes lines, where it is not a single value, a list of them or a property list.
@@ -213,11 +204,9 @@ const SHAPES: &[(&str, Shape)] = &[
     ("loopback_users", Shape::Set(&[], "none")),
     ("management.cors.max_age", Shape::Optional),
     ("management.load_definitions|path_prefix", Shape::Optional),
-    ("mqtt|stream.listeners.tcp|ssl", Shape::Listeners),
-    ("prometheus|web_mqtt.tcp", Shape::Endpoint),
+    ("prometheus.tcp", Shape::Endpoint),
     ("server_properties", Shape::Table),
     ("shovel.static", Shape::Shovels),
-    ("stream.advertised_host|advertised_port|advertised_tls_host|advertised_tls_port", Shape::Optional),
     ("tcp_listen_options.linger", Shape::Fields(&["on", "timeout"])),
     ("vm_memory_high_watermark", Shape::Threshold("relative")),
 ];
@@ -225,22 +214,30 @@ const SHAPES: &[(&str, Shape)] = &[
 /// Last parts of the lists that permit nothing when empty, whereas a list without lines permits its defaults.
 pub const ALLOW_LISTS: [&str; 5] = ["algorithms", "auth_backends", "auth_mechanisms", "ciphers", "versions"];
 
+fn applications() -> impl Iterator<Item = (&'static str, &'static str)> {
+    APPLICATIONS.iter().copied().chain(sections().map(|section| (section.plugin, section.prefix)))
+}
+
+fn renamings() -> impl Iterator<Item = (&'static str, &'static [(&'static str, &'static str)])> {
+    RENAMED.iter().copied().chain(sections().map(|section| (section.plugin, section.renamed)))
+}
+
 /// Whether `-name` on a command line begins settings.
 pub fn is_application(name: &str) -> bool {
-    name.starts_with("rabbit") || APPLICATIONS.iter().any(|(app, _)| *app == name)
+    name.starts_with("rabbit") || applications().any(|(app, _)| app == name)
 }
 
 /// What the twins of an application's key begin with. `None` if it can have none.
 pub fn prefix(app: &str, key: &str) -> Option<Vec<String>> {
-    let (_, prefix) = APPLICATIONS.iter().find(|(known, _)| *known == app)?;
+    let (_, prefix) = applications().find(|(known, _)| *known == app)?;
     // RabbitMQ does not look for a plugin's settings among those of `rabbit`.
-    let is_misplaced = prefix.is_empty() && APPLICATIONS.iter().any(|(_, other)| other.split('.').next() == Some(key));
+    let is_misplaced = prefix.is_empty() && applications().any(|(_, other)| other.split('.').next() == Some(key));
     (!is_misplaced).then(|| prefix.split_terminator('.').map(str::to_owned).collect())
 }
 
 /// The twin of a path within an application, if it has a name of its own.
 pub fn renamed(app: &str, path: &[String]) -> Option<Vec<String>> {
-    let (_, rows) = RENAMED.iter().find(|(known, _)| *known == app)?;
+    let (_, rows) = renamings().find(|(known, _)| *known == app)?;
     rows.iter().find_map(|(known, twin)| {
         let mut open = pattern::matches(known, path)?.into_iter();
         twin.split('.').map(|part| if part == "*" { open.next() } else { Some(part) }.map(str::to_owned)).collect()
@@ -249,13 +246,14 @@ pub fn renamed(app: &str, path: &[String]) -> Option<Vec<String>> {
 
 /// The shape of the term for a key.
 pub fn shape(key: &[String]) -> Option<Shape> {
-    SHAPES.iter().find(|(known, _)| pattern::matches(known, key).is_some()).map(|(_, shape)| *shape)
+    let mut shapes = SHAPES.iter().chain(sections().flat_map(|section| section.shapes));
+    shapes.find(|(known, _)| pattern::matches(known, key).is_some()).map(|(_, shape)| *shape)
 }
 
 /// Whether a line belongs to the setting `key` of `app`, whose twin is `own`. The longest twin above the line decides, so
 /// `log.dir` belongs to `log_root` and not to `log`.
 pub fn owns(app: &str, key: &str, own: &[String], line: &[String]) -> bool {
-    let rows = RENAMED.iter().flat_map(|(app, rows)| rows.iter().map(move |(path, twin)| (*app, *path, *twin)));
+    let rows = renamings().flat_map(|(app, rows)| rows.iter().map(move |(path, twin)| (app, *path, *twin)));
     let claims = rows.filter_map(|(other, path, twin)| {
         let length = twin.split('.').count();
         pattern::matches(twin, line.get(..length)?)?;

@@ -34,10 +34,6 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         d.anonymous_user = Some(v.to_owned());
         Ok(())
     }),
-    ("amqp1_0.default_user", |d, _, v| {
-        d.anonymous_user.get_or_insert_with(|| v.to_owned());
-        Ok(())
-    }),
     ("anonymous_login_pass", |d, _, v| {
         d.anonymous_pass = Some(v.to_owned());
         Ok(())

@@ -1,8 +1,6 @@
-//! Keys for AMQP 0-9-1 and AMQP 1.0.
+//! Keys for what AMQP 0-9-1 negotiates. Other protocols take some of it over.
 
-use warren_amqp10::ErrorScope;
-
-use super::{Apply, Draft, name, put, set};
+use super::{Apply, Draft, put, set};
 use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
@@ -35,29 +33,6 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
     ("channel_max", channel_max),
     ("max_channels_per_connection", channel_max),
-    ("session_max_per_connection", |d, _, v| {
-        set(&mut d.settings.amqp10.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
-    }),
-    ("link_max_per_session", |d, _, v| {
-        set(&mut d.settings.amqp10.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
-    }),
-    ("amqp10.max_link_credit", |d, _, v| {
-        set(&mut d.settings.amqp10.max_link_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.max_queue_credit", |d, _, v| {
-        set(&mut d.settings.amqp10.max_queue_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.max_incoming_window", |d, _, v| {
-        set(&mut d.settings.amqp10.max_incoming_window, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.forced_close_condition", |d, _, v| name(&mut d.settings.amqp10.forced_close_condition, v)),
-    ("amqp10.unauthorized_scope", |d, _, v| {
-        let scopes = [("session", ErrorScope::Session), ("link", ErrorScope::Link)];
-        set(&mut d.settings.amqp10.unauthorized_scope, value::word(v, &scopes))
-    }),
-    ("amqp10.management_request_timeout", |d, _, v| {
-        set(&mut d.settings.amqp10.management_request_timeout, value::milliseconds(v))
-    }),
 ];
 
 fn channel_max(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {

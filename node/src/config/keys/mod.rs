@@ -8,10 +8,8 @@ mod forwarding;
 mod http;
 mod limits;
 mod log;
-mod mqtt;
 mod network;
 mod queues;
-mod stream;
 
 pub use self::log::log_level;
 
@@ -22,7 +20,7 @@ use super::new_vhosts::NewVhosts;
 use super::settings::{LeaderLocator, Mechanism, Seed, Settings};
 use super::tls::TlsDraft;
 use super::value::{self, ValueError};
-use crate::frontends::mqtt::MqttDraft;
+use crate::frontends;
 
 /// What the keys need beside the settings: things that only make sense once all lines were read.
 #[derive(Debug, Default)]
@@ -33,10 +31,6 @@ pub struct Draft {
     pub listeners: ListenerList,
     /// `listeners.ssl`.
     pub ssl_listeners: ListenerList,
-    /// `stream.listeners.tcp`.
-    pub stream_listeners: ListenerList,
-    /// `stream.listeners.ssl`.
-    pub stream_ssl_listeners: ListenerList,
     /// TLS options.
     pub tls: TlsDraft,
     /// Those of outgoing connections, by the first part of their keys.
@@ -47,8 +41,8 @@ pub struct Draft {
     pub no_effect: Option<&'static str>,
     /// Ignored keys that resemble a known one.
     pub misspelt: Vec<super::Problem>,
-    /// `mqtt` and `web_mqtt`.
-    pub mqtt: MqttDraft,
+    /// The keys of the frontends.
+    pub frontends: frontends::Drafts,
     /// Seeds by their key.
     pub seeds: Vec<(String, Seed)>,
     /// How nodes are found.
@@ -103,12 +97,10 @@ pub fn all() -> impl Iterator<Item = &'static (&'static str, Apply)> {
         http::KEYS,
         limits::KEYS,
         log::KEYS,
-        mqtt::KEYS,
         network::KEYS,
         queues::KEYS,
-        stream::KEYS,
     ];
-    topics.into_iter().flatten()
+    topics.into_iter().flatten().chain(frontends::rows(|frontend| frontend.keys))
 }
 
 /// Keys that are read and that nothing in this version acts on yet.
@@ -125,7 +117,8 @@ fn more_than_zero(text: &str) -> Result<std::time::Duration, ValueError> {
     }
 }
 
-fn set<T>(field: &mut T, value: Result<T, ValueError>) -> Result<(), ValueError> {
+/// Stores a value that was parsed.
+pub fn set<T>(field: &mut T, value: Result<T, ValueError>) -> Result<(), ValueError> {
     *field = value?;
     Ok(())
 }
@@ -144,7 +137,8 @@ fn toggle(list: &mut Vec<String>, key: &[&str], on: bool) {
     }
 }
 
-fn name(field: &mut String, text: &str) -> Result<(), ValueError> {
+/// Stores a text that fits a short string.
+pub fn name(field: &mut String, text: &str) -> Result<(), ValueError> {
     if text.is_empty() || text.len() > 255 {
         return Err(ValueError::Must { rule: "have 1 to 255 bytes" });
     }

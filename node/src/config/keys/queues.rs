@@ -44,6 +44,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         let limit = value::integer(v, oldest.into()..=newest.into())?;
         set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(ValueError::rejected))
     }),
+    ("stream.data_dir", |d, _, v| set(&mut d.settings.stream_data_dir, Ok(Some(v.into())))),
     ("classic_queue.fsync", |d, _, v| set(&mut d.settings.queues.classic_fsync, value::boolean(v))),
     ("quorum_queue.continuous_membership_reconciliation.enabled", |d, _, v| {
         set(&mut d.settings.queues.reconciliation.enabled, value::boolean(v))
