@@ -122,7 +122,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for content in [&b"ab\r"[..], b"\xef\xbb\xbfab\r\n", b"\xff\xfea\0b\0\r\0\n\0"] {
             std::fs::write(&file, content).unwrap();
-            assert_eq!(passphrase(&format!("file:{}", file.path().display())), Ok(Some("ab".to_owned())));
+            assert_eq!(passphrase(&format!("file:{}", file.path().display())).unwrap().as_deref(), Some("ab"));
         }
     }
 

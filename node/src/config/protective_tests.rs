@@ -221,9 +221,9 @@ fn each_restriction_of_tls_changes_the_settings_or_who_is_admitted() {
     let clients = [client(&files[..1]), client(&[&files[..], &[("versions.1", "tlsv1.2".to_owned())]].concat())];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     assert_each_line_counts(&base, TLS_RESTRICTIONS, |settings| {
-        let Settings { tls, management, prometheus, mqtt, .. } = settings;
+        let Settings { tls, management, prometheus, frontends, .. } = settings;
         let peers = tls.peers.as_ref().map(|peers| peers.acceptor().clone());
-        let servers = [&tls.clients, &management.tls, &prometheus.tls, &mqtt.web_tls, &peers];
+        let servers = [&tls.clients, &management.tls, &prometheus.tls, frontends.web_mqtt_tls(), &peers];
         let admitted = servers
             .map(|server| clients.each_ref().map(|client| runtime.block_on(admits(server.as_ref().unwrap(), client))));
         format!("{settings:?} {admitted:?}")

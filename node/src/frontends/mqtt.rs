@@ -529,6 +529,14 @@ impl Draft {
 }
 
 #[cfg(test)]
+impl super::Settings {
+    /// What `web_mqtt.ssl` comes to.
+    pub fn web_mqtt_tls(&self) -> &Option<TlsAcceptor> {
+        &self.mqtt.web_tls
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
