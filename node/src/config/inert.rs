@@ -1,6 +1,6 @@
 //! Keys that RabbitMQ has and that do nothing here: accepted, checked where a type is known, and named in one warning.
 
-use super::value;
+use super::value::{self, ValueError};
 
 /// Why a key has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,32 +11,43 @@ pub enum Why {
     NoMeaning,
 }
 
-type Check = fn(&str) -> Result<(), String>;
+type Check = fn(&str) -> Result<(), ValueError>;
 
-fn any(_: &str) -> Result<(), String> {
+/// Takes every value.
+pub fn any(_: &str) -> Result<(), ValueError> {
     Ok(())
 }
-fn boolean(text: &str) -> Result<(), String> {
+/// Takes a boolean.
+pub fn boolean(text: &str) -> Result<(), ValueError> {
     value::boolean(text).map(drop)
 }
-fn integer(text: &str) -> Result<(), String> {
+/// Takes a non-negative integer.
+pub fn integer(text: &str) -> Result<(), ValueError> {
     value::integer(text, 0..=u64::MAX).map(drop)
 }
-fn limit(text: &str) -> Result<(), String> {
+fn limit(text: &str) -> Result<(), ValueError> {
     value::limit(text).map(drop)
 }
-fn size(text: &str) -> Result<(), String> {
+fn size(text: &str) -> Result<(), ValueError> {
     value::bytes(text).map(drop)
 }
-fn time(text: &str) -> Result<(), String> {
+fn time(text: &str) -> Result<(), ValueError> {
     value::milliseconds(text).map(drop)
 }
-fn fraction(text: &str) -> Result<(), String> {
+fn fraction(text: &str) -> Result<(), ValueError> {
     value::number(text, f64::MAX).map(drop)
 }
 
-/// The keys. `*` matches one part, a last `**` all that follow.
-pub const INERT: &[(&str, Check, Why)] = &[
+/// A pattern of keys, the check of their values, and why they have no effect. `*` matches one part, a last `**` all that
+/// follow.
+pub type InertKey = (&'static str, Check, Why);
+
+/// The keys of the core and of the frontends. The first match counts.
+pub fn all() -> impl Iterator<Item = &'static InertKey> {
+    INERT.iter().chain(crate::frontends::rows(|frontend| frontend.inert_keys))
+}
+
+const INERT: &[InertKey] = &[
     ("listeners.startup_delay", integer, Why::NotYet),
     ("ssl_options.crl_sources.*.*", any, Why::NotYet),
     ("ssl_allow_poodle_attack", boolean, Why::NoMeaning),
@@ -44,8 +55,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("tcp_listen_options", any, Why::NoMeaning),
     ("tcp_listen_options.**", any, Why::NotYet),
     ("reverse_dns_lookups", boolean, Why::NotYet),
-    ("amqp10.**", any, Why::NotYet),
-    ("amqp1_0.**", any, Why::NotYet),
     ("amqp_client.**", any, Why::NotYet),
     ("amqp10_client.**", any, Why::NotYet),
     ("consumer_timeout_response", any, Why::NotYet),
@@ -86,17 +95,9 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("management_agent.**", any, Why::NotYet),
     ("prometheus.**", any, Why::NotYet),
     ("http_dispatch.**", any, Why::NotYet),
-    ("mqtt.tcp_listen_options|retained_message_store_dets_sync_interval", any, Why::NoMeaning),
-    ("mqtt.tcp_listen_options.**", any, Why::NotYet),
-    ("mqtt.subscription_ttl", |_| Err("use mqtt.max_session_expiry_interval_seconds".into()), Why::NoMeaning),
-    ("mqtt.default_user|default_pass", |_| Err("use anonymous_login_user and its _pass".into()), Why::NoMeaning),
-    ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
-    ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
-    ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
     ("stomp.**", any, Why::NotYet),
     ("web_stomp.**", any, Why::NotYet),
     ("web_amqp.**", any, Why::NotYet),
-    ("stream.**", any, Why::NotYet),
     ("definitions.https.**", any, Why::NotYet),
     ("definitions.tls.**", any, Why::NotYet),
     ("deprecated_features.permit.*", boolean, Why::NotYet),
@@ -157,6 +158,6 @@ pub const INERT: &[(&str, Check, Why)] = &[
     ("permit_deprecated_features.**", any, Why::NoMeaning),
 ];
 
-fn segment_entries(text: &str) -> Result<(), String> {
+fn segment_entries(text: &str) -> Result<(), ValueError> {
     value::integer(text, 1..=65_535).map(drop)
 }

@@ -3,32 +3,30 @@
 //! [`load`] reports every problem at once, with its file and line. A key that exists in RabbitMQ and has no effect here is
 //! accepted with one warning; an unknown key is an error.
 
-pub mod amqp10;
 mod auth;
 mod discovery;
 mod encrypted;
 mod env_file;
 pub mod environment;
-mod erlang;
+pub mod erlang;
 mod files;
 mod identity;
-mod inert;
+pub mod inert;
 pub mod keys;
-mod listener_list;
+pub mod listener_list;
 pub mod management;
-pub mod mqtt;
 mod new_vhosts;
 mod node_name;
 mod outgoing_tls;
-mod overlay;
+pub mod overlay;
 mod passwords;
 mod pattern;
 pub mod plugins;
 pub mod problem;
 mod prometheus;
-mod protective;
+pub mod protective;
+pub mod section;
 pub mod settings;
-pub mod stream;
 mod syntax;
 pub mod tls;
 pub mod value;
@@ -189,7 +187,7 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
 
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let name = assignment.name();
-    let wrong = |why: String| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
+    let wrong = |why: value::ValueError| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
     for (key, apply) in keys::all() {
         if let Some(parts) = pattern::matches(key, &assignment.key) {
             if let Err(why) = apply(draft, &parts, &assignment.value) {
@@ -204,7 +202,7 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
             return;
         }
     }
-    for (key, check, why) in inert::INERT {
+    for (key, check, why) in inert::all() {
         if pattern::matches(key, &assignment.key).is_none() {
             continue;
         }
@@ -238,7 +236,7 @@ fn warn_once(warnings: &mut Vec<Problem>, assignment: &syntax::Assignment, text:
 fn unknown(assignment: &syntax::Assignment) -> String {
     let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
-    let known = keys::all().map(|(key, _)| *key).chain(inert::INERT.iter().map(|(key, ..)| *key));
+    let known = keys::all().map(|(key, _)| *key).chain(inert::all().map(|(key, ..)| *key));
     let near = known
         .filter(plain)
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
@@ -258,15 +256,11 @@ fn ordered<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
 }
 
 /// Turns what the lines said into settings.
-fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
+fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Settings {
     let mut settings = draft.settings;
     settings.prometheus.finish(problems);
     draft.management.finish(&mut settings.management, problems, warnings);
     settings.listeners.tcp = draft.listeners.finish("listeners.tcp", warnings);
-    let stream_listeners = draft.stream_listeners.finish("stream.listeners.tcp", warnings);
-    settings.stream.tcp.addresses = stream_listeners.unwrap_or_else(|| vec![stream::DEFAULT_LISTENER]);
-    settings.stream.ssl.addresses =
-        draft.stream_ssl_listeners.finish("stream.listeners.ssl", warnings).unwrap_or_default();
     settings.listeners.ssl = draft.ssl_listeners.finish("listeners.ssl", warnings).unwrap_or_default();
     if draft.discovery == discovery::Backend::Dns {
         match draft.dns_hostname {
@@ -332,7 +326,9 @@ fn finish(draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>
         (Some("none"), _) => None,
         (user, pass) => Some((user.unwrap_or("guest").to_owned(), pass.unwrap_or_else(|| "guest".to_owned()))),
     };
-    draft.mqtt.finish(&mut settings, problems, warnings);
+    for frontend in crate::frontends::ALL {
+        (frontend.finish)(&mut draft.frontends, &mut settings, problems, warnings);
+    }
     let mut seen = Vec::new();
     for seed in &settings.cluster.seeds {
         if seen.contains(&&seed.node) {

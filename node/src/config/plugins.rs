@@ -11,17 +11,18 @@ use super::{Files, Origin, Problem};
 /// Enabled on a node that has no list.
 const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Federation];
 
-/// The first part of each plugin's configuration keys.
-const PREFIXES: [(&str, Plugin); 8] = [
-    ("management", Plugin::Management),
-    ("prometheus", Plugin::Prometheus),
-    ("mqtt", Plugin::Mqtt),
-    ("web_mqtt", Plugin::WebMqtt),
-    ("stream", Plugin::Stream),
-    ("shovel", Plugin::Shovel),
-    ("federation", Plugin::Federation),
-    ("event_exchange", Plugin::EventExchange),
-];
+/// Plugins with the first part of their configuration keys, in the order of their warnings.
+fn prefixes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let named = |(prefix, plugin): (&'static str, Plugin)| (prefix, plugin.name());
+    let http = [("management", Plugin::Management), ("prometheus", Plugin::Prometheus)];
+    let frontends = crate::frontends::sections().filter(|section| section.enables_plugin);
+    let services =
+        [("shovel", Plugin::Shovel), ("federation", Plugin::Federation), ("event_exchange", Plugin::EventExchange)];
+    http.map(named)
+        .into_iter()
+        .chain(frontends.map(|section| (section.prefix, section.plugin)))
+        .chain(services.map(named))
+}
 
 /// The plugins of a node, running or not.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -30,7 +31,7 @@ pub struct PluginStatus {
     pub file: PathBuf,
     /// The variable that is read instead of it.
     pub overridden_by: Option<String>,
-    /// The names in the list, or why it is unreadable.
+    /// The names in the list, or why it is unreadable: a text, since it crosses to the command line.
     pub explicit: Result<BTreeSet<String>, String>,
     /// The plugins in effect, if the node runs.
     pub running: Option<BTreeSet<String>>,
@@ -44,7 +45,7 @@ pub struct PluginSource {
     /// The value of `ENABLED_PLUGINS`, which overrides the file.
     pub variable: Option<(String, Origin)>,
     /// Plugins that have a key in the configuration.
-    configured: Vec<Plugin>,
+    configured: Vec<&'static str>,
     /// Further lists, which `file` hides.
     hidden: Vec<PathBuf>,
 }
@@ -66,7 +67,7 @@ impl PluginSource {
         PluginSource {
             file: std::path::absolute(&file).unwrap_or(file),
             variable: environment.given("ENABLED_PLUGINS"),
-            configured: PREFIXES.iter().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| *plugin).collect(),
+            configured: prefixes().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| plugin).collect(),
             hidden: lists,
         }
     }
@@ -99,7 +100,7 @@ impl PluginSource {
             Some((list, _)) if list == "ALL" => Ok(Plugins::ALL.names().into_iter().map(str::to_owned).collect()),
             Some((list, _)) => list.split([',', ' ']).filter(|name| !name.is_empty()).map(atom).collect(),
             None if !super::files::may_exist(&self.file) => {
-                Ok(DEFAULTS.iter().chain(&self.configured).map(|plugin| plugin.name().to_owned()).collect())
+                Ok(DEFAULTS.map(Plugin::name).iter().chain(&self.configured).map(|name| (*name).to_owned()).collect())
             }
             None => read_file(&self.file),
         };
@@ -114,38 +115,49 @@ impl PluginSource {
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
             list.push(self.problem(format!("plugin {name} is not available in Warren")));
         }
-        for list in self.hidden.iter().filter(|list| self.variable.is_none() && read_file(list).as_ref() != Ok(&names))
-        {
+        let agrees = |list: &Path| read_file(list).is_ok_and(|listed| listed == names);
+        for list in self.hidden.iter().filter(|list| self.variable.is_none() && !agrees(list)) {
             let text = format!("has no effect, since {} lists the plugins", self.file.display());
             warnings.push(Problem::new(Origin::File(list.clone()), text));
         }
         let plugins = Plugins::resolve(&names);
-        for plugin in self.configured.iter().filter(|plugin| !plugins.is_enabled(**plugin)) {
-            warnings.push(self.problem(format!("plugin {} is configured but not enabled", plugin.name())));
+        for plugin in self.configured.iter().filter(|plugin| !plugins.contains(plugin)) {
+            warnings.push(self.problem(format!("plugin {plugin} is configured but not enabled")));
         }
         plugins
     }
 
-    fn problem(&self, text: String) -> Problem {
+    fn problem(&self, text: impl std::fmt::Display) -> Problem {
         let variable = self.variable.as_ref().map(|(_, origin)| origin.clone());
         Problem::new(variable.unwrap_or_else(|| Origin::File(self.file.clone())), text)
     }
 }
 
-fn read_file(file: &Path) -> Result<BTreeSet<String>, String> {
+/// Why a list of plugins cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum ListError {
+    #[error("expected a list such as `[rabbitmq_management,rabbitmq_mqtt].`")]
+    NoList,
+    #[error("`{text}` is not a plugin name")]
+    InvalidName { text: String },
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+}
+
+fn read_file(file: &Path) -> Result<BTreeSet<String>, ListError> {
     let term = super::files::read_terms(file)?;
     let list = match term.trim() {
         "" => Some(""),
         term => term.trim_end_matches(['.', ' ']).strip_prefix('[').and_then(|rest| rest.strip_suffix(']')),
     };
-    let list = list.ok_or("expected a list such as `[rabbitmq_management,rabbitmq_mqtt].`")?;
+    let list = list.ok_or(ListError::NoList)?;
     list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(atom).collect()
 }
 
-fn atom(text: &str) -> Result<String, String> {
+fn atom(text: &str) -> Result<String, ListError> {
     let name = text.trim_matches('\'');
     match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         true => Ok(name.to_owned()),
-        false => Err(format!("`{text}` is not a plugin name")),
+        false => Err(ListError::InvalidName { text: text.to_owned() }),
     }
 }

@@ -12,6 +12,7 @@ mod fault;
 mod flows;
 mod login;
 mod majority;
+mod metrics;
 mod overtaking;
 mod retained;
 mod service;
@@ -23,6 +24,7 @@ mod transport;
 mod turns;
 mod warnings;
 
+pub use metrics::metrics;
 pub use service::Mqtt;
 pub use settings::Settings;
 pub use warren_connection::websocket::{RequestLimits, WebSocketSettings};

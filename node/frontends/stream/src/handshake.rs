@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use warren_broker::access::{Principal};
-use warren_broker::error::{Restriction};
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, LoginAttempt, PlainResponse, Refusal, Slots, admit};
