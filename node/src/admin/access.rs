@@ -57,7 +57,7 @@ pub fn topic_permission(request: &Request) -> Result<TopicPermission> {
 pub async fn authenticate(broker: &Broker, request: &Request) -> Outcome {
     let name = request.text("user")?;
     let refused = |error| Error::new(Code::AccessRefused, format!("failed to authenticate user \"{name}\"\n{error}"));
-    broker.authenticate(name, request.text("password")?.as_bytes(), Client::local()).await.map_err(refused)?;
+    broker.access().authenticate(name, request.text("password")?.as_bytes(), Client::local()).await.map_err(refused)?;
     done()
 }
 
@@ -94,17 +94,17 @@ pub fn vhost_settings(request: &Request) -> Result<VhostChange> {
 
 pub async fn set_vhost_tags(broker: &Broker, request: &Request) -> Outcome {
     let change = VhostChange { tags: Some(tags(request)), ..VhostChange::default() };
-    reply(broker.update_vhost(OPERATOR, request.text("name")?, &change).await)
+    reply(broker.accounts().update_vhost(OPERATOR, request.text("name")?, &change).await)
 }
 
 pub async fn protect_vhost(broker: &Broker, request: &Request, protected: bool) -> Outcome {
     let change = VhostChange { protected_from_deletion: Some(protected), ..VhostChange::default() };
-    reply(broker.update_vhost(OPERATOR, request.text("name")?, &change).await)
+    reply(broker.accounts().update_vhost(OPERATOR, request.text("name")?, &change).await)
 }
 
 pub async fn trace_vhost(broker: &Broker, request: &Request, tracing: bool) -> Outcome {
     let change = VhostChange { tracing: Some(tracing), ..VhostChange::default() };
-    reply(broker.update_vhost(OPERATOR, &request.vhost, &change).await)
+    reply(broker.accounts().update_vhost(OPERATOR, &request.vhost, &change).await)
 }
 
 pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> Outcome {

@@ -63,7 +63,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
     let broker = state.broker()?;
     let (vhost, timeout) = (request.vhost.as_str(), item_timeout(request));
     let arg = |name: &str| request.text(name);
-    let queue = || Ok::<_, management::Error>(broker.existing_queue(vhost, arg("queue")?)?);
+    let queue = || Ok::<_, management::Error>(broker.topology().existing_queue(vhost, arg("queue")?)?);
     match command {
         // The node.
         "set_vm_memory_high_watermark" => node::set_memory_limit(broker, request),
@@ -95,7 +95,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
             let enable = feature_flags::enable(broker, OPERATOR, cluster::flags(request)?);
             value(json!({"warnings": migration::with_progress(broker, progress, enable).await?}))
         }
-        "migration_status" => value(broker.migration_status().await),
+        "migration_status" => value(broker.legacy().migration_status().await),
         "purge_legacy_store" => listing(migration::purge(broker, OPERATOR).await?, "nodes"),
         // Not an option of `enable_feature_flag`: a node that ignored the option would enable the flag.
         wire::PLAN_FEATURE_FLAG => cluster::plan_flags(state, request).await,
@@ -122,42 +122,51 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
 
         // Users and permissions.
         "list_users" => rows(management::access::users(broker)?),
-        "add_user" => reply(broker.add_user(OPERATOR, arg("user")?, access::password(request)?).await),
-        "change_password" => reply(broker.set_password(OPERATOR, arg("user")?, access::password(request)?).await),
-        "clear_password" => reply(broker.set_password(OPERATOR, arg("user")?, Password::None).await),
+        "add_user" => reply(broker.accounts().add_user(OPERATOR, arg("user")?, access::password(request)?).await),
+        "change_password" => {
+            reply(broker.accounts().set_password(OPERATOR, arg("user")?, access::password(request)?).await)
+        }
+        "clear_password" => reply(broker.accounts().set_password(OPERATOR, arg("user")?, Password::None).await),
         "delete_user" => reply(management::access::delete_user(broker, OPERATOR, arg("user")?).await),
         "authenticate_user" => access::authenticate(broker, request).await,
         "clear_auth_backend_cache" => access::clear_auth_cache(broker),
         "add_signing_key" => access::add_signing_key(broker, request),
-        "set_user_tags" => reply(broker.set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
-        "set_permissions" => reply(broker.set_permissions(OPERATOR, access::permission(request)?).await),
+        "set_user_tags" => reply(broker.accounts().set_user_tags(OPERATOR, arg("user")?, &access::tags(request)).await),
+        "set_permissions" => reply(broker.accounts().set_permissions(OPERATOR, access::permission(request)?).await),
         "set_permissions_globally" => {
             reply(management::access::set_permissions_globally(broker, OPERATOR, access::permission(request)?).await)
         }
-        "clear_permissions" => reply(broker.clear_permissions(OPERATOR, vhost, arg("user")?).await),
+        "clear_permissions" => reply(broker.accounts().clear_permissions(OPERATOR, vhost, arg("user")?).await),
         "list_permissions" => rows(management::access::permissions(broker, Scope::Vhost(vhost))?),
         "list_user_permissions" => rows(management::access::permissions(broker, Scope::User(arg("user")?))?),
         "set_topic_permissions" => {
-            reply(broker.set_topic_permissions(OPERATOR, access::topic_permission(request)?).await)
+            reply(broker.accounts().set_topic_permissions(OPERATOR, access::topic_permission(request)?).await)
         }
-        "clear_topic_permissions" => {
-            reply(broker.clear_topic_permissions(OPERATOR, vhost, arg("user")?, request.optional("exchange")).await)
-        }
+        "clear_topic_permissions" => reply(
+            broker
+                .accounts()
+                .clear_topic_permissions(OPERATOR, vhost, arg("user")?, request.optional("exchange"))
+                .await,
+        ),
         "list_topic_permissions" => rows(management::access::topic_permissions(broker, Scope::Vhost(vhost))?),
         "list_user_topic_permissions" => {
             rows(management::access::topic_permissions(broker, Scope::User(arg("user")?))?)
         }
         "set_user_limits" => {
-            reply(broker.set_user_limits(OPERATOR, arg("user")?, &request.document("definition")?).await)
+            reply(broker.parameters().set_user_limits(OPERATOR, arg("user")?, &request.document("definition")?).await)
         }
-        "clear_user_limits" => reply(broker.clear_user_limits(OPERATOR, arg("user")?, arg("limit")?).await),
+        "clear_user_limits" => {
+            reply(broker.parameters().clear_user_limits(OPERATOR, arg("user")?, arg("limit")?).await)
+        }
         "list_user_limits" => policies::list_user_limits(broker, request),
 
         // Virtual hosts.
         "list_vhosts" => rows(vhosts::list(broker)?),
-        "add_vhost" => reply(broker.add_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await),
+        "add_vhost" => {
+            reply(broker.accounts().add_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await)
+        }
         "update_vhost_metadata" => {
-            reply(broker.update_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await)
+            reply(broker.accounts().update_vhost(OPERATOR, arg("name")?, &access::vhost_settings(request)?).await)
         }
         "set_vhost_tags" => access::set_vhost_tags(broker, request).await,
         "trace_on" => access::trace_vhost(broker, request, true).await,
@@ -166,30 +175,37 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "disable_vhost_deletion_protection" => access::protect_vhost(broker, request, false).await,
         "delete_vhost" => reply(vhosts::delete(broker, OPERATOR, arg("name")?).await),
         "reconcile_vhosts" => access::reconcile_vhosts(broker, request).await,
-        "restart_vhost" => reply(broker.existing_vhost(vhost).map(drop)),
+        "restart_vhost" => reply(broker.accounts().existing_vhost(vhost).map(drop)),
         "set_vhost_limits" => policies::set_vhost_limits(broker, request).await,
         "clear_vhost_limits" => policies::clear_vhost_limits(broker, request).await,
         "list_vhost_limits" => policies::list_vhost_limits(broker, request),
 
         // Policies and parameters.
         "set_policy" => policies::set(broker, request, Kind::Policy).await,
-        "clear_policy" => reply(broker.clear_policy(OPERATOR, Kind::Policy, vhost, arg("name")?).await),
+        "clear_policy" => reply(broker.parameters().clear_policy(OPERATOR, Kind::Policy, vhost, arg("name")?).await),
         "list_policies" => rows_with_json_text(management::policies::list(broker, vhost, Kind::Policy)?, "definition"),
         "list_policies_that_match" => policies::matching(broker, request),
         "set_operator_policy" => policies::set(broker, request, Kind::Operator).await,
-        "clear_operator_policy" => reply(broker.clear_policy(OPERATOR, Kind::Operator, vhost, arg("name")?).await),
+        "clear_operator_policy" => {
+            reply(broker.parameters().clear_policy(OPERATOR, Kind::Operator, vhost, arg("name")?).await)
+        }
         "list_operator_policies" => {
             rows_with_json_text(management::policies::list(broker, vhost, Kind::Operator)?, "definition")
         }
         "set_parameter" => reply(
-            broker.set_parameter(OPERATOR, vhost, arg("component")?, arg("name")?, request.document("value")?).await,
+            broker
+                .parameters()
+                .set_parameter(OPERATOR, vhost, arg("component")?, arg("name")?, request.document("value")?)
+                .await,
         ),
-        "clear_parameter" => reply(broker.clear_parameter(OPERATOR, vhost, arg("component")?, arg("name")?).await),
+        "clear_parameter" => {
+            reply(broker.parameters().clear_parameter(OPERATOR, vhost, arg("component")?, arg("name")?).await)
+        }
         "list_parameters" => rows_with_json_text(management::policies::parameters(broker, vhost)?, "value"),
         "set_global_parameter" => {
-            reply(broker.set_global_parameter(OPERATOR, arg("name")?, request.document("value")?).await)
+            reply(broker.parameters().set_global_parameter(OPERATOR, arg("name")?, request.document("value")?).await)
         }
-        "clear_global_parameter" => reply(broker.clear_global_parameter(OPERATOR, arg("name")?).await),
+        "clear_global_parameter" => reply(broker.parameters().clear_global_parameter(OPERATOR, arg("name")?).await),
         "list_global_parameters" => rows_with_json_text(management::policies::global_parameters(broker)?, "value"),
 
         // Shovels and federation.
@@ -285,7 +301,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         wire::LOCAL_GROUPS => rows(groups::local_replicas(broker)),
         wire::LOCAL_MEMBER => rows(groups::local_member(broker, GroupId(request.integer("group")?))),
         wire::LOCAL_CHECKPOINT => reply(members::snapshot_local(broker, GroupId(request.integer("group")?))),
-        wire::LOCAL_PURGE_LEGACY_STORE => value(broker.purge_legacy_store().await?),
+        wire::LOCAL_PURGE_LEGACY_STORE => value(broker.legacy().purge_legacy_store().await?),
         wire::LOCAL_SEES => value(forget::sees(broker, arg("member")?).await),
         _ => match crate::frontends::listings().find(|listing| listing.command == command) {
             Some(listing) => connections::list_protocol(broker, listing, timeout).await,

@@ -20,7 +20,7 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
         priority: request.number("priority")?.unwrap_or(0),
         definition: request.document("definition")?,
     };
-    reply(broker.set_policy(OPERATOR, kind, spec).await)
+    reply(broker.parameters().set_policy(OPERATOR, kind, spec).await)
 }
 
 /// `list_policies_that_match`.
@@ -42,12 +42,17 @@ pub fn matching(broker: &Broker, request: &Request) -> Outcome {
 }
 
 pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
-    reply(broker.set_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS, request.document("definition")?).await)
+    reply(
+        broker
+            .parameters()
+            .set_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS, request.document("definition")?)
+            .await,
+    )
 }
 
 /// Clearing limits that are not set succeeds.
 pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
-    match broker.clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
+    match broker.parameters().clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
         Err(SetError::NotFound) => done(),
         result => reply(result),
     }

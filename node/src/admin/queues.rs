@@ -32,7 +32,7 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
 }
 
 pub async fn purge(broker: &Broker, request: &Request) -> Outcome {
-    let messages = broker.purge_queue_as(OPERATOR, &request.vhost, request.text("queue")?).await?;
+    let messages = broker.topology().purge_queue_as(OPERATOR, &request.vhost, request.text("queue")?).await?;
     value(json!({"messages": messages}))
 }
 
@@ -60,7 +60,8 @@ pub async fn peek(broker: &Broker, request: &Request) -> Outcome {
 pub async fn delete(broker: &Broker, request: &Request) -> Outcome {
     let conditions = DeleteConditions { if_empty: request.flag("if-empty"), if_unused: request.flag("if-unused") };
     let name = request.text("queue")?;
-    let messages = broker.delete_queue_as(OPERATOR, &request.vhost, name, conditions, item_timeout(request)).await?;
+    let messages =
+        broker.topology().delete_queue_as(OPERATOR, &request.vhost, name, conditions, item_timeout(request)).await?;
     value(json!({"messages": messages}))
 }
 

@@ -15,12 +15,12 @@ use super::{OPERATOR, context, invalid, item_timeout, unavailable};
 const DEFAULT_PARTITIONS: usize = 3;
 
 pub async fn status(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     rows(streams::status(broker, &stream).await)
 }
 
 pub async fn restart(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let replicas = streams::status(broker, &stream).await;
     let best = replicas.iter().filter(|replica| replica.role == "replica").min_by_key(|replica| replica.missing_bytes);
     let node = request.non_empty("preferred-leader-node").or(best.map(|replica| replica.node.as_str()));
@@ -29,25 +29,28 @@ pub async fn restart(broker: &Broker, request: &Request) -> Outcome {
 }
 
 pub async fn lost(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     rows(broker.router().streams().lost_segments(&stream).await.0)
 }
 
 pub async fn discard_lost(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let (lost, certain) = broker.router().streams().lost_segments(&stream).await;
     if !certain && !request.flag("force") {
         return Err(unavailable("a replica that is down may have the data: start it, or give --force"));
     }
     for hole in &lost {
-        broker.router().call_stream(broker.nobody(), &stream, Operation::DiscardSegment(hole.first_offset)).await?;
+        broker
+            .router()
+            .call_stream(broker.router().nobody(), &stream, Operation::DiscardSegment(hole.first_offset))
+            .await?;
         tracing::warn!(stream = %stream.name, vhost = %stream.vhost, segment = hole.first_offset, "stream segment discarded");
     }
     rows(lost)
 }
 
 pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("queue")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let tracking = streams::tracking(broker, &stream).await?;
     rows([("offset", tracking.offsets), ("writer", tracking.writers)].into_iter().flat_map(|(kind, table)| {
         table.into_iter().map(move |(name, value)| json!({"type": kind, "name": name, "tracking_value": value}))
@@ -55,7 +58,7 @@ pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {
 }
 
 pub async fn reset_offset(broker: &Broker, request: &Request) -> Outcome {
-    let stream = broker.stream(&request.vhost, request.text("stream")?).await?;
+    let stream = broker.topology().stream(&request.vhost, request.text("stream")?).await?;
     reply(streams::reset_offset(broker, OPERATOR, &stream, request.text("reference")?).await)
 }
 
@@ -95,12 +98,12 @@ pub async fn add_super(broker: &Broker, request: &Request) -> Outcome {
         return Err(invalid("give --partitions or --binding-keys, not both"));
     }
     let partitions = Partition::conventional(name, keys, count.unwrap_or(DEFAULT_PARTITIONS))?;
-    match broker.super_stream_create(&context(request), name, &partitions, arguments(request)?).await? {
+    match broker.topology().super_stream_create(&context(request), name, &partitions, arguments(request)?).await? {
         true => done(),
         false => Err(unavailable("the exchange or one of the streams exists already")),
     }
 }
 
 pub async fn delete_super(broker: &Broker, request: &Request) -> Outcome {
-    reply(broker.super_stream_delete(&context(request), request.text("name")?).await)
+    reply(broker.topology().super_stream_delete(&context(request), request.text("name")?).await)
 }

@@ -155,7 +155,12 @@ fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, _: &mut Vec<Problem>
 fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
     let handler = warren_stream::handler(Arc::clone(broker), frontend_settings(settings, shared));
     let endpoints = settings.frontends.stream.endpoints(broker.name());
-    broker.router().streams().clients.advertise(endpoints, broker.plugin_changes());
+    let plugins = broker.plugin_changes();
+    broker
+        .router()
+        .streams()
+        .clients
+        .advertise(endpoints, Box::new(move || plugins.borrow().is_enabled(Plugin::Stream)));
     [PLAIN, SECURE].map(|kind| kind.service(settings, plain.clone(), handler.clone())).into()
 }
 

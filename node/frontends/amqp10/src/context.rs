@@ -26,7 +26,10 @@ pub struct Context {
 
 impl Context {
     pub fn check(&self, permission: Permission, resource: Resource<'_>) -> Result<(), Fault> {
-        self.broker.check(&self.caller.user, &self.caller.vhost, permission, resource).map_err(|e| self.fault(e))
+        self.broker
+            .access()
+            .check(&self.caller.user, &self.caller.vhost, permission, resource)
+            .map_err(|e| self.fault(e))
     }
 
     pub fn fault(&self, error: BrokerError) -> Fault {

@@ -73,7 +73,7 @@ async fn respond(
         }
         Ok(Operation::ReplaceToken(token)) => {
             // Clients expect a refusal as a closed connection, not as a status.
-            if let Err(error) = cx.broker.update_secret(&cx.caller.user, token, &cx.caller.vhost) {
+            if let Err(error) = cx.broker.access().update_secret(&cx.caller.user, token, &cx.caller.vhost) {
                 cx.refused_token.get_or_init(|| error);
             }
             Ok(Response::NO_CONTENT)

@@ -62,7 +62,7 @@ impl Registration {
     pub fn unlist(&self) -> impl Future<Output = ()> + Send + use<> {
         let (broker, id) = (Arc::clone(&self.broker), self.connection.id);
         async move {
-            broker.delete_exclusive_queues(id).await;
+            broker.topology().delete_exclusive_queues(id).await;
             broker.connections().remove(id);
         }
     }

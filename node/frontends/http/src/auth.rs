@@ -88,8 +88,11 @@ pub async fn login(api: &Api, peer: Peer, name: &str, password: &str) -> Result<
         api.broker.stats().login(Protocol::Http, peer.address.ip(), name, false);
         return Err(ApiError::refused("HTTP access denied: basic auth disabled"));
     }
-    let result =
-        api.broker.authenticate_http(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
+    let result = api
+        .broker
+        .access()
+        .authenticate_http(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback))
+        .await;
     result.map_err(|error| {
         let error = ApiError::from(error);
         tracing::warn!(peer = %peer.address, error = error.reason, "HTTP login refused");

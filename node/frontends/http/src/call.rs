@@ -148,7 +148,7 @@ impl Call {
     /// Whether the user may use this route in a virtual host.
     pub fn sees_vhost(&self, vhost: &str) -> bool {
         let monitors = self.head.method.is_safe() && self.role != Role::Policymaker && self.has(Role::Monitoring);
-        monitors || self.has(Role::Administrator) || self.broker.check_vhost_access(&self.user, vhost).is_ok()
+        monitors || self.has(Role::Administrator) || self.broker.access().check_vhost_access(&self.user, vhost).is_ok()
     }
 
     /// Whether the user may see the connections of `name`.

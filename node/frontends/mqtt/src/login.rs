@@ -99,13 +99,13 @@ impl Mqtt {
         let certificate_name = external.and_then(|(certificate, from)| certificate.login_name(from));
         let (mechanism, user) = match (name, password, external, &self.settings.anonymous) {
             (Some(name), Some(password @ [_, ..]), ..) => {
-                ("PLAIN", self.broker.authenticate(name, password, client).await)
+                ("PLAIN", self.broker.access().authenticate(name, password, client).await)
             }
             (None, None, Some((certificate, from)), _) => {
-                ("EXTERNAL", self.broker.authenticate_certificate(certificate, from, client).await)
+                ("EXTERNAL", self.broker.access().authenticate_certificate(certificate, from, client).await)
             }
             (None, None, None, Some((name, password))) => {
-                ("ANONYMOUS", self.broker.authenticate(name, password.as_bytes(), client).await)
+                ("ANONYMOUS", self.broker.access().authenticate(name, password.as_bytes(), client).await)
             }
             _ => return Err(bad("the user name or the password is missing".into())),
         };
@@ -116,7 +116,10 @@ impl Mqtt {
             !peer.loopback && self.broker.config().loopback_users.iter().any(|user| Some(user.as_str()) == claimed);
         let reason = if barred { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };
         let user = user.map_err(|error| Fault::new(reason, error))?;
-        self.broker.check_vhost_access(&user, &vhost).map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
+        self.broker
+            .access()
+            .check_vhost_access(&user, &vhost)
+            .map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
         Ok(Login { user, vhost, client_id, mechanism, certificate_name })
     }
 

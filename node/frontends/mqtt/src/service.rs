@@ -87,7 +87,8 @@ impl Mqtt {
     async fn serve_http2(self: Arc<Self>, socket: Socket) {
         let peer = socket.peer_addr();
         // The connection outlives its listener.
-        let is_listening = || !self.broker.is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebMqtt);
+        let is_listening =
+            || !self.broker.maintenance().is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebMqtt);
         let serve_stream = |transport| connection::serve(Arc::clone(&self), transport, Framing::WebSocket);
         let (endpoint, login_timeout) = (endpoint(&self.settings), self.settings.login_timeout);
         let serving = websocket::serve_http2(socket, endpoint, &OPTIONS, login_timeout, is_listening, serve_stream);

@@ -79,8 +79,10 @@ async fn scrape(
 
 async fn may_scrape(process: &dyn Process, peer: &Peer, headers: &HeaderMap) -> bool {
     let (Ok(broker), Some((name, password))) = (process.broker(), credentials(headers)) else { return false };
-    let user =
-        broker.authenticate_http(&name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback)).await;
+    let user = broker
+        .access()
+        .authenticate_http(&name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback))
+        .await;
     user.inspect_err(|error| tracing::warn!(peer = %peer.address, error = error.to_string(), "login refused"))
         .is_ok_and(|user| user.has_tag("monitoring") || user.has_tag("administrator"))
 }

@@ -25,7 +25,7 @@ pub async fn respond(cx: Arc<Context>, call: Call, response: FrameWriter) -> Fra
             write(response, create_super(&cx, &name, partitions, binding_keys, arguments).await, nothing)
         }
         Call::DeleteSuperStream(name) => {
-            write(response, cx.broker.super_stream_delete(&cx.caller, &name).await.map_err(code), nothing)
+            write(response, cx.broker.topology().super_stream_delete(&cx.caller, &name).await.map_err(code), nothing)
         }
         Call::Partitions(name) => write(response, partitions(&cx, &name, None), strings),
         Call::Route { routing_key, super_stream } => {
@@ -77,13 +77,14 @@ fn queue_arguments(arguments: Properties) -> FieldTable {
 }
 
 async fn create(cx: &Context, stream: &str, arguments: Properties) -> Result<(), Code> {
-    let created = cx.broker.stream_create(&cx.caller, stream, queue_arguments(arguments)).await.map_err(code)?;
+    let created =
+        cx.broker.topology().stream_create(&cx.caller, stream, queue_arguments(arguments)).await.map_err(code)?;
     if created { Ok(()) } else { Err(Code::StreamAlreadyExists) }
 }
 
 async fn delete(cx: &Context, stream: &str) -> Result<(), Code> {
     cx.stream(Permission::Configure, stream).await?;
-    cx.broker.queue_delete(&cx.caller, stream, false, false).await.map(drop).map_err(code)
+    cx.broker.topology().queue_delete(&cx.caller, stream, false, false).await.map(drop).map_err(code)
 }
 
 async fn create_super(
@@ -100,14 +101,18 @@ async fn create_super(
     }
     let partitions: Vec<_> =
         streams.into_iter().zip(keys).map(|(stream, binding_key)| Partition { stream, binding_key }).collect();
-    let created =
-        cx.broker.super_stream_create(&cx.caller, name, &partitions, queue_arguments(arguments)).await.map_err(code)?;
+    let created = cx
+        .broker
+        .topology()
+        .super_stream_create(&cx.caller, name, &partitions, queue_arguments(arguments))
+        .await
+        .map_err(code)?;
     if created { Ok(()) } else { Err(Code::StreamAlreadyExists) }
 }
 
 fn partitions(cx: &Context, name: &str, key: Option<&str>) -> Result<Vec<String>, Code> {
-    cx.broker.check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).map_err(code)?;
-    let all = cx.broker.stream_partitions(&cx.caller.vhost, name).map_err(code)?.into_iter();
+    cx.broker.access().check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).map_err(code)?;
+    let all = cx.broker.topology().stream_partitions(&cx.caller.vhost, name).map_err(code)?.into_iter();
     Ok(all
         .filter(|partition| key.is_none_or(|key| key == partition.binding_key))
         .map(|partition| partition.stream)
@@ -124,7 +129,13 @@ async fn tracked(
     if reference.len() > MAX_REFERENCE {
         return Err(Code::PreconditionFailed);
     }
-    Ok(cx.broker.router().call_stream(cx.broker.nobody(), &target, query(reference)).await.map_err(code)?.value)
+    Ok(cx
+        .broker
+        .router()
+        .call_stream(cx.broker.router().nobody(), &target, query(reference))
+        .await
+        .map_err(code)?
+        .value)
 }
 
 async fn resolve(cx: &Context, stream: &str, offset: OffsetSpec) -> Result<u64, Code> {

@@ -22,12 +22,12 @@ pub struct Context {
 
 impl Context {
     pub fn check(&self, permission: Permission, stream: &str) -> Result<(), BrokerError> {
-        self.broker.check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(stream))
+        self.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(stream))
     }
 
     pub async fn stream(&self, permission: Permission, name: &str) -> Result<Arc<QueueTarget>, Code> {
         self.check(permission, name).map_err(code)?;
-        self.broker.stream(&self.caller.vhost, name).await.map_err(code)
+        self.broker.topology().stream(&self.caller.vhost, name).await.map_err(code)
     }
 
     pub fn list(&self, stream: &str, role: ClientRole) -> ListedClient {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use warren_broker::access::{Principal};
+use warren_broker::access::Principal;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, LoginAttempt, PlainResponse, Refusal, Slots, admit};
@@ -117,12 +117,12 @@ impl Handshake<'_> {
             Some(Mechanism::Plain) => {
                 let PlainResponse { user, password, .. } = PlainResponse::parse(response)
                     .ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
-                self.broker.authenticate(user, password, peer.client()).await
+                self.broker.access().authenticate(user, password, peer.client()).await
             }
             Some(Mechanism::External(from)) => {
                 let certificate =
                     peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
-                self.broker.authenticate_certificate(certificate, *from, peer.client()).await
+                self.broker.access().authenticate_certificate(certificate, *from, peer.client()).await
             }
         };
         user.map_err(|error| End::Refused(Code::AuthenticationFailure, error.to_string()))
@@ -172,5 +172,5 @@ pub fn reauthenticate(cx: &Context, mechanism: &str, response: &[u8]) -> Result<
     if cx.caller.user.is_internal() && user != &*cx.caller.user.name {
         return Err(Code::SaslCannotChangeUsername);
     }
-    cx.broker.update_secret(&cx.caller.user, secret, &cx.caller.vhost).map_err(|_| Code::AuthenticationFailure)
+    cx.broker.access().update_secret(&cx.caller.user, secret, &cx.caller.vhost).map_err(|_| Code::AuthenticationFailure)
 }

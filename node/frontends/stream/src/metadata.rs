@@ -30,7 +30,7 @@ pub async fn respond(cx: &Context, streams: Vec<String>, response: FrameWriter) 
 
 /// The nodes in service that take this kind of connection.
 async fn brokers(cx: &Context) -> Vec<(NodeId, Endpoint)> {
-    let (drained, tls) = (cx.broker.nodes_in_maintenance(), cx.connection.info.tls.is_some());
+    let (drained, tls) = (cx.broker.maintenance().nodes_in_maintenance(), cx.connection.info.tls.is_some());
     let nodes: Vec<NodeId> =
         cx.broker.metadata().nodes().iter().map(|node| node.id).filter(|id| !drained.contains(id)).collect();
     let ask = |node| async move { Some((node, cx.broker.router().streams().endpoint(node, tls).await?)) };
@@ -41,10 +41,11 @@ async fn brokers(cx: &Context) -> Vec<(NodeId, Endpoint)> {
 /// or has no listener: it forwards publishes.
 async fn locate(cx: &Context, stream: &str, brokers: &[(NodeId, Endpoint)]) -> Result<(u16, Vec<u16>), Code> {
     let (broker, vhost) = (&cx.broker, &cx.caller.vhost);
-    broker.check_any(&cx.caller.user, vhost, Resource::Queue(stream)).map_err(code)?;
-    let target = broker.stream(vhost, stream).await.map_err(code)?;
+    broker.access().check_any(&cx.caller.user, vhost, Resource::Queue(stream)).map_err(code)?;
+    let target = broker.topology().stream(vhost, stream).await.map_err(code)?;
     let index = |node: NodeId| brokers.iter().position(|(id, _)| *id == node).map(|at| at as u16);
     let leader = broker
+        .replicas()
         .queue_leader(&target)
         .await
         .and_then(index)

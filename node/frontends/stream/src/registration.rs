@@ -76,7 +76,7 @@ impl Drop for Registration {
         let (broker, target, gone) = (Arc::clone(&self.broker), Arc::clone(&self.target), self.session.into());
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                broker.router().call_stream(broker.nobody(), &target, Operation::SessionGone(gone)).await
+                broker.router().call_stream(broker.router().nobody(), &target, Operation::SessionGone(gone)).await
             });
         }
     }

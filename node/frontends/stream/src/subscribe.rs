@@ -88,7 +88,7 @@ fn consumer(cx: &Context, id: u8, stream: &str, properties: &Properties) -> Resu
         let name = properties.get("name").filter(|name| (1..=MAX_REFERENCE).contains(&name.len()));
         consumer.group = name.ok_or(Code::PreconditionFailed)?.clone();
         if let Some(super_stream) = properties.get("super-stream") {
-            let partitions = cx.broker.stream_partitions(&cx.caller.vhost, super_stream).map_err(code)?;
+            let partitions = cx.broker.topology().stream_partitions(&cx.caller.vhost, super_stream).map_err(code)?;
             consumer.partition = partitions.iter().position(|partition| partition.stream == stream).unwrap_or(0) as u32;
         }
     }

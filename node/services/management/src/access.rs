@@ -55,9 +55,9 @@ pub enum Scope<'a> {
 impl Scope<'_> {
     fn vhosts(self, broker: &Broker) -> Result<Vec<Arc<str>>> {
         match self {
-            Scope::Vhost(name) => Ok(vec![broker.existing_vhost(name)?.name.clone()]),
+            Scope::Vhost(name) => Ok(vec![broker.accounts().existing_vhost(name)?.name.clone()]),
             Scope::User(name) => {
-                broker.existing_user(name)?;
+                broker.accounts().existing_user(name)?;
                 Ok(Vhost::list(&broker.metadata().tree())?.into_iter().map(|vhost| vhost.record.name).collect())
             }
         }
@@ -71,7 +71,7 @@ pub fn users(broker: &Broker) -> Result<Vec<UserInfo>> {
 
 /// One user.
 pub fn user(broker: &Broker, name: &str) -> Result<UserInfo> {
-    Ok(user_info(&broker.existing_user(name)?.record))
+    Ok(user_info(&broker.accounts().existing_user(name)?.record))
 }
 
 fn user_info(user: &User) -> UserInfo {
@@ -81,7 +81,7 @@ fn user_info(user: &User) -> UserInfo {
 
 /// Deletes a user and closes its connections on all nodes.
 pub async fn delete_user(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
-    broker.delete_user(actor, name).await?;
+    broker.accounts().delete_user(actor, name).await?;
     let reason = CloseReason::Operator(format!("user '{name}' is deleted"));
     connections::close_all(broker, actor, Filter { vhost: None, user: Some(name) }, &reason).await.map(drop)
 }
@@ -129,10 +129,10 @@ pub fn topic_permissions(broker: &Broker, scope: Scope<'_>) -> Result<Vec<TopicP
 /// Gives a user the permissions of `grant` in every virtual host, one after the other.
 pub async fn set_permissions_globally(broker: &Broker, actor: &Actor, grant: Permission) -> Result<()> {
     actor.require_administrator()?;
-    broker.existing_user(&grant.user)?;
+    broker.accounts().existing_user(&grant.user)?;
     for vhost in Vhost::list(&broker.metadata().tree())? {
         let grant = Permission { vhost: Arc::clone(&vhost.name), ..grant.clone() };
-        match broker.set_permissions(actor, grant).await.map_err(Error::from) {
+        match broker.accounts().set_permissions(actor, grant).await.map_err(Error::from) {
             // One that was deleted meanwhile needs none.
             Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
             Err(error) => return Err(error),

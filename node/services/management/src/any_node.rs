@@ -43,7 +43,7 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
             Operation::ResetHistory => (LOCAL_RESET_HISTORY, peers::TIMEOUT),
             Operation::ResetLogins => (LOCAL_RESET_LOGINS, peers::TIMEOUT),
         };
-        let id = broker.running_node(node)?.id;
+        let id = broker.replicas().running_node(node)?.id;
         return peers::forward(broker, id, command, Request::default(), timeout, &Progress::default()).await;
     }
     match operation {

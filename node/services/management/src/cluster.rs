@@ -91,7 +91,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
         rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
         product_version: Some(identity::VERSION.to_owned()),
         ready: process.is_ready(),
-        partitions: process.broker().map(|broker| broker.partitions()).unwrap_or_default(),
+        partitions: process.broker().map(|broker| broker.legacy().partitions()).unwrap_or_default(),
         relays: process.broker().map(|broker| relays(broker)).unwrap_or_default(),
     }
 }
@@ -99,7 +99,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
 /// Gathers the status of the cluster from all reachable nodes.
 pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
     let broker = process.broker()?;
-    let (nodes, drained) = (broker.metadata().nodes(), broker.nodes_in_maintenance());
+    let (nodes, drained) = (broker.metadata().nodes(), broker.maintenance().nodes_in_maintenance());
     let replies = peers::ask::<NodeFacts>(broker, &peers::all(broker), LOCAL_FACTS, Request::default()).await;
     let mut facts: BTreeMap<_, _> = replies.into_iter().chain([(broker.me(), local_facts(process))]).collect();
     let tree = broker.metadata().tree();

@@ -61,10 +61,10 @@ async fn gather(broker: &Broker, vhost: &str) -> (BTreeMap<(String, String), Mem
 
 /// The groups of a virtual host.
 pub async fn list(broker: &Broker, vhost: &str) -> Result<Listing<Group>> {
-    broker.existing_vhost(vhost)?;
+    broker.accounts().existing_vhost(vhost)?;
     let (groups, unresponsive) = gather(broker, vhost).await;
     let group = |((stream, reference), members): ((String, String), Members)| {
-        let partitions = members.super_stream.and_then(|name| broker.stream_partitions(vhost, &name).ok());
+        let partitions = members.super_stream.and_then(|name| broker.topology().stream_partitions(vhost, &name).ok());
         let index = partitions.unwrap_or_default().iter().position(|partition| partition.stream == stream);
         let partition_index = index.map_or(-1, |index| index as i64);
         Group { stream, reference, partition_index, consumers: members.list.len() }
@@ -93,14 +93,14 @@ pub async fn activate(
     timeout: Duration,
 ) -> Result<()> {
     actor.require_administrator()?;
-    let target = broker.stream(vhost, stream).await?;
+    let target = broker.topology().stream(vhost, stream).await?;
     if members(broker, vhost, stream, reference).await?.items.iter().any(|member| member.state == ACTIVE) {
         return Ok(());
     }
     let consumers = broker.queue_stats(&target, timeout).await?.consumers;
     let unreachable = consumers.iter().filter(|consumer| consumer.status == ConsumerStatus::Suspected);
     for node in unreachable.map(|consumer| consumer.session.node.0).collect::<BTreeSet<_>>() {
-        broker.router().call_stream(broker.nobody(), &target, Operation::NodeLost(node)).await?;
+        broker.router().call_stream(broker.router().nobody(), &target, Operation::NodeLost(node)).await?;
         tracing::info!(%actor, vhost, stream, node, "unreachable stream consumers passed over");
     }
     Ok(())

@@ -44,7 +44,7 @@ pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mps
             .ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))
     };
     let vhost = vhost.map(find).transpose()?;
-    let cipher = Arc::clone(broker.uri_cipher());
+    let cipher = Arc::clone(broker.parameters().uri_cipher());
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
     warren_env::blocking::spawn(move || {
         let sink = |chunk| chunks.blocking_send(Ok(chunk)).is_ok();

@@ -67,11 +67,11 @@ pub async fn forwarded(broker: &Arc<Broker>, name: &str, last: LastReplica, prog
 
 /// Whether this node receives heartbeats from the named one.
 pub async fn sees(broker: &Broker, name: &str) -> bool {
-    broker.gives_signs_of_life(NodeId::of_name(name)).await
+    broker.node_removal().gives_signs_of_life(NodeId::of_name(name)).await
 }
 
 async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId, ForgetError> {
-    broker.check_forgettable(name).await?;
+    broker.node_removal().check_forgettable(name).await?;
     broker.metadata().leader().ok_or(ForgetError::NoMajority)
 }
 
@@ -92,7 +92,7 @@ async fn remove(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &
         );
         Error::new(Code::Unavailable, why)
     })?;
-    broker.forget_node(name).await?;
+    broker.node_removal().forget_node(name).await?;
     // Queues declared during the removal may have a member on the node.
     leave_queues(broker, name, last, progress).await.map_err(|left| {
         let why = format!("node {name} was removed, but these queues have a member on it:\n{}", named(&left));
@@ -108,13 +108,13 @@ async fn leave_queues(
     last: LastReplica,
     progress: &Progress,
 ) -> Result<(), Vec<String>> {
-    let targets = broker.queues_with_member(NodeId::of_name(name));
+    let targets = broker.node_removal().queues_with_member(NodeId::of_name(name));
     let outcomes = concurrently(CONCURRENT_QUEUES, targets.iter().cloned(), progress, |target| {
         let (broker, name) = (Arc::clone(broker), name.to_owned());
         async move {
-            match broker.delete_member(&target, &name).await {
+            match broker.replicas().delete_member(&target, &name).await {
                 Err(MemberError::LastNode) if last == LastReplica::Delete => {
-                    let deleted = broker.delete_queue(&target.record()).await;
+                    let deleted = broker.topology().delete_queue(&target.record()).await;
                     deleted.map_err(|error| MemberError::Metadata(error.to_string()))
                 }
                 outcome => outcome,

@@ -58,7 +58,7 @@ pub async fn quorum_critical(broker: &Broker) -> QuorumCheck {
     if broker.metadata().nodes().len() == 1 {
         return QuorumCheck::SingleNode;
     }
-    if broker.is_in_maintenance() {
+    if broker.maintenance().is_in_maintenance() {
         return QuorumCheck::UnderMaintenance;
     }
     let groups = at_minimum_quorum(broker).await;

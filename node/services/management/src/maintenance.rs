@@ -38,24 +38,24 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let broker = process.broker()?;
-    let mut drained = broker.drained().lock().await;
-    broker.begin_maintenance().await?;
+    let mut drained = broker.maintenance().drained().lock().await;
+    broker.maintenance().begin_maintenance().await?;
     tracing::info!(%actor, "entering maintenance mode");
     // Shovels and links stop by themselves. Those that are connected to this node still need their confirms.
-    await_closed(|| broker.extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
+    await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
     await_closed(|| broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
-    let leaders = broker.hand_over().await;
+    let leaders = broker.maintenance().hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
 }
 
 /// Logs and describes the queues that are still led here, since they may stop with the node.
 fn name_kept(broker: &Broker) -> Vec<String> {
-    let (mut kept, mut warnings) = (broker.led_queues(), Vec::new());
+    let (mut kept, mut warnings) = (broker.maintenance().led_queues(), Vec::new());
     kept.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     for queue in kept.iter().take(MAX_NAMED) {
         let (name, vhost) = (&*queue.name, &*queue.vhost);
@@ -83,8 +83,8 @@ async fn await_closed(is_closed: impl Fn() -> bool) {
 pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
-    let mut drained = process.broker()?.drained().lock().await;
-    process.broker()?.end_maintenance().await?;
+    let mut drained = process.broker()?.maintenance().drained().lock().await;
+    process.broker()?.maintenance().end_maintenance().await?;
     process.resume_listeners().await?;
     *drained = false;
     tracing::info!(%actor, "left maintenance mode");
@@ -103,10 +103,10 @@ pub async fn follow(process: &dyn Process) -> Infallible {
 
 async fn apply_stored_state(process: &dyn Process) -> Result<()> {
     let broker = process.broker()?;
-    let mut drained = broker.drained().lock().await;
-    let marked = broker.is_in_maintenance();
+    let mut drained = broker.maintenance().drained().lock().await;
+    let marked = broker.maintenance().is_in_maintenance();
     if marked != *drained {
-        broker.leave_leading_to_others(marked);
+        broker.maintenance().leave_leading_to_others(marked);
         if marked {
             shut_out_clients(process, broker).await?;
         } else {

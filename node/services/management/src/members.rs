@@ -52,19 +52,19 @@ fn ok_or_message<S: Serializer>(result: &Result<()>, serializer: S) -> Result<S:
 /// Adds a replica on a node.
 pub async fn add(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str, role: Part) -> Result<()> {
     actor.require_administrator()?;
-    Ok(broker.add_member(queue, node, role).await?)
+    Ok(broker.replicas().add_member(queue, node, role).await?)
 }
 
 /// Removes the replica on a node.
 pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
     actor.require_administrator()?;
-    Ok(broker.delete_member(queue, node).await?)
+    Ok(broker.replicas().delete_member(queue, node).await?)
 }
 
 /// Makes the replica on a node the leader.
 pub async fn transfer_leadership(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
     actor.require_administrator()?;
-    Ok(broker.transfer_leadership(queue, node).await?)
+    Ok(broker.replicas().transfer_leadership(queue, node).await?)
 }
 
 /// An operation on many queues. A failure of one queue does not stop the others.
@@ -83,13 +83,13 @@ impl<'a> Bulk<'a> {
 
     /// Adds a replica on a node, which must be running.
     pub async fn grow(mut self, node: &str, strategy: Strategy, role: Part) -> Result<Vec<QueueOutcome>> {
-        let id = self.broker.running_node(node)?.id;
+        let id = self.broker.replicas().running_node(node)?.id;
         self.queues.retain(|queue| !has_member(queue, id) && strategy.includes(queue));
         let outcomes = self.run(|broker, queue| {
             let node = node.to_owned();
             async move {
-                broker.check_settled(&queue).await?;
-                Ok(broker.add_member(&queue, &node, role).await?)
+                broker.replicas().check_settled(&queue).await?;
+                Ok(broker.replicas().add_member(&queue, &node, role).await?)
             }
         });
         Ok(outcomes.await)
@@ -108,7 +108,7 @@ impl<'a> Bulk<'a> {
                     if now.members().len() >= count {
                         break;
                     }
-                    broker.add_member(&now, &node, role).await?;
+                    broker.replicas().add_member(&now, &node, role).await?;
                 }
                 Ok(())
             }
@@ -121,7 +121,7 @@ impl<'a> Bulk<'a> {
         self.queues.retain(|queue| has_member(queue, NodeId::of_name(node)));
         self.run(|broker, queue| {
             let node = node.to_owned();
-            async move { Ok(broker.delete_member(&queue, &node).await?) }
+            async move { Ok(broker.replicas().delete_member(&queue, &node).await?) }
         })
         .await
     }
@@ -129,7 +129,7 @@ impl<'a> Bulk<'a> {
     /// Makes this node's replica the only member of queues without a quorum. Messages that only others had are lost.
     pub async fn force_shrink(mut self) -> Vec<QueueOutcome> {
         self.queues.retain(|queue| has_member(queue, self.broker.me()) && queue.members().len() > 1);
-        self.run(|broker, queue| async move { Ok(broker.force_shrink(&queue).await?) }).await
+        self.run(|broker, queue| async move { Ok(broker.replicas().force_shrink(&queue).await?) }).await
     }
 
     /// Makes every replica take a snapshot.

@@ -214,7 +214,7 @@ fn streams(page: &mut Page, broker: &Broker) {
 }
 
 fn shovels(page: &mut Page, broker: &Broker) {
-    let workers = broker.extension().map(|service| service.worker_states()).unwrap_or_default();
+    let workers = broker.parameters().extension().map(|service| service.worker_states()).unwrap_or_default();
     for (kinds, name, help, failed) in [
         (&["dynamic"][..], "rabbitmq_shovel_dynamic", "Dynamic shovels on this node.", "terminated"),
         (&["static"][..], "rabbitmq_shovel_static", "Static shovels on this node.", "terminated"),

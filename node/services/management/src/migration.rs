@@ -20,7 +20,7 @@ pub struct Purged {
 /// Deletes the migrated legacy tables on all nodes. Fails before the migration.
 pub async fn purge(broker: &Broker, actor: &Actor) -> Result<Listing<Purged>> {
     actor.require_administrator()?;
-    let mut replies = vec![(broker.me(), broker.purge_legacy_store().await?)];
+    let mut replies = vec![(broker.me(), broker.legacy().purge_legacy_store().await?)];
     let mut nodes = peers::all(broker);
     replies.extend(peers::ask::<bool>(broker, &nodes, LOCAL_PURGE_LEGACY_STORE, Request::default()).await);
     nodes.retain(|node| !replies.iter().any(|(replied, _)| replied == node));
@@ -39,7 +39,7 @@ pub async fn with_progress<T>(broker: &Broker, progress: &Progress, work: impl F
 async fn report(broker: &Broker, progress: &Progress) -> Infallible {
     loop {
         tokio::time::sleep(progress::INTERVAL).await;
-        let status = broker.migration_status().await;
+        let status = broker.legacy().migration_status().await;
         if let (Some(copied), Some(total), Some(_)) = (status.rows_copied, status.rows_total, status.remaining_ms) {
             progress.report(copied as usize, total as usize);
         }

@@ -113,7 +113,7 @@ pub async fn status(process: &dyn Process) -> NodeStatus {
         product_version: identity::VERSION,
         rabbitmq_version: identity::CLIENT_VERSION,
         state: if process.is_ready() { "running".to_owned() } else { process.phase() },
-        is_under_maintenance: broker.is_some_and(|broker| broker.is_in_maintenance()),
+        is_under_maintenance: broker.is_some_and(|broker| broker.maintenance().is_in_maintenance()),
         listeners: listeners(process),
         feature_flags,
         feature_flags_written_to_disk: broker.map(|broker| broker.feature_flags().member().is_written()),
@@ -161,7 +161,7 @@ pub async fn set_disk_limit(broker: &Broker, actor: &Actor, limit: DiskLimit) ->
 
 /// The files in this node's quarantine directory.
 pub fn quarantined(broker: &Broker) -> Result<Vec<QuarantinedFile>> {
-    let files = broker.quarantined().map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
+    let files = broker.replicas().quarantined().map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
     Ok(files.into_iter().map(|(file, bytes)| QuarantinedFile { file: file.display().to_string(), bytes }).collect())
 }
 

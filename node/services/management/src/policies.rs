@@ -42,7 +42,7 @@ pub struct GlobalParameterInfo {
 
 /// The policies or operator policies of a virtual host.
 pub fn list(broker: &Broker, vhost: &str, kind: Kind) -> Result<Vec<PolicyInfo>> {
-    broker.existing_vhost(vhost)?;
+    broker.accounts().existing_vhost(vhost)?;
     let tree = broker.metadata().tree();
     Ok(match kind {
         Kind::Policy => Policy::list(&tree, vhost)?.iter().map(|policy| info(policy)).collect(),
@@ -52,7 +52,7 @@ pub fn list(broker: &Broker, vhost: &str, kind: Kind) -> Result<Vec<PolicyInfo>>
 
 /// The policies that match a queue, the one that applies first.
 pub fn matching_queue(broker: &Broker, vhost: &str, name: &str) -> Result<Vec<PolicyInfo>> {
-    let queue = broker.existing_queue(vhost, name)?;
+    let queue = broker.topology().existing_queue(vhost, name)?;
     let view = broker.metadata().projections().load();
     let matching = view.vhost(vhost).map(|vhost| vhost.policies().matching_queue(name, queue.kind));
     Ok(matching.iter().flatten().map(|policy| info(policy)).collect())
@@ -86,7 +86,7 @@ pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
     }
     for stored in Parameter::list(&broker.metadata().tree(), vhost)? {
         let Parameter { component, name, value, .. } = stored.record;
-        let value = broker.uri_cipher().decrypt(value);
+        let value = broker.parameters().uri_cipher().decrypt(value);
         parameters.push(ParameterInfo { component: component.to_string(), name: name.to_string(), value });
     }
     Ok(parameters)
@@ -97,6 +97,9 @@ pub fn global_parameters(broker: &Broker) -> Result<Vec<GlobalParameterInfo>> {
     let all = GlobalParameter::list(&broker.metadata().tree())?;
     let visible = all.into_iter().filter(|(name, _)| name != IMPORTED_HASH);
     Ok(visible
-        .map(|(name, stored)| GlobalParameterInfo { name, value: broker.uri_cipher().decrypt(stored.record.value) })
+        .map(|(name, stored)| GlobalParameterInfo {
+            name,
+            value: broker.parameters().uri_cipher().decrypt(stored.record.value),
+        })
         .collect())
 }

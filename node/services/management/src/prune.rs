@@ -24,13 +24,16 @@ struct ExportedBinding {
 /// Deletes a queue that has no consumers, and no messages in any state.
 pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
-    let queue = broker.existing_queue(vhost, name)?;
+    let queue = broker.topology().existing_queue(vhost, name)?;
     let stats = broker.queue_stats(&queue, timeout).await;
     let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
     if stats.ready + stats.unacknowledged + stats.delayed + stats.dead > 0 {
         return Err(Error::new(Code::Invalid, "it has messages"));
     }
-    broker.delete_queue_as(actor, vhost, name, DeleteConditions { if_empty: true, if_unused: true }, timeout).await?;
+    broker
+        .topology()
+        .delete_queue_as(actor, vhost, name, DeleteConditions { if_empty: true, if_unused: true }, timeout)
+        .await?;
     Ok(())
 }
 

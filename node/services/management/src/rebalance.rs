@@ -59,14 +59,14 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let busy = |_| Error::new(Code::Unavailable, "rebalance_in_progress: another rebalance is running");
     let _guard = REBALANCING.try_lock().map_err(busy)?;
     let targets = selector.select(broker);
-    let (mut nodes, drained) = (peers::running(broker), broker.nodes_in_maintenance());
+    let (mut nodes, drained) = (peers::running(broker), broker.maintenance().nodes_in_maintenance());
     nodes.retain(|node| !drained.contains(node));
     let members: Vec<_> = targets.iter().map(|target| queues::hosts(target)).collect();
     let moves = moves(&members, &leaders(broker, &targets).await, &nodes, targets.len().div_ceil(nodes.len().max(1)));
     concurrently(CONCURRENT_TRANSFERS, moves, progress, |(at, to)| {
         let (broker, queue) = (Arc::clone(broker), Arc::clone(&targets[at]));
         async move {
-            if let Err(error) = broker.transfer_leadership(&queue, &peers::name(&broker, to)).await {
+            if let Err(error) = broker.replicas().transfer_leadership(&queue, &peers::name(&broker, to)).await {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "leadership transfer failed");
             }
         }

@@ -159,7 +159,7 @@ fn of_queue(broker: &Broker, replicas: &Replicas, queue: &QueueTarget) -> Group 
 
 /// Sums up `groups` by node.
 pub fn nodes(broker: &Broker, groups: &[Group]) -> Vec<NodeSummary> {
-    let (view, drained) = (broker.metadata().projections().load(), broker.nodes_in_maintenance());
+    let (view, drained) = (broker.metadata().projections().load(), broker.maintenance().nodes_in_maintenance());
     let summary = |id| {
         let mut node = NodeSummary {
             name: peers::name(broker, id),

@@ -59,7 +59,7 @@ pub enum Side {
 
 /// Asks each replica.
 pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
-    let leader = broker.queue_leader(stream).await;
+    let leader = broker.replicas().queue_leader(stream).await;
     let describe = |node| async move {
         let status = broker.router().streams().status(node, stream.group).await;
         let extent = status.and_then(|status| status.extent);
@@ -79,7 +79,7 @@ pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
 
 /// Asks the leader.
 pub async fn tracking(broker: &Broker, stream: &QueueTarget) -> Result<Tracking> {
-    let reply = broker.router().call_stream(broker.nobody(), stream, Operation::QueryStatus(true)).await?;
+    let reply = broker.router().call_stream(broker.router().nobody(), stream, Operation::QueryStatus(true)).await?;
     let table = |rows: Vec<StreamTracked>| rows.into_iter().map(|row| (row.reference, row.value)).collect();
     Ok(Tracking { offsets: table(reply.offsets), writers: table(reply.sequences) })
 }
@@ -91,7 +91,7 @@ pub async fn reset_offset(broker: &Broker, actor: &Actor, stream: &QueueTarget, 
         return Err(Error::new(Code::NotFound, "There is no stored offset for this reference, no need to reset"));
     }
     let offset = StreamTracked { reference: reference.to_owned(), value: 0, updated_ms: 0 };
-    broker.router().call_stream(broker.nobody(), stream, Operation::StoreOffset(offset)).await?;
+    broker.router().call_stream(broker.router().nobody(), stream, Operation::StoreOffset(offset)).await?;
     tracing::info!(%actor, vhost = &*stream.vhost, stream = &*stream.name, reference, "stored offset reset");
     Ok(())
 }

@@ -36,7 +36,7 @@ pub struct BindingInfo {
 
 /// The exchanges of a virtual host, including the default exchange.
 pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
-    broker.existing_vhost(vhost)?;
+    broker.accounts().existing_vhost(vhost)?;
     let stored = Exchange::list(&broker.metadata().tree(), vhost)?;
     let default = stored.iter().all(|exchange| !exchange.name.is_empty()).then(|| ExchangeInfo {
         name: String::new(),

@@ -63,7 +63,7 @@ pub fn list(broker: &Broker) -> Result<Vec<VhostInfo>> {
 
 /// One virtual host.
 pub fn get(broker: &Broker, name: &str) -> Result<VhostInfo> {
-    Ok(info(broker, &broker.existing_vhost(name)?.record))
+    Ok(info(broker, &broker.accounts().existing_vhost(name)?.record))
 }
 
 fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
@@ -88,7 +88,7 @@ fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
 
 /// Deletes a virtual host and closes its connections on all nodes.
 pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
-    broker.delete_vhost(actor, name).await?;
+    broker.accounts().delete_vhost(actor, name).await?;
     let reason = CloseReason::VhostDeleted(name.to_owned());
     connections::close_all(broker, actor, Filter { vhost: Some(name), user: None }, &reason).await.map(drop)
 }

@@ -78,5 +78,5 @@ pub async fn delete_shovel(broker: &Broker, actor: &Actor, vhost: &str, name: &s
     if !force && parameter.is_some_and(|parameter| parameter.value["internal"] == true) {
         return Err(Error::new(Code::WrongState, "an internal shovel is deleted only with --force"));
     }
-    Ok(broker.clear_parameter(actor, vhost, SHOVEL, name).await?)
+    Ok(broker.parameters().clear_parameter(actor, vhost, SHOVEL, name).await?)
 }

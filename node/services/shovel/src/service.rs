@@ -74,15 +74,17 @@ impl Service {
             claimant: Claimant::new(Arc::clone(broker)),
             supervisor: Tasks::default(),
         });
-        broker.set_extension(Arc::<Service>::downgrade(&service));
+        broker.parameters().set_extension(Arc::<Service>::downgrade(&service));
         service.supervisor.spawn("shovels", Arc::clone(&service), Service::supervise);
         service
     }
 
     /// The broker's service. Fails while the node boots.
     pub fn of(broker: &Broker) -> Result<Arc<Service>, Error> {
-        let service =
-            broker.extension().and_then(|extension| (extension as Arc<dyn Any + Send + Sync>).downcast().ok());
+        let service = broker
+            .parameters()
+            .extension()
+            .and_then(|extension| (extension as Arc<dyn Any + Send + Sync>).downcast().ok());
         service.ok_or_else(|| Error::new(Code::Unavailable, "shovels and federation have not started yet"))
     }
 
@@ -137,7 +139,7 @@ impl Service {
         let (revision, jobs) = &mut *self.jobs.lock();
         let view = self.broker.metadata().projections().load();
         if revision.replace(view.applied()) != Some(view.applied()) {
-            match job::all(&view, self.broker.uri_cipher(), &self.settings) {
+            match job::all(&view, self.broker.parameters().uri_cipher(), &self.settings) {
                 Ok(all) => *jobs = Arc::new(all),
                 Err(error) => tracing::error!(%error, "failed to read shovel and federation parameters"),
             }
@@ -166,7 +168,7 @@ impl Service {
     }
 
     fn claim(&self) -> Claim {
-        let (jobs, in_service) = (self.jobs(), !self.broker.is_in_maintenance());
+        let (jobs, in_service) = (self.jobs(), !self.broker.maintenance().is_in_maintenance());
         let wanted = jobs.iter().filter(|(_, job)| in_service && job.queue.is_none() && self.can_run(job));
         let workers = self.workers.lock();
         let held = workers.iter().filter(|(_, worker)| worker.lease.as_deref().is_some_and(Lease::is_valid));
@@ -185,7 +187,7 @@ impl Service {
 
     fn reconcile(&self, grant: Option<&Grant>) {
         let jobs = self.jobs();
-        let in_service = !jobs.is_empty() && !self.broker.is_in_maintenance();
+        let in_service = !jobs.is_empty() && !self.broker.maintenance().is_in_maintenance();
         let runs_here = |id: &JobId, job: &Job| match &job.queue {
             _ if !in_service || !self.can_run(job) => false,
             Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),

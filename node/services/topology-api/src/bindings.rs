@@ -21,7 +21,7 @@ pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result
     let (key, arguments) = (fields.text("binding_key")?.unwrap_or_default(), fields.arguments()?);
     let spec = BindingSpec { arguments, ..spec(fields.text("source")?, queue, exchange, key)? };
     let location = Some(location(&spec, &spec.arguments));
-    broker.bind(caller, spec).await.map_err(ApiError::in_body)?;
+    broker.topology().bind(caller, spec).await.map_err(ApiError::in_body)?;
     Ok(Response { location, ..Response::NO_CONTENT })
 }
 
@@ -33,7 +33,7 @@ pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Re
         target.parameter("dste")?,
         key.clone().unwrap_or_default(),
     )?;
-    match broker.check_binding(caller, &spec) {
+    match broker.topology().check_binding(caller, &spec) {
         Ok(()) | Err(BrokerError::ResourceLocked(_)) => {}
         Err(error) => return Err(error.into()),
     }
@@ -48,14 +48,14 @@ pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Re
 
 pub async fn unbind(broker: &Broker, caller: &Context, id: &str) -> Result<Response, ApiError> {
     let (mut spec, wanted) = parse_id(id)?;
-    broker.check_binding(caller, &spec)?;
+    broker.topology().check_binding(caller, &spec)?;
     if !wanted.is_empty() {
         let stored =
             || argument_sets(broker, caller, &spec).map(|all| all.into_iter().find(|a| hash(a) == wanted)).transpose();
         let Some(arguments) = broker.metadata().find(stored).await else { return Ok(Response::NO_CONTENT) };
         spec.arguments = arguments?;
     }
-    broker.unbind(caller, spec).await?;
+    broker.topology().unbind(caller, spec).await?;
     Ok(Response::NO_CONTENT)
 }
 

@@ -28,7 +28,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     if name.is_empty() || !exists() {
         check_unreserved(caller, &name)?;
     }
-    match broker.exchange_declare(caller, spec).await.map_err(ApiError::from) {
+    match broker.topology().exchange_declare(caller, spec).await.map_err(ApiError::from) {
         Ok(()) => Ok(Response::NO_CONTENT),
         Err(ApiError::Conflict(limit)) if !exists() => Err(ApiError::Forbidden(limit)),
         Err(error) => Err(error),
@@ -36,7 +36,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 }
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.check_any(&caller.user, &caller.vhost, Resource::Exchange(name))?;
+    broker.access().check_any(&caller.user, &caller.vhost, Resource::Exchange(name))?;
     let metadata = broker.metadata();
     let exchange = metadata.find(|| metadata.exchange(&caller.vhost, name)).await;
     let exchange = exchange.ok_or_else(|| no_exchange(&caller.vhost, name))?;
@@ -53,7 +53,7 @@ pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Respon
 
 pub async fn delete(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     check_unreserved(caller, name)?;
-    broker.exchange_delete(caller, name, false).await?;
+    broker.topology().exchange_delete(caller, name, false).await?;
     Ok(Response::NO_CONTENT)
 }
 

@@ -36,12 +36,15 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     if spec.arguments.get(QUEUE_TYPE).and_then(FieldValue::as_str) == Some("") {
         spec.arguments.remove(QUEUE_TYPE);
     }
-    let declared = broker.queue_declare_waiting(caller, spec.clone()).await;
+    let declared = broker.topology().queue_declare_waiting(caller, spec.clone()).await;
     let target = broker.metadata().queue_target(&caller.vhost, &name);
     if let (Err(BrokerError::PreconditionFailed(_)), None) = (&declared, &target) {
         // Of the reasons not to create a queue, only bad arguments are a conflict.
         spec.check_flags(&caller.vhost).map_err(ApiError::in_body)?;
-        broker.check_queue_limit(&caller.vhost, &name).map_err(|error| ApiError::Forbidden(error.to_string()))?;
+        broker
+            .topology()
+            .check_queue_limit(&caller.vhost, &name)
+            .map_err(|error| ApiError::Forbidden(error.to_string()))?;
     }
     let status = if declared.map_err(absent)?.created { 201 } else { 200 };
     let target = target.ok_or_else(|| no_queue(&caller.vhost, &name))?;
@@ -49,9 +52,9 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 }
 
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
-    if let Some(address) = broker.reply_address(&caller.vhost, name.as_bytes())
-        && broker.has_requester(&address).await
+    broker.access().check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
+    if let Some(address) = broker.reply_addresses().reply_address(&caller.vhost, name.as_bytes())
+        && broker.reply_addresses().has_requester(&address).await
     {
         return Ok(Response::ok(describe_reply_address(caller, name)));
     }
@@ -63,14 +66,14 @@ pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Respon
 
 pub async fn delete(broker: &Broker, caller: &Context, name: &str, target: &Target<'_>) -> Result<Response, ApiError> {
     let (if_unused, if_empty) = (target.flag("if_unused")?, target.flag("if_empty")?);
-    match broker.queue_delete(caller, name, if_unused, if_empty).await {
+    match broker.topology().queue_delete(caller, name, if_unused, if_empty).await {
         Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, name).is_none() => Ok(message_count(0)),
         deleted => deleted.map(message_count).map_err(absent),
     }
 }
 
 pub async fn purge(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    Ok(message_count(broker.queue_purge(caller, name).await?))
+    Ok(message_count(broker.topology().queue_purge(caller, name).await?))
 }
 
 /// The broker reports a queue whose node is down as not found, but it does exist.
@@ -84,7 +87,7 @@ fn message_count(count: u64) -> Response {
 
 async fn describe(broker: &Broker, target: &QueueTarget) -> Result<Document, ApiError> {
     let stats = broker.queue_stats(target, QUEUE_TIMEOUT).await.map_err(absent)?;
-    let leader = broker.locate_leader(target, QUEUE_TIMEOUT).await;
+    let leader = broker.router().locate_leader(target, QUEUE_TIMEOUT).await;
     let (queue, nodes) = (target.record(), broker.metadata().nodes());
     let name_of = |id: NodeId| nodes.iter().find(|node| node.id == id).map(|node| node.name.to_string());
     let home = (!Capabilities::of(queue.kind).replicated).then_some(queue.home);

@@ -8,8 +8,8 @@ use warren_metastore::projections::QueueTarget;
 use super::AdminError;
 use crate::access::{Permission, Resource};
 use crate::events::Attributed;
+use crate::operations::queue::locked;
 use crate::operations::{Actor, Topology};
-use crate::operations::queue::{locked};
 use crate::queue::protocol::QueueStats;
 
 /// What must hold for a queue to be deleted.

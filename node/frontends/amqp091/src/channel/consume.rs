@@ -46,7 +46,7 @@ impl Channel {
             return Ok(started);
         }
         let (priority, timeout_ms) = (priority(&consume.arguments)?, timeout(&consume.arguments));
-        let target = context.broker.queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
+        let target = context.broker.topology().queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
         if target.kind != warren_metastore::records::QueueKind::Stream {
             refuse_stream_arguments(&consume.arguments)?;
         }
@@ -69,7 +69,8 @@ impl Channel {
     pub fn revoke_consumers(&mut self, context: &Context, egress: &mut Egress) -> Result<(), ProtocolError> {
         let (user, vhost) = (&context.caller.user, &context.caller.vhost);
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
-            let error = context.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            let error =
+                context.broker.access().check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
             Some((ShortStr::from_raw(tag.clone()).ok()?, error))
         });
         for (consumer_tag, error) in refused.collect::<Vec<_>>() {
@@ -87,7 +88,7 @@ impl Channel {
     /// Runs `basic.get`.
     pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&get.queue)?;
-        let target = context.broker.queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
+        let target = context.broker.topology().queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
         match self.session.get(&target, get.no_ack).await.map_err(from_broker)? {
             Some((delivered, ready)) => Ok(Answer::Message(delivered, ready)),
             None => Ok(Answer::Method(BasicGetEmpty::default().into())),

@@ -87,7 +87,7 @@ impl Channel {
             false => &bind.routing_key,
         };
         let spec = binding(&bind.exchange, DestinationKind::Queue, &queue, key, bind.arguments);
-        context.broker.bind(&context.caller, spec).await.map_err(from_broker)?;
+        context.broker.topology().bind(&context.caller, spec).await.map_err(from_broker)?;
         Ok(answer(bind.nowait, QueueBindOk::default()))
     }
 
@@ -98,20 +98,20 @@ impl Channel {
             false => &unbind.routing_key,
         };
         let spec = binding(&unbind.exchange, DestinationKind::Queue, &queue, key, unbind.arguments);
-        found(context.broker.unbind(&context.caller, spec).await)?;
+        found(context.broker.topology().unbind(&context.caller, spec).await)?;
         Ok(Answer::Method(QueueUnbindOk::default().into()))
     }
 
     async fn queue_purge(&mut self, purge: QueuePurge, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&purge.queue)?;
-        let purged = context.broker.queue_purge(&context.caller, &queue).await.map_err(from_broker)?;
+        let purged = context.broker.topology().queue_purge(&context.caller, &queue).await.map_err(from_broker)?;
         Ok(answer(purge.nowait, QueuePurgeOk { message_count: count(purged) }))
     }
 
     async fn queue_delete(&mut self, delete: QueueDelete, context: &Context) -> Result<Answer, ProtocolError> {
         let queue = self.queue_name(&delete.queue)?;
         let Context { broker, caller, .. } = context;
-        let deleted = match broker.queue_delete(caller, &queue, delete.if_unused, delete.if_empty).await {
+        let deleted = match broker.topology().queue_delete(caller, &queue, delete.if_unused, delete.if_empty).await {
             // Somebody else deleted it meanwhile.
             Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, &queue).is_none() => 0,
             outcome => outcome.map_err(from_broker)?,
@@ -125,20 +125,22 @@ async fn declare_queue(mut spec: QueueSpec, context: &Context) -> Result<QueueDe
     let Context { broker, caller, departure, .. } = context;
     // Creating a queue is not interrupted: an exclusive one would outlive its connection.
     if !spec.nowait && !spec.exclusive && broker.metadata().queue_target(&caller.vhost, &spec.name).is_some() {
-        if let Some(outcome) = departure.unless_overdue(broker.queue_declare_waiting(caller, spec.clone())).await {
+        if let Some(outcome) =
+            departure.unless_overdue(broker.topology().queue_declare_waiting(caller, spec.clone())).await
+        {
             return outcome;
         }
         // Only its counts are of no use. Later methods depend on its checks, and may name the queue by an empty name.
         spec.nowait = true;
     }
-    broker.queue_declare_waiting(caller, spec).await
+    broker.topology().queue_declare_waiting(caller, spec).await
 }
 
 /// Declaring a name of direct replies creates nothing: it tells whether somebody is there. Clients ask for the
 /// pseudo-queue itself to learn whether the server has it.
 async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
-    let alive = match context.broker.reply_address(&context.caller.vhost, name.as_bytes()) {
-        Some(address) => context.broker.has_requester(&address).await,
+    let alive = match context.broker.reply_addresses().reply_address(&context.caller.vhost, name.as_bytes()) {
+        Some(address) => context.broker.reply_addresses().has_requester(&address).await,
         None => &*name == REPLY_TO,
     };
     if !alive {
@@ -157,12 +159,12 @@ async fn exchange_declare(declare: ExchangeDeclare, context: &Context) -> Result
         internal: declare.internal,
         arguments: declare.arguments,
     };
-    context.broker.exchange_declare(&context.caller, spec).await.map_err(from_broker)?;
+    context.broker.topology().exchange_declare(&context.caller, spec).await.map_err(from_broker)?;
     Ok(answer(declare.nowait, ExchangeDeclareOk::default()))
 }
 
 async fn exchange_delete(delete: ExchangeDelete, context: &Context) -> Result<Answer, ProtocolError> {
-    let deleted = context.broker.exchange_delete(&context.caller, &delete.exchange, delete.if_unused).await;
+    let deleted = context.broker.topology().exchange_delete(&context.caller, &delete.exchange, delete.if_unused).await;
     deleted.map_err(from_broker)?;
     Ok(answer(delete.nowait, ExchangeDeleteOk::default()))
 }
@@ -170,14 +172,14 @@ async fn exchange_delete(delete: ExchangeDelete, context: &Context) -> Result<An
 async fn exchange_bind(bind: ExchangeBind, context: &Context) -> Result<Answer, ProtocolError> {
     let kind = DestinationKind::Exchange;
     let spec = binding(&bind.source, kind, &bind.destination, &bind.routing_key, bind.arguments);
-    context.broker.bind(&context.caller, spec).await.map_err(from_broker)?;
+    context.broker.topology().bind(&context.caller, spec).await.map_err(from_broker)?;
     Ok(answer(bind.nowait, ExchangeBindOk::default()))
 }
 
 async fn exchange_unbind(unbind: ExchangeUnbind, context: &Context) -> Result<Answer, ProtocolError> {
     let kind = DestinationKind::Exchange;
     let spec = binding(&unbind.source, kind, &unbind.destination, &unbind.routing_key, unbind.arguments);
-    found(context.broker.unbind(&context.caller, spec).await)?;
+    found(context.broker.topology().unbind(&context.caller, spec).await)?;
     Ok(answer(unbind.nowait, ExchangeUnbindOk::default()))
 }
 

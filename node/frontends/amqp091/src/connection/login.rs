@@ -113,11 +113,11 @@ async fn authenticate(
         }
         Mechanism::External => {
             let certificate = peer.certificate()?;
-            let result = broker.authenticate_certificate(certificate, settings.login_from, client).await;
+            let result = broker.access().authenticate_certificate(certificate, settings.login_from, client).await;
             return Some((certificate.subject(), result));
         }
     };
-    Some((user.to_owned(), broker.authenticate(user, password, client).await))
+    Some((user.to_owned(), broker.access().authenticate(user, password, client).await))
 }
 
 #[cfg(test)]

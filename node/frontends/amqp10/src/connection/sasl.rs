@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::access::{IMPERSONATOR, Principal};
-use warren_broker::error::{Refusal};
+use warren_broker::error::Refusal;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
 use warren_connection::{LoginAttempt, Peer, PlainResponse, Transport};
@@ -81,7 +81,7 @@ async fn login(
             let credentials = PlainResponse::parse(init.initial_response.unwrap_or_default().0);
             let PlainResponse { authzid, user: name, password } =
                 credentials.ok_or_else(|| refused("malformed response"))?;
-            let user = broker.authenticate(name, password, peer.client()).await?;
+            let user = broker.access().authenticate(name, password, peer.client()).await?;
             // The tag lends another user's name, never that user's permissions.
             if !(authzid.is_empty() || authzid == name.as_bytes() || user.has_tag(IMPERSONATOR)) {
                 return Err(refused("authzid names another user, which needs the tag 'impersonator'"));
@@ -89,11 +89,11 @@ async fn login(
             user
         }
         Mechanism::Anonymous { user, password } => {
-            broker.authenticate(user, password.as_bytes(), peer.client()).await?
+            broker.access().authenticate(user, password.as_bytes(), peer.client()).await?
         }
         Mechanism::External(from) => {
             let certificate = peer.certificate().ok_or_else(|| refused("no client certificate"))?;
-            broker.authenticate_certificate(certificate, *from, peer.client()).await?
+            broker.access().authenticate_certificate(certificate, *from, peer.client()).await?
         }
     };
     Ok(Login { user, mechanism: mechanism.name() })

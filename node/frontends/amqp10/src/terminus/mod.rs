@@ -129,8 +129,8 @@ fn bad_address(address: &str) -> Fault {
 
 async fn to_queue(cx: &Context, name: &str) -> Result<Destination, Fault> {
     cx.check_exchange("")?;
-    if let Some(address) = cx.broker.reply_address(&cx.caller.vhost, name.as_bytes())
-        && cx.broker.has_requester(&address).await
+    if let Some(address) = cx.broker.reply_addresses().reply_address(&cx.caller.vhost, name.as_bytes())
+        && cx.broker.reply_addresses().has_requester(&address).await
     {
         return Ok(Destination::Exchange { name: String::new(), key: Some(name.to_owned()) });
     }
@@ -150,6 +150,6 @@ async fn to_exchange(cx: &Context, name: &str, key: Option<&str>) -> Result<Dest
 }
 
 async fn from_queue(cx: &Context, name: &str) -> Result<Node, Fault> {
-    let queue = cx.broker.queue_to_read(&cx.caller, name).await.map_err(|error| cx.fault(error))?;
+    let queue = cx.broker.topology().queue_to_read(&cx.caller, name).await.map_err(|error| cx.fault(error))?;
     Ok(Node::Origin(Origin::Queue(queue)))
 }

@@ -43,7 +43,7 @@ impl TemporaryQueue {
             nowait: false,
             arguments: FieldTable::new(),
         };
-        let declared = cx.broker.queue_declare_prefixed(&cx.caller, spec, None, prefix).await;
+        let declared = cx.broker.topology().queue_declare_prefixed(&cx.caller, spec, None, prefix).await;
         let name = declared.map_err(|error| cx.fault(error))?.name;
         let vhost = &cx.caller.vhost;
         let record = cx.broker.metadata().queue(vhost, &name).ok_or_else(|| cx.fault(no_queue(vhost, &name)))?;
@@ -60,7 +60,7 @@ impl Drop for TemporaryQueue {
         let (broker, record) = (Arc::clone(&self.broker), Arc::clone(&self.record));
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            if let Err(error) = broker.delete_queue(&record).await {
+            if let Err(error) = broker.topology().delete_queue(&record).await {
                 tracing::warn!(queue = &*record.name, vhost = &*record.vhost, %error, "failed to delete temporary queue");
             }
         });

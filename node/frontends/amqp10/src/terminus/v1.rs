@@ -57,7 +57,7 @@ pub async fn source(cx: &Context, address: &str, durable: Option<u32>) -> Result
             let queue = TemporaryQueue::declare(cx, "amq.gen").await?;
             let (kind, destination) = (DestinationKind::Queue, queue.name().to_owned());
             let binding = BindingSpec { source, kind, destination, key: key.into(), arguments: FieldTable::new() };
-            cx.broker.bind(&cx.caller, binding).await.map_err(|error| cx.fault(error))?;
+            cx.broker.topology().bind(&cx.caller, binding).await.map_err(|error| cx.fault(error))?;
             Ok(Terminus { node: from_queue(cx, queue.name()).await?, temporary: Some(queue) })
         }
         Parsed::ExistingQueue(name) => from_queue(cx, &name).await.map(Terminus::from),
@@ -82,7 +82,7 @@ async fn declare_if_missing(cx: &Context, name: &str, durable: Option<u32>) -> R
         nowait: false,
         arguments: FieldTable::new(),
     };
-    match cx.broker.queue_declare(&cx.caller, spec).await {
+    match cx.broker.topology().queue_declare(&cx.caller, spec).await {
         Err(error) if !exists() => Err(cx.fault(error)),
         _ => Ok(()),
     }

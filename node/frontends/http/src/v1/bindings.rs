@@ -154,7 +154,7 @@ async fn bind(call: Call) -> Result {
     let spec = spec(&call, body.short_text("routing_key")?.as_bytes(), body.table("arguments")?)?;
     let segments = [&spec.destination, &properties_key(&spec.key, &spec.arguments)];
     let location = segments.map(|segment| percent_encode(segment.as_bytes(), ESCAPED_IN_PATH).to_string()).join("/");
-    call.broker.bind(&call.context(), spec).await?;
+    call.broker.topology().bind(&call.context(), spec).await?;
     Ok(with_header(created()?, "location", &location))
 }
 
@@ -163,6 +163,6 @@ async fn unbind(call: Call) -> Result {
     if binding.source.is_empty() {
         return Err(ApiError::bad_request("bindings of the default exchange cannot be deleted"));
     }
-    call.broker.unbind(&call.context(), spec(&call, &binding.key, arguments(&binding))?).await?;
+    call.broker.topology().unbind(&call.context(), spec(&call, &binding.key, arguments(&binding))?).await?;
     no_content()
 }

@@ -55,5 +55,5 @@ async fn members(call: Call) -> Result {
 }
 
 async fn migration(call: Call) -> Result {
-    call.item(json!(call.broker.migration_status().await))
+    call.item(json!(call.broker.legacy().migration_status().await))
 }

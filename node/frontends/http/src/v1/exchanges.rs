@@ -95,12 +95,12 @@ async fn put(call: Call) -> Result {
         arguments: body.table("arguments")?,
     };
     let existed = call.broker.metadata().exchange(call.param("vhost"), &spec.name).is_some();
-    call.broker.exchange_declare(&call.context(), spec).await?;
+    call.broker.topology().exchange_declare(&call.context(), spec).await?;
     stored(existed)
 }
 
 async fn delete(call: Call) -> Result {
     require(&call, call.param("exchange")).await?;
-    call.broker.exchange_delete(&call.context(), call.param("exchange"), call.flag("if-unused")?).await?;
+    call.broker.topology().exchange_delete(&call.context(), call.param("exchange"), call.flag("if-unused")?).await?;
     no_content()
 }

@@ -140,7 +140,11 @@ fn metadata_leader(call: &Call) -> Result {
 }
 
 fn in_service(call: &Call) -> Result {
-    expect(call.process.is_ready() && !call.broker.is_in_maintenance(), "the node is not in service", json!({}))
+    expect(
+        call.process.is_ready() && !call.broker.maintenance().is_in_maintenance(),
+        "the node is not in service",
+        json!({}),
+    )
 }
 
 fn below_limit(call: &Call) -> Result {

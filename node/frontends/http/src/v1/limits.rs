@@ -53,9 +53,9 @@ async fn change_of_vhost(call: &Call, value: Option<i64>) -> Result {
     let old = limits.remove(name);
     limits.extend(value.map(|value| (name.to_owned(), value.into())));
     if !limits.is_empty() {
-        call.broker.set_parameter(&call.actor(), vhost, VHOST_LIMITS, LIMITS, limits.into()).await?;
+        call.broker.parameters().set_parameter(&call.actor(), vhost, VHOST_LIMITS, LIMITS, limits.into()).await?;
     } else if old.is_some() {
-        call.broker.clear_parameter(&call.actor(), vhost, VHOST_LIMITS, LIMITS).await?;
+        call.broker.parameters().clear_parameter(&call.actor(), vhost, VHOST_LIMITS, LIMITS).await?;
     }
     no_content()
 }
@@ -71,11 +71,11 @@ async fn of_users(call: Call) -> Result {
 
 async fn set_of_user(call: Call) -> Result {
     let limits = json!({call.param("name"): value(&call)?});
-    call.broker.set_user_limits(&call.actor(), call.param("user"), &limits).await?;
+    call.broker.parameters().set_user_limits(&call.actor(), call.param("user"), &limits).await?;
     no_content()
 }
 
 async fn clear_of_user(call: Call) -> Result {
-    call.broker.clear_user_limits(&call.actor(), call.param("user"), call.param("name")).await?;
+    call.broker.parameters().clear_user_limits(&call.actor(), call.param("user"), call.param("name")).await?;
     no_content()
 }

@@ -65,14 +65,17 @@ async fn get(call: Call) -> Result {
 async fn put(call: Call) -> Result {
     let (component, value) = (writable_component(&call)?, call.json()?.value("value")?.clone());
     let existed = !selected(&call)?.is_empty();
-    call.broker.set_parameter(&call.actor(), call.param("vhost"), component, call.param("name"), value).await?;
+    call.broker
+        .parameters()
+        .set_parameter(&call.actor(), call.param("vhost"), component, call.param("name"), value)
+        .await?;
     stored(existed)
 }
 
 async fn delete(call: Call) -> Result {
     let component = writable_component(&call)?;
     selected(&call)?.first().ok_or_else(crate::ApiError::not_found)?;
-    call.broker.clear_parameter(&call.actor(), call.param("vhost"), component, call.param("name")).await?;
+    call.broker.parameters().clear_parameter(&call.actor(), call.param("vhost"), component, call.param("name")).await?;
     no_content()
 }
 
@@ -91,11 +94,11 @@ async fn get_global(call: Call) -> Result {
 
 async fn put_global(call: Call) -> Result {
     let (value, existed) = (call.json()?.value("value")?.clone(), !selected_global(&call)?.is_empty());
-    call.broker.set_global_parameter(&call.actor(), call.param("name"), value).await?;
+    call.broker.parameters().set_global_parameter(&call.actor(), call.param("name"), value).await?;
     stored(existed)
 }
 
 async fn delete_global(call: Call) -> Result {
-    call.broker.clear_global_parameter(&call.actor(), call.param("name")).await?;
+    call.broker.parameters().clear_global_parameter(&call.actor(), call.param("name")).await?;
     no_content()
 }

@@ -41,7 +41,7 @@ pub fn routes() -> Vec<Route> {
 
 /// What the path selects. A path with both a virtual host and a user must select something.
 fn selected(call: &Call, in_vhost: &dyn Fn(&str) -> Result<Vec<Value>>) -> Result<Vec<Value>> {
-    let user = call.optional_param("user").map(|name| call.broker.existing_user(name)).transpose()?;
+    let user = call.optional_param("user").map(|name| call.broker.accounts().existing_user(name)).transpose()?;
     let mut grants = call.in_vhosts(in_vhost)?;
     grants.retain(|grant| {
         ["user", "exchange"].iter().all(|key| call.selects(key, grant[key].as_str().unwrap_or_default()))
@@ -87,13 +87,13 @@ async fn put(call: Call) -> Result {
         ..Permission::full(user, vhost)
     };
     let existed = Permission::get(&call.broker.metadata().tree(), vhost, user)?.is_some();
-    call.broker.set_permissions(&call.actor(), grant).await?;
+    call.broker.accounts().set_permissions(&call.actor(), grant).await?;
     stored(existed)
 }
 
 async fn delete(call: Call) -> Result {
     permissions(&call)?;
-    call.broker.clear_permissions(&call.actor(), call.param("vhost"), call.param("user")).await?;
+    call.broker.accounts().clear_permissions(&call.actor(), call.param("vhost"), call.param("user")).await?;
     no_content()
 }
 
@@ -112,13 +112,13 @@ async fn put_topic(call: Call) -> Result {
         ..TopicPermission::default()
     };
     let existed = access::topic_permissions(&call.broker, Scope::Vhost(vhost))?.iter().any(|old| old.user == user);
-    call.broker.set_topic_permissions(&call.actor(), grant).await?;
+    call.broker.accounts().set_topic_permissions(&call.actor(), grant).await?;
     stored(existed)
 }
 
 async fn delete_topics(call: Call) -> Result {
     topic_permissions(&call)?;
     let (vhost, user) = (call.param("vhost"), call.param("user"));
-    call.broker.clear_topic_permissions(&call.actor(), vhost, user, call.optional_param("exchange")).await?;
+    call.broker.accounts().clear_topic_permissions(&call.actor(), vhost, user, call.optional_param("exchange")).await?;
     no_content()
 }

@@ -69,12 +69,12 @@ async fn put(call: Call, kind: Kind) -> Result {
         definition: body.value("definition")?.clone(),
     };
     let existed = !selected(&call, kind)?.is_empty();
-    call.broker.set_policy(&call.actor(), kind, spec).await?;
+    call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
     stored(existed)
 }
 
 async fn delete(call: Call, kind: Kind) -> Result {
     check_unrestricted(&call, kind)?;
-    call.broker.clear_policy(&call.actor(), kind, call.param("vhost"), call.param("name")).await?;
+    call.broker.parameters().clear_policy(&call.actor(), kind, call.param("vhost"), call.param("name")).await?;
     no_content()
 }

@@ -127,20 +127,20 @@ async fn put(call: Call) -> Result {
         return Err(ApiError::bad_request("exclusive must be false: no connection would own the queue"));
     }
     let node = body.optional_text("node")?.filter(|node| !node.is_empty());
-    let home = node.map(|node| call.broker.running_node(node)).transpose()?.map(|node| node.id);
-    stored(!call.broker.queue_declare_on(&call.context(), spec, home).await?.created)
+    let home = node.map(|node| call.broker.replicas().running_node(node)).transpose()?.map(|node| node.id);
+    stored(!call.broker.topology().queue_declare_on(&call.context(), spec, home).await?.created)
 }
 
 async fn delete(call: Call) -> Result {
     let queue = existing(&call).await?;
     let conditions = DeleteConditions { if_empty: call.flag("if-empty")?, if_unused: call.flag("if-unused")? };
-    call.broker.delete_queue_as(&call.actor(), &queue.vhost, &queue.name, conditions, COUNT_TIMEOUT).await?;
+    call.broker.topology().delete_queue_as(&call.actor(), &queue.vhost, &queue.name, conditions, COUNT_TIMEOUT).await?;
     no_content()
 }
 
 async fn purge(call: Call) -> Result {
     let queue = existing(&call).await?;
-    call.broker.purge_queue_as(&call.actor(), &queue.vhost, &queue.name).await?;
+    call.broker.topology().purge_queue_as(&call.actor(), &queue.vhost, &queue.name).await?;
     no_content()
 }
 

@@ -90,8 +90,8 @@ fn view(client: &Client) -> Value {
 
 async fn tracking(call: Call) -> Result {
     let (vhost, name) = (call.param("vhost"), call.param("queue"));
-    call.broker.check(&call.user, vhost, Permission::Read, Resource::Queue(name))?;
-    let stream = call.broker.stream(vhost, name).await?;
+    call.broker.access().check(&call.user, vhost, Permission::Read, Resource::Queue(name))?;
+    let stream = call.broker.topology().stream(vhost, name).await?;
     call.item(json!(streams::tracking(&call.broker, &stream).await?))
 }
 
@@ -102,7 +102,12 @@ async fn create(call: Call) -> Result {
         return Err(ApiError::bad_request("give either partitions or binding-keys"));
     }
     let partitions = Partition::conventional(name, keys, count.unwrap_or(0).max(0) as usize)?;
-    match call.broker.super_stream_create(&call.context(), name, &partitions, body.table("arguments")?).await? {
+    match call
+        .broker
+        .topology()
+        .super_stream_create(&call.context(), name, &partitions, body.table("arguments")?)
+        .await?
+    {
         true => no_content(),
         false => Err(ApiError::bad_request("the exchange or one of the streams exists already")),
     }

@@ -68,7 +68,7 @@ async fn put(call: Call) -> Result {
     }
     let mut retries = 0..PUT_RETRIES;
     loop {
-        match call.broker.put_user(&call.actor(), call.param("user"), password(&body)?, &tags).await {
+        match call.broker.accounts().put_user(&call.actor(), call.param("user"), password(&body)?, &tags).await {
             // A delete came between the look-up and the update, so the next attempt creates the user.
             Err(AdminError::NoSuchUser(_)) if retries.next().is_some() => {}
             existed => return stored(existed?),
@@ -102,7 +102,7 @@ async fn delete_many(call: Call) -> Result {
     let names = call.json()?.list("users")?.ok_or_else(|| missing("users"))?;
     // One protected user refuses the whole request, before anybody is deleted.
     for name in &names {
-        if let Err(error @ AdminError::UserProtected) = call.broker.user_to_change(&call.actor(), name) {
+        if let Err(error @ AdminError::UserProtected) = call.broker.accounts().user_to_change(&call.actor(), name) {
             return Err(error.into());
         }
     }

@@ -77,17 +77,22 @@ fn change(call: &Call) -> Result<VhostChange> {
 async fn put(call: Call) -> Result {
     let (broker, actor, name, change) = (&call.broker, &call.actor(), call.param("any_vhost"), change(&call)?);
     if broker.metadata().vhost(name).is_some() {
-        match broker.update_vhost(actor, name, &change).await {
+        match broker.accounts().update_vhost(actor, name, &change).await {
             Ok(()) => return no_content(),
             // A delete came first, so this creates it.
             Err(AdminError::NoSuchVhost(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    broker.add_vhost(actor, name, &change).await?;
+    broker.accounts().add_vhost(actor, name, &change).await?;
     // As in RabbitMQ, the creator may use it at once.
     if call.user.is_internal() {
-        match broker.set_permissions(actor, Permission::full(&call.user.name, name)).await.map_err(Error::from) {
+        match broker
+            .accounts()
+            .set_permissions(actor, Permission::full(&call.user.name, name))
+            .await
+            .map_err(Error::from)
+        {
             // It was created, even if a delete has followed already.
             Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
             Err(error) => return Err(error.into()),
@@ -98,7 +103,7 @@ async fn put(call: Call) -> Result {
 
 async fn delete(call: Call) -> Result {
     let name = call.param("vhost");
-    if call.broker.existing_vhost(name)?.protected_from_deletion {
+    if call.broker.accounts().existing_vhost(name)?.protected_from_deletion {
         return Err(ApiError::new(
             StatusCode::PRECONDITION_FAILED,
             "precondition_failed",
@@ -111,13 +116,13 @@ async fn delete(call: Call) -> Result {
 
 /// A virtual host cannot stop on its own, so it is served wherever the node runs.
 async fn start(call: Call) -> Result {
-    call.broker.running_node(super::nodes::existing(&call)?)?;
+    call.broker.replicas().running_node(super::nodes::existing(&call)?)?;
     no_content()
 }
 
 async fn protect(call: Call) -> Result {
     let change =
         VhostChange { protected_from_deletion: Some(call.head.method == Method::POST), ..VhostChange::default() };
-    call.broker.update_vhost(&call.actor(), call.param("vhost"), &change).await?;
+    call.broker.accounts().update_vhost(&call.actor(), call.param("vhost"), &change).await?;
     no_content()
 }

@@ -70,7 +70,7 @@ impl Mqtt {
                 continue;
             }
             for (vhost, client_id, epoch) in MqttTakeover::list(tree, node) {
-                if removed || !broker.end_older_claims(vhost, client_id, epoch) {
+                if removed || !broker.router().end_older_claims(vhost, client_id, epoch) {
                     writes.extend(MqttTakeover::new(node, vhost, client_id).delete(tree));
                 }
             }

@@ -126,9 +126,10 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
     let missed = MqttTakeover::new(broker.me(), &login.vhost, &login.client_id).epoch(&broker.metadata().tree());
     if let Some(epoch) = missed {
         // This connection is the later one, whatever the clocks say.
-        broker.end_older_claims(&login.vhost, &login.client_id, epoch);
+        broker.router().end_older_claims(&login.vhost, &login.client_id, epoch);
     }
-    let mut claim = broker.claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
+    let mut claim =
+        broker.router().claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
     // An assigned identifier has had no other connection, and nodes without the flag would never delete the records.
     if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
         claim.missed_by = Box::default();

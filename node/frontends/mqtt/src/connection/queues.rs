@@ -53,7 +53,7 @@ impl Drop for OpenMailbox {
 
 impl Connection {
     pub(super) fn check_queue(&self, permission: Permission, name: &str) -> Result<(), BrokerError> {
-        self.mqtt.broker.check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(name))
+        self.mqtt.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(name))
     }
 
     /// Checks that the client may have one of its own queues, and returns the record to write.
@@ -80,6 +80,7 @@ impl Connection {
         self.check_queue(Permission::Read, &name)?;
         if broker.metadata().queue_target(&self.caller.vhost, &name).is_none() {
             broker
+                .topology()
                 .check_queue_limit(&self.caller.vhost, &name)
                 .map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
         }
@@ -104,14 +105,14 @@ impl Connection {
             nowait: true,
             arguments,
         };
-        Ok(broker.plan_queue(&self.caller, kind, &spec))
+        Ok(broker.topology().plan_queue(&self.caller, kind, &spec))
     }
 
     /// Starts to consume a queue whose record was just written.
     pub(super) async fn attach(&mut self, name: &str) -> Result<(), BrokerError> {
         let (broker, vhost) = (&self.mqtt.broker, &self.caller.vhost);
         let queue = broker.metadata().queue_target(vhost, name).ok_or_else(|| no_queue(vhost, name))?;
-        broker.start_here(&queue.record()).await;
+        broker.replicas().start_here(&queue.record()).await;
         if let Some(which) = self.session_queue(name) {
             self.queues[which as usize] = Some(Arc::clone(&queue));
         }

@@ -86,7 +86,7 @@ impl Connection {
             if let Some(previous) = &previous {
                 // A queue would wait for a dead node's consumer, and deliver newer messages ahead of those that it holds.
                 let request = QueueRequest::SessionGone { session: sessions::owner(previous) };
-                mqtt.broker.call_queue(mqtt.broker.nobody(), queue, request).await?;
+                mqtt.broker.call_queue(mqtt.broker.router().nobody(), queue, request).await?;
             }
         }
         writes.extend(sessions::change_expiry(&queues, self.expiry));

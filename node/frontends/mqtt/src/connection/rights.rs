@@ -32,12 +32,13 @@ impl Mqtt {
         let permission = if clean_start || record.expiry == 0 { Permission::Configure } else { Permission::Read };
         let own = self.queues_of(vhost, client_id).into_iter().flatten().filter(|queue| queue.durable);
         for queue in own.chain(self.shared_queues(&record)) {
-            self.broker.check(user, vhost, permission, Resource::Queue(&queue.name))?;
+            self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name))?;
         }
         // Any new connection cancels a delayed will. That takes the right to publish it, or RabbitMQ's to delete its queue.
         if record.will_due_ms.is_some()
             && self
                 .broker
+                .access()
                 .check(user, vhost, Permission::Configure, Resource::Queue(&format!("mqtt-will-{client_id}")))
                 .is_err()
             && let Ok(will) = Message::parse(record.record.will.into())

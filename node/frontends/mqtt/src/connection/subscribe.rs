@@ -194,7 +194,7 @@ impl Connection {
         };
         let exchange =
             broker.metadata().exchange(vhost, &spec.source).ok_or_else(|| no_exchange(vhost, &spec.source))?;
-        broker.check_binding(&self.caller, &spec)?;
+        broker.topology().check_binding(&self.caller, &spec)?;
         Ok(Binding {
             vhost: Arc::clone(vhost),
             source: Arc::clone(&exchange.name),

@@ -42,7 +42,7 @@ pub async fn get(
     settlement: Settlement,
     rendering: Rendering,
 ) -> Result<Vec<Value>> {
-    let queue = broker.queue_to_read(caller, queue).await?;
+    let queue = broker.topology().queue_to_read(caller, queue).await?;
     let (mut session, _events) = open_session(broker, caller);
     let fetched = fetch(&mut session, &queue, count, rendering).await;
     let _ = session.settle(0, true, if fetched.is_ok() { settlement } else { Settlement::Requeue { failed: false } });
@@ -76,8 +76,8 @@ pub async fn peek(
     count: usize,
     rendering: Rendering,
 ) -> Result<Vec<Value>> {
-    let target = broker.queue_to_read(caller, queue).await?;
-    let leader = broker.locate_leader(&target, peers::TIMEOUT).await;
+    let target = broker.topology().queue_to_read(caller, queue).await?;
+    let leader = broker.router().locate_leader(&target, peers::TIMEOUT).await;
     let leader = leader.filter(|node| peers::is_up(broker, *node)).ok_or_else(unavailable)?;
     let request = Request { vhost: caller.vhost.to_string(), ..Request::default() }
         .with("queue", queue)
@@ -93,7 +93,7 @@ pub async fn peek(
 
 /// Serves a [`peek`] on the queue's node.
 pub async fn peek_for_peer(broker: &Broker, request: &Request) -> Result<Vec<Value>> {
-    let queue = broker.existing_queue(&request.vhost, request.text("queue")?)?;
+    let queue = broker.topology().existing_queue(&request.vhost, request.text("queue")?)?;
     let (offset, count) = (request.integer("offset")?, request.integer("count")?);
     let rendering = Rendering { base64: request.flag("base64"), truncate: request.integer("truncate")? as usize };
     let (_, stats) = broker.local_queue_stats(Some(&[queue.group])).await.pop().ok_or_else(unavailable)?;

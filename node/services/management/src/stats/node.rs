@@ -43,7 +43,7 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "rates_mode": broker.stats().rates_mode().name(),
         "auth_mechanisms": mechanisms(process),
         "net_ticktime": silence_limit_s(),
-        "partitions": broker.partitions(),
+        "partitions": broker.legacy().partitions(),
         "auth_attempts": crate::logins::by_protocol(broker),
     });
     let mut row = query.row(broker.name().to_owned(), identity);

@@ -42,7 +42,7 @@ pub async fn login(worker: &Worker, uri: &Uri) -> Result<Arc<Principal>> {
         return Ok(system(worker));
     }
     if !uri.password.is_empty() {
-        return Ok(worker.broker.authenticate(&uri.user, uri.password.as_bytes(), Client::local()).await?);
+        return Ok(worker.broker.access().authenticate(&uri.user, uri.password.as_bytes(), Client::local()).await?);
     }
     let missing = || BrokerError::from(Refusal::NoSuchUser { user: uri.user.to_string() });
     let user = worker.broker.metadata().user(&uri.user).ok_or_else(missing)?;
@@ -74,7 +74,7 @@ pub struct Local {
 impl Local {
     pub fn new(worker: &Worker, user: Arc<Principal>, vhost: &str) -> Result<Self> {
         let broker = Arc::clone(&worker.broker);
-        broker.check_vhost_access(&user, vhost)?;
+        broker.access().check_vhost_access(&user, vhost)?;
         let (sender, receiver) = Sessions::channel(broker.entry_reader());
         let mut session = Session::open(broker.router(), sender.clone());
         session.count_as(warren_broker::stats::Protocol::Amqp091, &Arc::from(vhost));
@@ -106,9 +106,9 @@ impl Local {
         let changed = self.access.poll(&self.broker, user, vhost);
         let checked = changed.map_err(Error::from).and_then(|changed| {
             if changed {
-                self.broker.check_vhost_access(user, vhost)?;
+                self.broker.access().check_vhost_access(user, vhost)?;
                 for (_, queue) in self.session.consumed() {
-                    self.broker.check(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
+                    self.broker.access().check(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
                 }
             }
             Ok(())
@@ -188,7 +188,7 @@ impl Drop for Local {
         drop(self.close_session());
         let (broker, connection) = (Arc::clone(&self.broker), self.caller.connection);
         broker.connections().remove_internal(connection);
-        tokio::spawn(async move { broker.delete_exclusive_queues(connection).await });
+        tokio::spawn(async move { broker.topology().delete_exclusive_queues(connection).await });
     }
 }
 
@@ -208,7 +208,7 @@ async fn execute(broker: &Broker, cx: &Context, method: Method, declared: &mut Q
                 nowait: false,
                 arguments: m.arguments,
             };
-            let queue = broker.queue_declare(cx, spec).await?;
+            let queue = broker.topology().queue_declare(cx, spec).await?;
             (declared.queue, declared.message_count) =
                 (short(&queue.name), queue.messages.try_into().unwrap_or(u32::MAX));
             declared.consumer_count = queue.consumers as u32;
@@ -223,19 +223,25 @@ async fn execute(broker: &Broker, cx: &Context, method: Method, declared: &mut Q
                 internal: m.internal,
                 arguments: m.arguments,
             };
-            broker.exchange_declare(cx, spec).await?;
+            broker.topology().exchange_declare(cx, spec).await?;
         }
         Method::QueueBind(m) => {
-            broker.bind(cx, binding(&m.exchange, Queue, &m.queue, &m.routing_key, m.arguments)).await?
+            broker.topology().bind(cx, binding(&m.exchange, Queue, &m.queue, &m.routing_key, m.arguments)).await?
         }
         Method::ExchangeBind(m) => {
-            broker.bind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments)).await?
+            broker
+                .topology()
+                .bind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments))
+                .await?
         }
         Method::ExchangeUnbind(m) => {
-            broker.unbind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments)).await?
+            broker
+                .topology()
+                .unbind(cx, binding(&m.source, Exchange, &m.destination, &m.routing_key, m.arguments))
+                .await?
         }
-        Method::QueueDelete(m) => _ = broker.queue_delete(cx, &m.queue, m.if_unused, m.if_empty).await?,
-        Method::ExchangeDelete(m) => broker.exchange_delete(cx, &m.exchange, m.if_unused).await?,
+        Method::QueueDelete(m) => _ = broker.topology().queue_delete(cx, &m.queue, m.if_unused, m.if_empty).await?,
+        Method::ExchangeDelete(m) => broker.topology().exchange_delete(cx, &m.exchange, m.if_unused).await?,
         _ => return Err(Error::Unsupported("this declaration")),
     }
     Ok(())
@@ -260,7 +266,7 @@ impl End for Local {
 
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
-            let queue = self.broker.queue_to_read(&self.caller, subscription.queue).await?;
+            let queue = self.broker.topology().queue_to_read(&self.caller, subscription.queue).await?;
             let number = |name| subscription.arguments.get(name).and_then(FieldValue::as_int);
             let spec = ConsumerSpec {
                 tag: short(subscription.tag).into_bytes(),

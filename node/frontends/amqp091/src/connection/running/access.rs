@@ -28,7 +28,7 @@ impl Running {
     pub(super) fn update_secret(&mut self, update: &ConnectionUpdateSecret) -> Result<(), End> {
         self.end_batch()?;
         let caller = &self.context.caller;
-        let updated = self.context.broker.update_secret(&caller.user, &update.new_secret, &caller.vhost);
+        let updated = self.context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost);
         updated.map_err(|error| from_broker(error).in_method(ConnectionUpdateSecret::IDS))?;
         self.link.send(0, &ConnectionUpdateSecretOk::default().into());
         self.check_access()
