@@ -621,18 +621,18 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
         Mechanism::External => warren_amqp091::Mechanism::External,
     });
     let mut server_properties = FieldTable::new();
-    for (name, value) in &settings.amqp091.server_properties {
+    for (name, value) in &settings.handshake.server_properties {
         server_properties.set(name, FieldValue::text(value));
     }
     let cluster_name = Cluster::name(&broker.metadata().tree()).ok().flatten().unwrap_or_default();
     warren_amqp091::Settings {
         tuning: Tuning {
-            channel_max: settings.amqp091.channel_max,
-            frame_max: settings.amqp091.frame_max,
-            heartbeat: u16::try_from(settings.amqp091.heartbeat.as_secs()).unwrap_or(u16::MAX),
+            channel_max: settings.handshake.channel_max,
+            frame_max: settings.handshake.frame_max,
+            heartbeat: u16::try_from(settings.handshake.heartbeat.as_secs()).unwrap_or(u16::MAX),
         },
-        initial_frame_max: settings.amqp091.initial_frame_max,
-        handshake_timeout: settings.amqp091.handshake_timeout,
+        initial_frame_max: settings.handshake.initial_frame_max,
+        handshake_timeout: settings.handshake.handshake_timeout,
         max_message_size: settings.limits.max_message_size,
         max_transaction_size: usize::try_from(settings.limits.max_transaction_size).unwrap_or(usize::MAX),
         max_transaction_messages: count(settings.limits.max_transaction_messages).unwrap_or(usize::MAX),
@@ -641,7 +641,7 @@ fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Set
             .consumers_of_channel
             .map(|most| u32::try_from(most).unwrap_or(u32::MAX)),
         max_connections: count(settings.limits.max_connections),
-        auth_failure_delay: settings.amqp091.auth_failure_delay,
+        auth_failure_delay: settings.handshake.auth_failure_delay,
         channel_max_per_node: count(settings.limits.channels_of_node),
         mechanisms: mechanisms.collect(),
         login_from: settings.tls.login_from,

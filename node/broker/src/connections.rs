@@ -135,19 +135,10 @@ impl Channel {
     }
 }
 
-/// What listings show of an MQTT connection, which has no channel. The frontend keeps the counts current.
-#[derive(Debug)]
-pub struct MqttState {
-    /// The user name in the client's certificate, if certificates may log in.
-    pub ssl_login_name: Option<String>,
-    /// The exchange of its messages.
-    pub exchange: String,
-    /// Unacknowledged deliveries, at most.
-    pub prefetch: u16,
-    /// Publishes that the broker has not acknowledged.
-    pub unconfirmed: AtomicU32,
-    /// Deliveries that the client has not acknowledged.
-    pub unacknowledged: AtomicU32,
+/// What listings show of a connection that only its protocol has.
+pub trait ProtocolState: std::any::Any + std::fmt::Debug + Send + Sync {
+    /// The columns, under RabbitMQ's names.
+    fn columns(&self) -> serde_json::Map<String, serde_json::Value>;
 }
 
 /// What keeps a connection's publishes waiting.
@@ -170,8 +161,7 @@ pub struct Connection {
     pub info: ConnectionInfo,
     /// When it was opened, ms since 1970.
     pub connected_at: u64,
-    /// Set by the MQTT frontend.
-    pub mqtt: OnceLock<Box<MqttState>>,
+    protocol_state: OnceLock<Box<dyn ProtocolState>>,
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     hold: AtomicU8,
     stats: Arc<Stats>,
@@ -191,15 +181,17 @@ impl crate::session::Owner for Connection {
 impl Connection {
     /// The columns of listings that only its protocol has, under RabbitMQ's names.
     pub fn protocol_columns(&self) -> serde_json::Map<String, serde_json::Value> {
-        let Some(state) = self.mqtt.get() else { return serde_json::Map::new() };
-        let columns: [(&str, serde_json::Value); 5] = [
-            ("ssl_login_name", state.ssl_login_name.as_deref().unwrap_or("none").into()),
-            ("exchange", state.exchange.as_str().into()),
-            ("prefetch", state.prefetch.into()),
-            ("messages_unconfirmed", state.unconfirmed.load(Ordering::Relaxed).into()),
-            ("messages_unacknowledged", state.unacknowledged.load(Ordering::Relaxed).into()),
-        ];
-        columns.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        self.protocol_state.get().map(|state| state.columns()).unwrap_or_default()
+    }
+
+    /// Sets what only its protocol has. The first call counts.
+    pub fn set_protocol_state(&self, state: impl ProtocolState) {
+        let _ = self.protocol_state.set(Box::new(state));
+    }
+
+    /// What was [set](Self::set_protocol_state), for the frontend to keep current.
+    pub fn protocol_state<T: ProtocolState>(&self) -> Option<&T> {
+        (&**self.protocol_state.get()? as &dyn std::any::Any).downcast_ref()
     }
 
     /// Channels open now, by number.
@@ -289,10 +281,6 @@ impl Connection {
 /// See the module's head.
 #[derive(Debug, Default)]
 pub struct Connections {
-    /// SASL exchanges of AMQP 1.0 clients that failed.
-    pub amqp10_login_failures: AtomicU64,
-    /// Direct replies that AMQP 1.0 requesters had no credit or window for.
-    pub amqp10_replies_dropped: AtomicU64,
     next: AtomicU64,
     stats: Arc<Stats>,
     internal: Mutex<std::collections::HashSet<u64>>,
@@ -312,7 +300,7 @@ impl Connections {
             id,
             info,
             connected_at: now_ms(),
-            mqtt: OnceLock::new(),
+            protocol_state: OnceLock::new(),
             channels: Mutex::default(),
             stats: Arc::clone(&self.stats),
             events: Arc::clone(&self.events),

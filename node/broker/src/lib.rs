@@ -31,7 +31,7 @@ pub mod uri_cipher;
 pub use capabilities::Capabilities;
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Limits, NodeConfig};
-pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, MqttState, Traffic};
+pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, ProtocolState, Traffic};
 pub use error::BrokerError;
 pub use fault_injection::{Fault, FaultInjection};
 pub use node::Broker;

@@ -32,12 +32,12 @@ pub fn effective(state: &NodeState) -> Value {
         "data_dir": configuration.data_dir.display().to_string(),
         "config_files": configuration.files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>(),
         "listeners.tcp": listeners,
-        "handshake_timeout": millis(settings.amqp091.handshake_timeout),
-        "auth_failure_delay": millis(settings.amqp091.auth_failure_delay),
-        "heartbeat": settings.amqp091.heartbeat.as_secs(),
-        "frame_max": settings.amqp091.frame_max,
-        "initial_frame_max": settings.amqp091.initial_frame_max,
-        "channel_max": settings.amqp091.channel_max,
+        "handshake_timeout": millis(settings.handshake.handshake_timeout),
+        "auth_failure_delay": millis(settings.handshake.auth_failure_delay),
+        "heartbeat": settings.handshake.heartbeat.as_secs(),
+        "frame_max": settings.handshake.frame_max,
+        "initial_frame_max": settings.handshake.initial_frame_max,
+        "channel_max": settings.handshake.channel_max,
         "default_user": settings.defaults.user,
         "default_pass": "[redacted]",
         "default_vhost": settings.defaults.vhost,
@@ -151,7 +151,7 @@ fn new_vhosts(settings: &Settings) -> Row {
 fn limits(settings: &Settings) -> Row {
     let limits = &settings.limits;
     let properties: Row =
-        settings.amqp091.server_properties.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
+        settings.handshake.server_properties.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
     row([
         ("max_message_size", json!(limits.max_message_size)),
         ("max_transaction_size", json!(limits.max_transaction_size)),

@@ -110,7 +110,7 @@ fn a_term_replaces_the_whole_earlier_value_and_an_argument_replaces_a_term() {
         {disk_free_limit, {mem_relative, 2.0}}, {consumer_timeout, undefined}, {listeners, []}]}]."#;
     let Configuration { settings, warnings, .. } = load_both(lines, terms, "-rabbit channel_max 3").unwrap();
     assert_eq!(settings.listeners.amqp().iter().map(ToString::to_string).collect::<Vec<_>>(), ["127.0.0.1:5673"]);
-    assert_eq!((settings.amqp091.heartbeat.as_secs(), settings.amqp091.channel_max), (2, 3));
+    assert_eq!((settings.handshake.heartbeat.as_secs(), settings.handshake.channel_max), (2, 3));
     assert_eq!((settings.log.dir, settings.alarms.disk), (Some("/logs".into()), DiskLimit::OfMemory(2.0)));
     assert_eq!(settings.queues.consumer_timeout, value::LONGEST);
     let replaced: Vec<_> = warnings.iter().filter_map(|warning| warning.text.split(' ').next()).collect();
@@ -241,7 +241,7 @@ fn arguments_hold_settings_between_the_flags_of_the_runtime() {
     let arguments = r#"+S 1:1 -rabbit heartbeat 5 default_user <<"a b">> -noinput
         -rabbit log [{console, [{level, error}]}] -kernel logger_level <oops"#;
     let Configuration { settings, warnings, .. } = load_both("", "", arguments).unwrap();
-    assert_eq!((settings.amqp091.heartbeat.as_secs(), settings.defaults.user.as_str()), (5, "a b"));
+    assert_eq!((settings.handshake.heartbeat.as_secs(), settings.defaults.user.as_str()), (5, "a b"));
     assert_eq!(settings.log.console.level, settings::LogLevel::Error);
     assert!(warnings[0].text.contains("kernel.logger_level") && warnings[1].text.ends_with("+S -noinput"));
     for wrong in
@@ -267,5 +267,5 @@ fn rabbitmq_config_is_read_unless_it_would_hide_other_settings() {
     assert_eq!(read(&[("rabbitmq/rabbitmq.config", terms), ("rabbitmq/advanced.config", terms)]).1, 1);
     let without_extension = tree(&[("r.config", terms)]);
     let found = load_file(&without_extension.path().join("r"), &[]).unwrap();
-    assert_eq!((found.files.len(), found.settings.amqp091.heartbeat.as_secs()), (1, 1));
+    assert_eq!((found.files.len(), found.settings.handshake.heartbeat.as_secs()), (1, 1));
 }

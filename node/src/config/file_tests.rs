@@ -182,7 +182,7 @@ fn the_env_file_protects_a_node_but_never_moves_it() {
 
 #[test]
 fn login_frames_have_room_for_tokens_unless_their_size_is_set() {
-    let size = |text: &str| load_text(text, &[]).unwrap().settings.amqp091.initial_frame_max;
+    let size = |text: &str| load_text(text, &[]).unwrap().settings.handshake.initial_frame_max;
     let oauth = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq\nauth_oauth2.issuer = http://127.0.0.1";
     assert_eq!([size(""), size(oauth), size(&format!("initial_frame_max = 8192\n{oauth}"))], [8192, 65_536, 8192]);
 }

@@ -128,7 +128,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), problems, warnings);
     (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, problems, warnings);
     if let Some(size) = auth::token_frame_max(&assignments) {
-        settings.amqp091.initial_frame_max = size;
+        settings.handshake.initial_frame_max = size;
     }
     problems.iter_mut().for_each(|problem| locate(problem, &assignments));
     let Some(node) = node else { return Err(findings.problems) };

@@ -30,8 +30,8 @@ pub struct Settings {
     pub event_vhost: Option<String>,
     /// What is counted and sampled.
     pub statistics: warren_broker::stats::StatsSettings,
-    /// What AMQP 0.9.1 connections negotiate.
-    pub amqp091: Amqp091,
+    /// What connections negotiate. The keys are those of AMQP 0-9-1, and the other protocols take some of them over.
+    pub handshake: Handshake,
     /// What each protocol has of its own.
     pub frontends: crate::frontends::Settings,
     /// Shovels and federation.
@@ -112,9 +112,9 @@ impl Listeners {
     }
 }
 
-/// What AMQP 0.9.1 connections negotiate.
+/// What connections negotiate. The keys are those of AMQP 0-9-1, and the other protocols take some of them over.
 #[derive(Clone, Debug)]
-pub struct Amqp091 {
+pub struct Handshake {
     /// From accepting a connection to its `connection.open`.
     pub handshake_timeout: Duration,
     /// Wait before a failed login is answered.
@@ -480,7 +480,7 @@ impl Default for Settings {
             },
             frontends: Default::default(),
             shovel: warren_shovel::Settings::default(),
-            amqp091: Amqp091 {
+            handshake: Handshake {
                 handshake_timeout: Duration::from_secs(10),
                 auth_failure_delay: Duration::from_secs(3),
                 heartbeat: Duration::from_secs(60),

@@ -210,11 +210,11 @@ fn limits_and_properties_are_read() {
     assert!(found.warnings.is_empty(), "{:?}", found.warnings);
     let settings = found.settings;
     assert_eq!(settings.auth.mechanisms, [Mechanism::AmqPlain]);
-    assert_eq!(settings.amqp091.auth_failure_delay, Duration::from_millis(500));
+    assert_eq!(settings.handshake.auth_failure_delay, Duration::from_millis(500));
     assert_eq!((settings.listeners.sndbuf, settings.listeners.keepalive), (Some(65_536), true));
     assert_eq!((settings.limits.channels_of_node, settings.limits.consumers_of_channel), (Some(100), None));
     assert_eq!(settings.limits.vhosts, Some(3));
-    assert_eq!(settings.amqp091.server_properties, [("site".to_owned(), "Leiden".to_owned())]);
+    assert_eq!(settings.handshake.server_properties, [("site".to_owned(), "Leiden".to_owned())]);
     assert_eq!(settings.disk_stall, Duration::from_secs(5));
     assert!(load_text("raft.disk_stall_timeout = 0\n", &[]).is_err());
     assert!(load_text("auth_mechanisms.1 = EXTERNAL\n", &[]).is_err());
@@ -281,7 +281,7 @@ fn what_new_virtual_hosts_get_is_put_together_from_its_lines() {
 #[test]
 fn later_values_win() {
     let found = load_text("heartbeat = 10\nheartbeat = 20\nlisteners.tcp.1 = 4\nlisteners.tcp.1 = 5\n", &[]).unwrap();
-    assert_eq!(found.settings.amqp091.heartbeat, Duration::from_secs(20));
+    assert_eq!(found.settings.handshake.heartbeat, Duration::from_secs(20));
     assert_eq!(found.settings.listeners.amqp().len(), 1);
     let found = load_text("listeners.tcp.1 = 5\nlisteners.tcp = none\n", &[]).unwrap();
     assert!(found.settings.listeners.amqp().is_empty());
@@ -298,8 +298,8 @@ fn a_folder_of_files_comes_after_the_main_file_in_order() {
     std::fs::write(more.join("10-a.conf"), "heartbeat = 2\nchannel_max = 2\n").unwrap();
     std::fs::write(more.join("note.txt"), "not read\n").unwrap();
     let found = load_file(&main, &[("RABBITMQ_CONFIG_FILES", more.to_str().unwrap())]).unwrap();
-    assert_eq!(found.settings.amqp091.heartbeat, Duration::from_secs(3));
-    assert_eq!(found.settings.amqp091.channel_max, 2);
+    assert_eq!(found.settings.handshake.heartbeat, Duration::from_secs(3));
+    assert_eq!(found.settings.handshake.channel_max, 2);
     assert_eq!(found.files.len(), 3);
 }
 

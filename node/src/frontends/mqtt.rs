@@ -520,7 +520,7 @@ impl Draft {
             refuse("mqtt.max_packet_size_authenticated is larger than max_message_size".to_owned());
         }
         frontend.anonymous = settings.auth.anonymous.clone().filter(|_| !self.denies_anonymous);
-        frontend.auth_failure_delay = settings.amqp091.auth_failure_delay;
+        frontend.auth_failure_delay = settings.handshake.auth_failure_delay;
         frontend.certificate_login = self.certificate_login.then(LoginFrom::default);
         if let Some(LoginFrom::SubjectAltName(..)) = frontend.certificate_client_id {
             frontend.certificate_client_id = Some(LoginFrom::SubjectAltName(self.san_type, self.san_index));

@@ -18,6 +18,7 @@ mod retained;
 mod service;
 mod sessions;
 mod settings;
+mod stats;
 mod subscriptions;
 mod sweeper;
 mod transport;

@@ -6,9 +6,11 @@ use warren_broker::Broker;
 use warren_broker::stats::MetricFamily;
 use warren_metastore::records::{MqttRetained, MqttSession, MqttShare};
 
+use crate::stats::MqttStats;
+
 /// The counters of this node's connections, and the sizes of what the cluster stores. Visits every retained message.
 pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
-    let (stats, tree) = (broker.stats().mqtt(), broker.metadata().tree());
+    let (stats, tree) = (broker.stats().totals::<MqttStats>(), broker.metadata().tree());
     let vhosts: Vec<_> = broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
     let (mut sessions, mut shares, mut messages, mut bytes) = (0, 0, 0, 0);
     for vhost in &vhosts {

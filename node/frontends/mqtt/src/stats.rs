@@ -1,8 +1,10 @@
-//! Totals that only MQTT has.
+//! The counts that only MQTT has: those of the node, and those of a connection.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use serde_json::{Map, Value};
+use warren_broker::ProtocolState;
 use warren_proto::mqtt::Reason;
 
 /// The reasons for which a client that breaks the protocol is disconnected.
@@ -41,5 +43,33 @@ impl MqttStats {
     /// Connections that were closed for breaking the protocol, by reason.
     pub fn violations(&self) -> impl Iterator<Item = (Reason, u64)> {
         VIOLATIONS.into_iter().zip(self.violations.iter().map(|count| count.load(Relaxed)))
+    }
+}
+
+/// What listings show of an MQTT connection, which has no channel. It keeps the counts current.
+#[derive(Debug)]
+pub struct MqttState {
+    /// The user name in the client's certificate, if certificates may log in.
+    pub ssl_login_name: Option<String>,
+    /// The exchange of its messages.
+    pub exchange: String,
+    /// Unacknowledged deliveries, at most.
+    pub prefetch: u16,
+    /// Publishes that the broker has not acknowledged.
+    pub unconfirmed: AtomicU32,
+    /// Deliveries that the client has not acknowledged.
+    pub unacknowledged: AtomicU32,
+}
+
+impl ProtocolState for MqttState {
+    fn columns(&self) -> Map<String, Value> {
+        let columns: [(&str, Value); 5] = [
+            ("ssl_login_name", self.ssl_login_name.as_deref().unwrap_or("none").into()),
+            ("exchange", self.exchange.as_str().into()),
+            ("prefetch", self.prefetch.into()),
+            ("messages_unconfirmed", self.unconfirmed.load(Relaxed).into()),
+            ("messages_unacknowledged", self.unacknowledged.load(Relaxed).into()),
+        ];
+        columns.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }

@@ -237,7 +237,7 @@ impl LocalQueues for QueueHosts {
             && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
         {
             if self.metadata.queue_of_group(group).is_some_and(|queue| queue.kind == QueueKind::MqttQos0) {
-                return super::mqtt_qos0::accept(&self.links, self.me, to);
+                return super::mailboxes::accept(&self.links, self.me, to);
             }
             // There is no member here, or its mailbox is full. The session retries in either case.
             refuse(&self.links, self.me, NO_TERM, to, None, self.quorum.has_group(group));

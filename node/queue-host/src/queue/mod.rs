@@ -8,7 +8,7 @@ mod heads;
 pub mod hosts;
 mod inspect;
 pub mod machine;
-mod mqtt_qos0;
+mod mailboxes;
 pub mod pause;
 pub mod policies;
 pub mod quarantine;

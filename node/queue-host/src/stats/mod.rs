@@ -8,12 +8,12 @@ mod flows;
 mod history;
 mod login_sources;
 mod meter;
-mod mqtt;
 mod pending;
 mod protocol;
 mod recorder;
 mod settings;
 mod topology_requests;
+mod totals;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,7 +29,6 @@ pub use history::{INTERVAL_S, Retention};
 use login_sources::LoginSources;
 pub use login_sources::{LoginCounts, LoginSource};
 pub use meter::{Meter, Metric};
-pub use mqtt::MqttStats;
 pub(crate) use pending::ExchangeSlot;
 pub use protocol::{MetricFamily, Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
@@ -73,7 +72,7 @@ pub struct Stats {
     node: Arc<Meter>,
     meters: Mutex<FxHashMap<Subject, Arc<Meter>>>,
     protocols: [ProtocolStats; Protocol::ALL.len()],
-    mqtt: MqttStats,
+    totals: totals::Totals,
     topology_requests: TopologyRequests,
     sampled_at: AtomicU64,
     login_sources: Option<Mutex<LoginSources>>,
@@ -97,7 +96,7 @@ impl Stats {
             node,
             meters,
             protocols: Default::default(),
-            mqtt: MqttStats::default(),
+            totals: Default::default(),
             topology_requests: TopologyRequests::default(),
             sampled_at: AtomicU64::new(0),
             login_sources: None,
@@ -145,9 +144,9 @@ impl Stats {
         &self.topology_requests
     }
 
-    /// The totals that only MQTT has.
-    pub fn mqtt(&self) -> &MqttStats {
-        &self.mqtt
+    /// This node's counters of a type that one frontend defines.
+    pub fn totals<T: Default + Send + Sync + 'static>(&self) -> &T {
+        self.totals.get()
     }
 
     /// Counts an authentication attempt. `user` is who logged in, or else the name that the client claimed.

@@ -5,7 +5,7 @@ use crate::config::settings::Mechanism;
 use crate::config::{auth, passwords, value};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("auth_failure_delay", |d, _, v| set(&mut d.settings.amqp091.auth_failure_delay, value::milliseconds(v))),
+    ("auth_failure_delay", |d, _, v| set(&mut d.settings.handshake.auth_failure_delay, value::milliseconds(v))),
     ("track_auth_attempt_source", |d, _, v| set(&mut d.settings.auth.track_sources, value::boolean(v))),
     ("default_user", |d, _, v| name(&mut d.settings.defaults.user, v)),
     ("default_pass", |d, _, v| set(&mut d.settings.defaults.pass, Ok(v.to_owned()))),

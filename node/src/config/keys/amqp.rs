@@ -5,28 +5,30 @@ use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("server_properties.*", |d, key, v| {
-        put(&mut d.settings.amqp091.server_properties, key, v.to_owned());
+        put(&mut d.settings.handshake.server_properties, key, v.to_owned());
         Ok(())
     }),
-    ("handshake_timeout", |d, _, v| set(&mut d.settings.amqp091.handshake_timeout, value::milliseconds_or_infinity(v))),
+    ("handshake_timeout", |d, _, v| {
+        set(&mut d.settings.handshake.handshake_timeout, value::milliseconds_or_infinity(v))
+    }),
     ("heartbeat", |d, _, v| {
         let heartbeat = value::duration(v, std::time::Duration::from_secs(1))?;
         if heartbeat.as_secs() > u64::from(u16::MAX) {
             return Err(ValueError::TooLong { text: v.to_owned(), most: u16::MAX });
         }
-        d.settings.amqp091.heartbeat = heartbeat;
+        d.settings.handshake.heartbeat = heartbeat;
         Ok(())
     }),
     ("frame_max", |d, _, v| match value::bytes(v)? {
         size @ (0 | 4096..=2_147_483_647) => {
-            d.settings.amqp091.frame_max = size as u32;
+            d.settings.handshake.frame_max = size as u32;
             Ok(())
         }
         _ => Err(ValueError::Neither { text: v.to_owned(), first: "0", second: "in 4096..2147483647" }),
     }),
     ("initial_frame_max", |d, _, v| match value::bytes(v)? {
         size @ 4096..=2_147_483_647 => {
-            d.settings.amqp091.initial_frame_max = size as u32;
+            d.settings.handshake.initial_frame_max = size as u32;
             Ok(())
         }
         _ => Err(ValueError::malformed(v, "in 4096..2147483647")),
@@ -36,6 +38,6 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
 ];
 
 fn channel_max(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.settings.amqp091.channel_max = value::integer(text, 0..=65_535)? as u16;
+    draft.settings.handshake.channel_max = value::integer(text, 0..=65_535)? as u16;
     Ok(())
 }

@@ -63,7 +63,7 @@ impl Session {
                 && matches!(&link.origin, Origin::Replies(endpoint) if endpoint.address.has_secret(&tag))
             {
                 if link.credit == 0 || !self.windows.is_open() {
-                    self.cx.broker.connections().amqp10_replies_dropped.fetch_add(1, Relaxed);
+                    self.cx.broker.stats().totals::<crate::metrics::Totals>().replies_dropped.fetch_add(1, Relaxed);
                 } else if let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io)
                 {
                     return self.fail(handle, fault, io);

@@ -19,6 +19,7 @@ use crate::fault::{End, Fault};
 use crate::retained::STORE_TIMEOUT;
 use crate::service::Mqtt;
 use crate::sessions;
+use crate::stats::MqttStats;
 use crate::transport::{close, write_or_mute};
 
 /// How long a connection waits for queues to apply its end. They still do afterwards.
@@ -54,7 +55,7 @@ impl Connection {
             }
         }
         let End::Error(fault) = end else { return Reason::SUCCESS };
-        self.mqtt.broker.stats().mqtt().disconnected(fault.reason);
+        self.mqtt.broker.stats().totals::<MqttStats>().disconnected(fault.reason);
         if self.version == Version::V5 {
             let properties = fault.properties(self.encoder.max_packet_size);
             write::disconnect(self.transport.output.buffer(), fault.reason, Properties(&properties));

@@ -42,6 +42,7 @@ use crate::flows::Flows;
 use crate::overtaking::QueuedReplays;
 use crate::service::Mqtt;
 use crate::sessions::Queues;
+use crate::stats::{MqttState, MqttStats};
 use crate::subscriptions::Subscriptions;
 
 /// An admitted connection. What few connections need is boxed, since most are idle.
@@ -109,12 +110,12 @@ struct Registration {
 
 impl Registration {
     fn new(shared: warren_connection::Registration) -> Self {
-        shared.broker().stats().mqtt().connections.fetch_add(1, Relaxed);
+        shared.broker().stats().totals::<MqttStats>().connections.fetch_add(1, Relaxed);
         Registration { shared, qos2_flows: 0 }
     }
 
     fn report_unfinished(&self, publishes: usize, deliveries: usize) {
-        if let Some(state) = self.shared.connection().mqtt.get() {
+        if let Some(state) = self.shared.connection().protocol_state::<MqttState>() {
             state.unconfirmed.store(publishes as u32, Relaxed);
             state.unacknowledged.store(deliveries as u32, Relaxed);
         }
@@ -123,7 +124,7 @@ impl Registration {
     fn report_qos2_flows(&mut self, count: u64) {
         let change = count.wrapping_sub(std::mem::replace(&mut self.qos2_flows, count));
         if change != 0 {
-            self.shared.broker().stats().mqtt().qos2_flows.fetch_add(change, Relaxed);
+            self.shared.broker().stats().totals::<MqttStats>().qos2_flows.fetch_add(change, Relaxed);
         }
     }
 }
@@ -131,7 +132,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.report_qos2_flows(0);
-        self.shared.broker().stats().mqtt().connections.fetch_sub(1, Relaxed);
+        self.shared.broker().stats().totals::<MqttStats>().connections.fetch_sub(1, Relaxed);
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::time::timeout_at;
 use warren_broker::clock::now_ms;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
-use warren_broker::{ConnectionInfo, MqttState, Publisher, Session};
+use warren_broker::{ConnectionInfo, Publisher, Session};
 use warren_connection::{Framing, Transport};
 use warren_metastore::records::MqttTakeover;
 use warren_proto::amqp091::ShortStr;
@@ -30,6 +30,7 @@ use crate::flows::Identity;
 use crate::login::{Login, protocol};
 use crate::service::Mqtt;
 use crate::settings::Settings;
+use crate::stats::MqttState;
 use crate::transport::{close, endpoint, write_or_mute};
 
 /// The first byte of a TLS handshake.
@@ -200,13 +201,13 @@ impl Connection {
         let short = |id| connect.properties.number(id).map(|number| number as u16);
         let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
         let window = short(id::RECEIVE_MAXIMUM).unwrap_or(u16::MAX).min(settings.prefetch);
-        let _ = connection.mqtt.set(Box::new(MqttState {
+        connection.set_protocol_state(MqttState {
             ssl_login_name: login.certificate_name,
             exchange: settings.exchange.clone(),
             prefetch: window,
             unconfirmed: 0.into(),
             unacknowledged: 0.into(),
-        }));
+        });
         Box::new(Connection {
             transport,
             version: connect.version,
