@@ -7,15 +7,15 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_cluster::alarms::Resources;
+use warren_cluster::events::{ACTOR, EventKind, Events, table};
+use warren_cluster::metadata::now_ms;
 use warren_net::TlsInfo;
 use warren_proto::ids::SessionRef;
 use warren_proto::table::{FieldTable, TableRef, ValueRef};
+use warren_queue_host::stats::{Metric, Stats};
 
-use crate::alarms::Resources;
-use crate::events::{ACTOR, EventKind, Events, table};
-use crate::metadata::now_ms;
 use crate::session_state::SessionState;
-use crate::stats::{Metric, Stats};
 
 /// What went through a connection's socket; the frontend counts at each read and write.
 #[derive(Debug, Default)]
@@ -168,7 +168,7 @@ pub struct Connection {
     events: Arc<Events>,
 }
 
-impl crate::session::Owner for Connection {
+impl warren_queue_host::session::Owner for Connection {
     fn name(&self) -> String {
         Connection::name(self)
     }

@@ -28,27 +28,25 @@ pub mod start;
 pub mod test_service;
 pub mod uri_cipher;
 
-pub use capabilities::Capabilities;
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Limits, NodeConfig};
 pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, ProtocolState, Traffic};
-pub use error::BrokerError;
 pub use fault_injection::{Fault, FaultInjection};
 pub use node::Broker;
-pub use policy::LeaderLocator;
 pub use publisher::Publisher;
-pub use queue::protocol::{ConsumerStatus, QueuedMessage, Settlement, Traits};
-pub use queue_rpc::router::QueueRouter;
-pub use route::Route;
-pub use session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
-pub use session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
-pub use tasks::Tasks;
-use warren_cluster::{abandon, peer_calls, tasks};
+pub use warren_cluster::policy::LeaderLocator;
+pub use warren_cluster::tasks::Tasks;
 pub use warren_cluster::{
-    alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership as cluster, metadata, policy,
+    alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership, metadata, policy,
 };
+pub use warren_queue_host::capabilities::Capabilities;
+pub use warren_queue_host::error::BrokerError;
+pub use warren_queue_host::queue::protocol::{ConsumerStatus, QueuedMessage, Settlement, Traits};
+pub use warren_queue_host::queue_rpc::router::QueueRouter;
+pub use warren_queue_host::route::Route;
+pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
+pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use warren_queue_host::{
     budget, dead_letter, direct_reply, error, intake, queue, queue_rpc, session, stats, stream,
 };
-use warren_queue_host::{capabilities, route};
 pub use warren_queues::quorum::SUPPORTED as MACHINE_VERSIONS;

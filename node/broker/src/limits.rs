@@ -11,13 +11,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+use warren_cluster::metadata::Metadata;
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
 use warren_proto::ids::NodeId;
+use warren_queue_host::error::{BrokerError, Restriction};
 use warren_raft::transport::{CallTarget, Transport};
 
 use crate::connections::Connections;
-use crate::error::{BrokerError, Restriction};
-use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// Asks a node what it has of a user and of a virtual host.
 pub(crate) const USED: &str = "broker/used";

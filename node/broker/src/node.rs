@@ -4,26 +4,26 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::alarms::Alarms;
+use warren_cluster::clock::ClusterClock;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::membership::LocalMember;
+use warren_cluster::membership::formation::Peer;
+use warren_cluster::membership::identity_file::Cluster;
+use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
+use warren_queue_host::error::BrokerError;
 use warren_raft::log_store::{LogStore, StoreFigures};
 use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
 
 use crate::access::Access;
-use crate::alarms::Alarms;
-use crate::clock::ClusterClock;
-use crate::cluster::LocalMember;
-use crate::cluster::formation::Peer;
-use crate::cluster::identity_file::Cluster;
 use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::definitions_document::Document;
-use crate::error::BrokerError;
-use crate::feature_flags::FeatureFlags;
 use crate::limits::{Admission, ConnectionLimits};
-use crate::metadata::Metadata;
 use crate::operations::Topology;
 use crate::operations::admin::Accounts;
 use crate::operations::forget::NodeRemoval;
@@ -33,17 +33,17 @@ use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::plugins::Plugins;
-pub use crate::policy::LeaderLocator;
-use crate::queue::classic::ClassicHost;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::links::Links;
-use crate::queue::machine::GroupMachine;
-use crate::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
-pub use crate::queue_rpc::router::QUEUE_TIMEOUT;
-use crate::queue_rpc::router::QueueRouter;
-use crate::session::registry::Sessions;
-use crate::stats::Stats;
-use crate::tasks::Tasks;
+pub use warren_cluster::policy::LeaderLocator;
+use warren_cluster::tasks::Tasks;
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
+pub use warren_queue_host::queue_rpc::router::QUEUE_TIMEOUT;
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::session::registry::Sessions;
+use warren_queue_host::stats::Stats;
 
 /// The components of a running node. Frontends and management reach them through it; they do not know it.
 pub struct Broker {
@@ -196,7 +196,7 @@ impl Broker {
     }
 
     /// What becomes of dead messages.
-    pub fn dead_letters(&self) -> &crate::dead_letter::DeadLetters {
+    pub fn dead_letters(&self) -> &warren_queue_host::dead_letter::DeadLetters {
         &self.hosts.groups.dead_letters
     }
 

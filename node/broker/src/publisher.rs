@@ -11,11 +11,11 @@ use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::Format;
+use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
+use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
-use crate::error::{BrokerError, Precondition, Refusal, no_exchange};
 use crate::node::Broker;
-use crate::route::{Route, Traced};
 
 pub use put::adopt_deaths;
 

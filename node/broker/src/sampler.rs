@@ -5,14 +5,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use rustc_hash::FxHashMap;
+use warren_cluster::metadata::Observer;
 use warren_files::stats::{Operations, READS, REOPENS, SEEKS, SYNCS, WRITES};
 use warren_metastore::records::{Delta, Queue};
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::stats::{Metric, Stats, Subject};
 
-use crate::metadata::Observer;
 use crate::node::Broker;
-use crate::queue::protocol::QueueStats;
-use crate::stats::{Metric, Stats, Subject};
 
 /// A connection gets a meter once it has moved this many bytes, so that idle ones cost nothing.
 const METERED_BYTES: u64 = 4096;

@@ -22,5 +22,3 @@ pub mod route;
 pub mod session;
 pub mod stats;
 pub mod stream;
-
-use warren_cluster::{clock, events, feature_flags, metadata, peer_calls, policy};

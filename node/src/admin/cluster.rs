@@ -1,9 +1,9 @@
 //! Commands for cluster membership, feature flags and definitions.
 
 use serde_json::json;
-use warren_broker::cluster::dns;
-use warren_broker::cluster::formation::Peer;
 use warren_broker::definitions::Document;
+use warren_broker::membership::dns;
+use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, LastReplica};
 use warren_management::wire::Request;

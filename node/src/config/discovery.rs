@@ -1,6 +1,6 @@
 //! Peer discovery backends. `k8s` derives the peers from the node's own name in a StatefulSet, and calls no API.
 
-use warren_broker::cluster::discovery::Discovery;
+use warren_broker::membership::discovery::Discovery;
 
 use super::environment::Environment;
 use super::settings::{NodeName, Seed, Settings};

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use warren_auth::{Authority, Chain, Client, Question};
+use warren_cluster::events::EventKind;
 use warren_net::{Certificate, LoginFrom};
 use warren_proto::table::FieldTable;
+use warren_queue_host::error::{BrokerError, Refusal, Restriction};
+use warren_queue_host::stats::Protocol;
 
 use super::{Principal, vhost_refused};
 use crate::access::Access;
-use crate::error::{BrokerError, Refusal, Restriction};
-use crate::events::EventKind;
-use crate::stats::Protocol;
 
 /// Bounds text that an unauthenticated client chose, so that an event's headers fit the smallest frame.
 fn clipped(text: &str) -> &str {

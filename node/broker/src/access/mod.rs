@@ -13,10 +13,10 @@ use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, User};
 
 use crate::config::NodeConfig;
-use crate::error::{BrokerError, Refusal, Restriction};
-use crate::metadata::Metadata;
-use crate::stats::Stats;
 pub use principal::Principal;
+use warren_cluster::metadata::Metadata;
+use warren_queue_host::error::{BrokerError, Refusal, Restriction};
+use warren_queue_host::stats::Stats;
 pub use watch::{Revoked, Watch};
 
 /// Logs users in, and checks what they may do.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use warren_auth::{Authority, Client, Login, Question, Token};
+use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::{TopicPermissionView, VhostView};
 use warren_metastore::records::{Stored, TopicPermission, User};
 
 use super::{Permission, Resource};
-use crate::metadata::Metadata;
 
 /// One login. Rights belong to it and not to the name: two tokens of one user may grant different things, and neither
 /// gets the permissions of an internal user with that name.

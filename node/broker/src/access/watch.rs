@@ -5,10 +5,10 @@ use std::sync::Arc;
 use warren_auth::Authority;
 use warren_env::time::Instant;
 use warren_metastore::projections::PermissionView;
+use warren_queue_host::session::registry::CloseReason;
 
 use super::Principal;
 use crate::node::Broker;
-use crate::session::registry::CloseReason;
 
 /// Why a connection may not stay open.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

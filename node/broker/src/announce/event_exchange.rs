@@ -4,13 +4,13 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use warren_cluster::alarms::{Resource, Resources};
+use warren_cluster::events::{Event, EventKind, INTERNAL_USER, table};
 use warren_metastore::records::{Exchange, ExchangeKind};
 use warren_proto::amqp091::Properties;
 use warren_proto::message::Message;
 use warren_proto::table::FieldTable;
 
-use crate::alarms::{Resource, Resources};
-use crate::events::{Event, EventKind, INTERNAL_USER, table};
 use crate::node::Broker;
 use crate::operations::Actor;
 use crate::operations::admin::VhostChange;

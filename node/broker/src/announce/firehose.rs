@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use warren_cluster::events::{Trace, table, texts};
 use warren_proto::amqp091::{Properties, PropertiesRef, ShortStr};
 use warren_proto::message::{DeliveryCounts, KeysHeader, Message};
 use warren_proto::table::{FieldTable, FieldValue};
-
-use crate::events::{Trace, table, texts};
 
 const EXCHANGE: &str = "amq.rabbitmq.trace";
 

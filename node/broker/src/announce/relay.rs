@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::events::Backlog;
 use warren_env::time::Instant;
 use warren_metastore::projections::{HeaderLookup, Routed};
 use warren_proto::message::Message;
-
-use crate::events::Backlog;
-use crate::queue_rpc::protocol::{QueuedMessage, Traits};
-use crate::queue_rpc::registry::{SessionEvent, Sessions};
-use crate::queue_rpc::router::QueueRouter;
-use crate::session::Session;
+use warren_queue_host::queue_rpc::protocol::{QueuedMessage, Traits};
+use warren_queue_host::queue_rpc::registry::{SessionEvent, Sessions};
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::session::Session;
 
 const BATCH: usize = 128;
 /// Interval of retries while a queue owes an answer.

@@ -9,16 +9,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use warren_cluster::alarms::AlarmSettings;
+use warren_cluster::feature_flags::FlagSettings;
+use warren_cluster::legacy_store::LegacySettings;
+use warren_cluster::membership::formation::Peer;
+use warren_cluster::metadata::WriteLimits;
+use warren_cluster::policy::LeaderLocator;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::MachineVersion;
 
-use crate::alarms::AlarmSettings;
-use crate::cluster::formation::Peer;
 use crate::fault_injection::FaultInjection;
-use crate::feature_flags::FlagSettings;
-use crate::legacy_store::LegacySettings;
-use crate::metadata::WriteLimits;
-use crate::policy::LeaderLocator;
 use vhost_defaults::VhostDefaults;
 
 /// Limits on what clients may create; `None` is no limit.
@@ -86,7 +86,7 @@ pub struct NodeConfig {
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.
     pub peers: Vec<Peer>,
     /// How they were found.
-    pub discovery: crate::cluster::discovery::Discovery,
+    pub discovery: warren_cluster::membership::discovery::Discovery,
     /// Name of the cluster, if configured.
     pub cluster_name: Option<String>,
     /// What the cluster is called besides (`cluster_tags`).
@@ -160,7 +160,7 @@ pub struct NodeConfig {
     /// The virtual host of the event exchange.
     pub event_vhost: String,
     /// What is counted and sampled.
-    pub statistics: crate::stats::StatsSettings,
+    pub statistics: warren_queue_host::stats::StatsSettings,
     /// Who authenticates and authorises clients.
     pub auth_backends: warren_auth::Chain,
     /// Replaces `auth_backends` for the HTTP API and metrics.

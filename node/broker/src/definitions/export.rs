@@ -6,14 +6,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use warren_cluster::field_json::{clipped, encoded};
+use warren_cluster::identity;
 use warren_metastore::projections::View;
 use warren_metastore::records::{
     Binding, Cluster, DestinationKind, Exchange, GlobalParameter, Invalid, OperatorPolicy, Parameter, Permission,
     Policy, TopicPermission, User, Vhost,
 };
 
-use crate::field_json::{clipped, encoded};
-use crate::identity;
 use crate::operations::policy::OPERATOR_POLICY;
 use crate::uri_cipher::UriCipher;
 

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use warren_cluster::metadata::Metadata;
 use warren_metastore::records::User;
 
 use crate::access::Principal;
-use crate::metadata::Metadata;
 
 const ADMINISTRATOR: &str = "administrator";
 const POLICYMAKER: &str = "policymaker";

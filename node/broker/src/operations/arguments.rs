@@ -7,15 +7,14 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::now_ms;
+use warren_cluster::policy::locator;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::error::{BrokerError, Precondition};
 use warren_queues::quorum::{MV3, PriorityMode};
-
-use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, Precondition};
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::now_ms;
-use crate::policy::locator;
 
 /// How a queue type takes an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -309,7 +308,7 @@ fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
 
 /// Refuses a new queue whose members are too old for its arguments.
 pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue: Named<'_>) -> Result<(), BrokerError> {
-    if crate::policy::priority_mode(arguments) == PriorityMode::Fair && machine_version < MV3.0 {
+    if warren_cluster::policy::priority_mode(arguments) == PriorityMode::Fair && machine_version < MV3.0 {
         return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
     }
     Ok(())

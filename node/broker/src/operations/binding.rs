@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use warren_cluster::events::Attributed;
+use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::amqp091::FieldTable;
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 
 use super::arguments::show;
 use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource, check_topics};
-use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
-use crate::events::Attributed;
-use crate::metadata::{Metadata, WriteError};
 use crate::operations::Topology;
 
 /// A binding to be made or removed.

@@ -1,17 +1,17 @@
 //! Declaring and deleting exchanges (spec: amqp091.md, section 5).
 
+use warren_cluster::events::Attributed;
+use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
 use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::amqp091::{FieldTable, FieldValue, TableRef};
+use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
 
 use super::arguments::show;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
-use crate::error::{BrokerError, Precondition, Refusal, no_exchange};
-use crate::events::Attributed;
-use crate::metadata::WriteError;
 use crate::operations::Topology;
 
 /// An exchange to be.

@@ -14,21 +14,21 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_cluster::membership::formation::{self, NoHello, Peer};
+use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::queue::group::GroupRequest;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::machine::GroupMachine;
 use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
-use crate::capabilities::Capabilities;
-use crate::cluster::formation::{self, NoHello, Peer};
 use crate::config::NodeConfig;
-use crate::metadata::{Metadata, WriteError};
 use crate::operations::Topology;
-use crate::queue::group::GroupRequest;
-use crate::queue::links::Links;
-use crate::queue::machine::GroupMachine;
 
 /// Pause before the metadata group is asked again to change its members, and between two looks at a node.
 const PAUSE: Duration = Duration::from_millis(200);

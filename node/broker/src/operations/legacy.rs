@@ -3,21 +3,21 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use warren_cluster::alarms::Alarms;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
+use warren_cluster::legacy_store::{self, LegacyContext, LegacyService, MigrationStatus};
+use warren_cluster::membership::LocalMember;
+use warren_cluster::metadata::Metadata;
+use warren_cluster::peer_calls::PeerCalls;
+use warren_cluster::tasks::Tasks;
+use warren_queue_host::error::{BrokerError, Failure, Precondition, Unavailable};
+use warren_queue_host::session::registry::Sessions;
 use warren_raft::log_store::StoreError;
 use warren_raft::transport::Transport;
 
 use crate::CloseReason;
-use crate::alarms::Alarms;
-use crate::cluster::LocalMember;
 use crate::config::NodeConfig;
-use crate::error::{BrokerError, Failure, Precondition, Unavailable};
-use crate::feature_flags::FeatureFlags;
-use crate::feature_flags::catalogue::KHEPRI_DB;
-use crate::legacy_store::{self, LegacyContext, LegacyService, MigrationStatus};
-use crate::metadata::Metadata;
-use crate::peer_calls::PeerCalls;
-use crate::session::registry::Sessions;
-use crate::tasks::Tasks;
 
 /// Timeout of the round in which a stopping node records who is still running.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,19 +8,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::machine::GroupMachine;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 
 use super::members::TRANSFER_TIME;
-use crate::capabilities::Capabilities;
 use crate::config::NodeConfig;
-use crate::metadata::{Metadata, WriteError};
-use crate::queue::links::Links;
-use crate::queue::machine::GroupMachine;
 
 /// Leaders on the move at once.
 const TRANSFERS_AT_ONCE: usize = 8;

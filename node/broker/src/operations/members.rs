@@ -12,28 +12,28 @@ use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_cluster::alarms::Alarms;
+use warren_cluster::metadata::{Metadata, WriteError};
+use warren_cluster::peer_calls::{Callers, PeerCalls};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
-use crate::alarms::Alarms;
-use crate::capabilities::Capabilities;
 use crate::config::NodeConfig;
-use crate::metadata::{Metadata, WriteError};
 use crate::operations::legacy::Legacy;
 use crate::operations::maintenance::Maintenance;
-use crate::peer_calls::{Callers, PeerCalls};
-use crate::queue::classic::ClassicHost;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::links::Links;
-use crate::queue::machine::GroupMachine;
-use crate::queue::quarantine::Quarantine;
-use crate::queue_rpc::router::QueueRouter;
 
 /// The call by which a node has a queue's leader do something.
 pub(crate) const ORDER: &str = "queues/order";

@@ -27,26 +27,26 @@ pub mod vhost;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, TableRef};
+use warren_queue_host::error::{BrokerError, Failure, Unavailable};
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::exclusive::OwnQueues;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::session::registry::Sessions;
+use warren_queue_host::stats::Stats;
 
 use crate::access::{Access, Principal};
 use crate::config::NodeConfig;
 use crate::connections::Connections;
-use crate::error::{BrokerError, Failure, Unavailable};
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::{Metadata, WriteError};
 use crate::operations::admin::Accounts;
 use crate::operations::maintenance::Maintenance;
 use crate::operations::members::Replicas;
-use crate::queue::classic::ClassicHost;
-use crate::queue::exclusive::OwnQueues;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::links::Links;
-use crate::queue_rpc::router::QueueRouter;
-use crate::session::registry::Sessions;
-use crate::stats::Stats;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
@@ -107,7 +107,7 @@ pub struct Topology {
 impl Topology {
     /// Refuses the arguments of a new queue, exchange or binding if they could not be listed, or not be read by every node.
     fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {
-        crate::field_json::check_depth(arguments)?;
+        warren_cluster::field_json::check_depth(arguments)?;
         if self.flags.has_warren_0_3() || TableRef::new(&arguments.to_bytes()).has_text_names() {
             return Ok(());
         }

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::error::BrokerError;
 
 use super::members::AT_ONCE;
-use crate::capabilities::Capabilities;
-use crate::error::BrokerError;
 use crate::operations::Topology;
 
 /// Time between two looks at what is stored.

@@ -3,6 +3,11 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use serde_json::{Map, Value};
+use warren_cluster::events::Attributed;
+use warren_cluster::feature_flags::{Feature, FeatureDenied, FeatureFlags};
+use warren_cluster::field_json;
+use warren_cluster::metadata::{Metadata, WriteError};
+use warren_cluster::policy::{Kind, problems, term};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{
     ApplyTo, Definition, GlobalParameter, OperatorPolicy, Parameter, Policy, Unknown, User, Vhost,
@@ -12,12 +17,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied};
 use crate::config::NodeConfig;
-use crate::events::Attributed;
 use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
-use crate::feature_flags::{Feature, FeatureDenied, FeatureFlags};
-use crate::field_json;
-use crate::metadata::{Metadata, WriteError};
-use crate::policy::{Kind, problems, term};
 use crate::uri_cipher::UriCipher;
 
 /// Octets of a definition or value as JSON, at most.

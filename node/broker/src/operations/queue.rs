@@ -6,27 +6,29 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::events::Attributed;
+use warren_cluster::feature_flags::Feature;
+use warren_cluster::metadata::batch::{FEW, Item, write_all};
+use warren_cluster::metadata::{WriteError, now_ms};
+use warren_cluster::policy;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Member, Queue, QueueKind, Record, SessionOwner, Stored};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
+use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::error::{
+    BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,
+};
+use warren_queue_host::queue::protocol::QueueStats;
 use warren_queues::quorum::{Config, SUPPORTED};
 
 use super::arguments::{self, Named};
 use super::exchange::bare;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
-use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue};
-use crate::events::Attributed;
-use crate::feature_flags::Feature;
-use crate::metadata::batch::{FEW, Item, write_all};
-use crate::metadata::{WriteError, now_ms};
 use crate::node::{LeaderLocator, QUEUE_TIMEOUT};
 use crate::operations::Topology;
-use crate::policy;
-use crate::queue::protocol::QueueStats;
 
 /// What names of the direct reply-to pseudo-queue begin with.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -109,7 +111,7 @@ impl Topology {
         if spec.passive {
             return self.declare_passive(cx, &spec).await;
         }
-        self.stats.node().add(crate::stats::Metric::QueueDeclared, 1);
+        self.stats.node().add(warren_queue_host::stats::Metric::QueueDeclared, 1);
         arguments::drop_undefined_type(&mut spec.arguments);
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
         let kind = asked.unwrap_or_else(|| self.default_kind(&cx.vhost, &spec));

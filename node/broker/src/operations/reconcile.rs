@@ -12,15 +12,15 @@ use futures_util::{StreamExt as _, stream};
 use warren_metastore::records::{Node, Queue, Stored};
 use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_queue_host::capabilities::Capabilities;
 use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
 use super::members::{AT_ONCE, MemberError, Order, Part, REMOVE_TIME};
-use crate::capabilities::Capabilities;
 pub use crate::config::Reconciliation;
 use crate::operations::members::Replicas;
-use crate::policy;
+use warren_cluster::policy;
 
 /// A member that the group has and the record has not is removed when it was seen so many times in a row.
 const STRANGER: u32 = 2;

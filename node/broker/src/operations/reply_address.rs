@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_queue_host::direct_reply::ReplyAddress;
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::session::registry::Sessions;
 use warren_raft::transport::{CallTarget, Transport};
-
-use crate::direct_reply::ReplyAddress;
-use crate::feature_flags::FeatureFlags;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
-use crate::queue_rpc::router::QueueRouter;
-use crate::session::registry::Sessions;
 
 const IS_ALIVE: &str = "addresses/reply-address";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

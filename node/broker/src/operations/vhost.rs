@@ -9,7 +9,7 @@ use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, V
 use crate::access;
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use crate::operations::admin::Accounts;
-use crate::policy::Kind;
+use warren_cluster::policy::Kind;
 
 impl DefaultPolicy {
     /// An operator policy for the virtual hosts whose names match; the one that `spec` names does not count.

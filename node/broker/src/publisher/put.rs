@@ -2,10 +2,10 @@
 
 use warren_proto::amqp091::{FieldTable, FieldValue, MalformedArguments};
 use warren_proto::message::{Format, Message, annotations};
+use warren_queue_host::error::{BrokerError, Refusal, no_queue};
+use warren_queue_host::route::Route;
 
 use super::Publisher;
-use crate::error::{BrokerError, Refusal, no_queue};
-use crate::route::Route;
 
 /// Such a user can give itself every permission and the tag `impersonator`, so a put grants it nothing new.
 const REQUIRED_TAG: &str = "administrator";

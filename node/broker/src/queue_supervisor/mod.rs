@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tracing::field::display;
+use warren_cluster::metadata::Observer;
 use warren_metastore::records::{Delta, Queue, Stored};
 use warren_proto::ids::GroupId;
+use warren_queue_host::capabilities::Capabilities;
 
-use crate::capabilities::Capabilities;
-use crate::metadata::Observer;
 use crate::operations::members::Replicas;
 use crate::operations::reconcile::Doubts;
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::alarms::disk;
 use warren_env::random;
 use warren_env::time::Instant;
 use warren_files::quarantine::files_in;
@@ -11,7 +12,6 @@ use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
-use crate::alarms::disk;
 use crate::operations::members::{MemberError, Replicas};
 
 /// Free disk space beyond the limit of the disk alarm that a copy leaves.

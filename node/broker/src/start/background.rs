@@ -4,16 +4,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
+use warren_cluster::clock::{ClusterClock, restart_ages_after_steps};
+use warren_cluster::membership::{callers, contacts, removal, voters};
+use warren_cluster::metadata::leader_watch;
 use warren_proto::ids::GroupId;
+use warren_queue_host::queue::policies;
 
 use super::queues::QueueReports;
 use super::{peers, stores};
-use crate::clock::{ClusterClock, restart_ages_after_steps};
-use crate::cluster::{callers, contacts, removal, voters};
-use crate::metadata::leader_watch;
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
-use crate::queue::policies;
 use crate::queue_supervisor::{self, QueueChange};
 use crate::sampler;
 

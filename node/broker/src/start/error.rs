@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use warren_cluster::feature_flags::FlagsError;
+use warren_cluster::membership::identity_file::IdentityError;
+use warren_cluster::membership::removal::ADVICE;
+use warren_cluster::metadata::WriteError;
 use warren_raft::log_store::StoreError;
 use warren_raft::runtime;
 use warren_raft::transport::TransportError;
-
-use crate::cluster::identity_file::IdentityError;
-use crate::cluster::removal::ADVICE;
-use crate::feature_flags::FlagsError;
-use crate::metadata::WriteError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

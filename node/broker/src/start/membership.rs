@@ -4,6 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use warren_cluster::feature_flags::FlagsError;
+use warren_cluster::legacy_store;
+use warren_cluster::membership::discovery::Candidates;
+use warren_cluster::membership::formation::{self, Membership, Peer};
+use warren_cluster::membership::identity_file::{Cluster, NodeIdentity};
+use warren_cluster::membership::{LocalMember, contacts, known_peers, voters};
+use warren_cluster::metadata::MetaMachine;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::driver::GroupSpec;
@@ -11,14 +18,7 @@ use warren_raft::log_store::{Member, StoreError};
 use warren_raft::runtime::Host;
 
 use super::{Boot, StartError};
-use crate::cluster::discovery::Candidates;
-use crate::cluster::formation::{self, Membership, Peer};
-use crate::cluster::identity_file::{Cluster, NodeIdentity};
-use crate::cluster::{LocalMember, contacts, known_peers, voters};
 use crate::config::NodeConfig;
-use crate::feature_flags::FlagsError;
-use crate::legacy_store;
-use crate::metadata::MetaMachine;
 use crate::node::Broker;
 
 /// Interval between progress logs while waiting for a metadata leader.

@@ -22,24 +22,24 @@ use warren_raft::transport::{CallHandler, CallTarget, Introduction, Suspicion, T
 
 pub use error::StartError;
 
-use crate::alarms;
-use crate::budget::Budget;
-use crate::clock::ClusterClock;
-use crate::cluster::callers::Callers;
-use crate::cluster::formation::Peer;
-use crate::cluster::hello::HelloService;
-use crate::cluster::identity_file::NodeIdentity;
-use crate::cluster::{contacts, formation, removal};
 use crate::config::NodeConfig;
-use crate::feature_flags::{FeatureFlags, FlagsError};
 use crate::limits;
-use crate::metadata::{Metadata, visibility};
 use crate::node::Broker;
 use crate::operations::members;
-use crate::peer_calls::PeerCalls;
-use crate::queue::classic;
-use crate::queue::quarantine::Quarantine;
-use crate::session::registry::{CloseReason, Sessions};
+use warren_cluster::alarms;
+use warren_cluster::clock::ClusterClock;
+use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
+use warren_cluster::membership::callers::Callers;
+use warren_cluster::membership::formation::Peer;
+use warren_cluster::membership::hello::HelloService;
+use warren_cluster::membership::identity_file::NodeIdentity;
+use warren_cluster::membership::{contacts, formation, removal};
+use warren_cluster::metadata::{Metadata, visibility};
+use warren_cluster::peer_calls::PeerCalls;
+use warren_queue_host::budget::Budget;
+use warren_queue_host::queue::classic;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_queue_host::session::registry::{CloseReason, Sessions};
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

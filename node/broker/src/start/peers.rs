@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
+use warren_cluster::membership::contacts;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{Lane, PeerEvent};
 
-use crate::cluster::contacts;
 use crate::node::Broker;
 
 /// A peer that has sent no heartbeat this long after boot counts as down.

@@ -6,22 +6,22 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
+use warren_queue_host::dead_letter::DeadLetters;
+use warren_queue_host::queue::classic::{self, ClassicHost};
+use warren_queue_host::queue::group::GroupContext;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
+use warren_queue_host::stats::Stats;
+use warren_queue_host::stream::Streams;
 use warren_queues::quorum::{LATEST, SUPPORTED};
 use warren_raft::driver::OpenError;
 use warren_raft::log_store::{LogStore, StoreError};
 
 use super::{Boot, StartError, raft};
-use crate::dead_letter::DeadLetters;
 use crate::fault_injection::Fault;
 use crate::operations::forget::Unreachable;
-use crate::queue::classic::{self, ClassicHost};
-use crate::queue::group::GroupContext;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::links::Links;
-use crate::queue::quarantine::Quarantine;
-use crate::queue_rpc::router::{ClientSettings, QueueRouter};
-use crate::stats::Stats;
-use crate::stream::Streams;
 
 /// What queues report to background tasks.
 pub(super) struct QueueReports {
@@ -103,7 +103,7 @@ pub(super) fn start_hosts(
         streams,
         groups,
         heads: Default::default(),
-        pauses: Arc::new(crate::queue::pause::PauseDetector::new()),
+        pauses: Arc::new(warren_queue_host::queue::pause::PauseDetector::new()),
     });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))

@@ -2,8 +2,15 @@
 
 use std::sync::Arc;
 
+use warren_cluster::abandon::EXIT_INTERNAL;
+use warren_cluster::metadata::MetaMachine;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
+use warren_queue_host::budget::{Budget, Part};
+use warren_queue_host::queue::group::GroupContext;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::session::registry::Sessions;
 use warren_raft::driver::{Event, OpenError, StopReason};
 use warren_raft::log_store::LogStore;
 use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
@@ -11,14 +18,7 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::stores::log_write_failed;
 use super::{Boot, StartError};
-use crate::abandon::EXIT_INTERNAL;
-use crate::budget::{Budget, Part};
 use crate::config::NodeConfig;
-use crate::metadata::MetaMachine;
-use crate::queue::group::GroupContext;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::machine::GroupMachine;
-use crate::session::registry::Sessions;
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
 const METADATA_CACHE: usize = 1 << 20;
@@ -51,7 +51,7 @@ pub(super) fn start_quorum_host(
     boot: &Boot,
     store: Arc<dyn LogStore>,
     groups: Arc<GroupContext>,
-    streams: &Arc<crate::stream::Streams>,
+    streams: &Arc<warren_queue_host::stream::Streams>,
 ) -> Result<Host<GroupMachine>, StartError> {
     let Boot { config, sessions, transport, .. } = boot;
     let mut settings =

@@ -1,11 +1,11 @@
 //! The metadata that a node writes at boot.
 
+use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{self, User, Vhost};
 use warren_proto::ids::Incarnation;
 
 use super::StartError;
 use crate::access;
-use crate::metadata::WriteError;
 use crate::node::Broker;
 
 impl Broker {

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use warren_classic_store as classic_store;
+use warren_cluster::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::membership::identity_file::{IdentityError, NodeIdentity, database_paths};
+use warren_cluster::metadata::Metadata;
 use warren_proto::ids::NodeId;
+use warren_queue_host::budget::{Budget, Part};
+use warren_queue_host::queue::classic;
+use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::log_store::{LogStore, StoreError};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
 use super::membership::is_alone;
-use crate::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
-use crate::budget::{Budget, Part};
-use crate::cluster::identity_file::{IdentityError, NodeIdentity, database_paths};
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::Metadata;
-use crate::queue::classic;
-use crate::queue::quarantine::Quarantine;
 use crate::queue_supervisor::QueueChange;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);

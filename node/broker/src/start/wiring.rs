@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use warren_cluster::alarms::Alarms;
+use warren_cluster::membership::LocalMember;
+use warren_cluster::tasks::Tasks;
 use warren_env::time::Instant;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::log_store::LogStore;
 
 use super::Boot;
 use crate::access;
 use crate::access::Access;
-use crate::alarms::Alarms;
-use crate::cluster::LocalMember;
 use crate::connections::Connections;
 use crate::limits::ConnectionLimits;
 use crate::node::Broker;
@@ -22,10 +26,6 @@ use crate::operations::maintenance::Maintenance;
 use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
-use crate::queue::hosts::QueueHosts;
-use crate::queue::quarantine::Quarantine;
-use crate::queue_rpc::router::QueueRouter;
-use crate::tasks::Tasks;
 use crate::uri_cipher::UriCipher;
 
 impl Boot {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tonic::{Request, Response, Status, async_trait};
+use warren_cluster::metadata::WriteError;
 use warren_metastore::machine::{Reply, Write};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::GroupId;
@@ -19,7 +20,6 @@ use warren_proto::test_service as proto;
 use warren_raft::transport::MetaKv;
 
 use crate::fault_injection::Fault;
-use crate::metadata::WriteError;
 use crate::node::Broker;
 use registers::{Register, Txn, register};
 

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
-
-use crate::metadata::Metadata;
 
 /// The exclusive queues of a connection.
 #[derive(Debug, Default)]

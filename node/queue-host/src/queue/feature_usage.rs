@@ -1,12 +1,12 @@
 //! What the broker knows that flags depend on: whether deprecated features are in use, and how far quorum queues are.
 
+use warren_cluster::feature_flags::catalogue::features;
+use warren_cluster::feature_flags::member::{Behind, Host};
 use warren_metastore::records::MqttShare;
 use warren_proto::ids::NodeId;
 
 use super::hosts::QueueHosts;
 use crate::capabilities::Capabilities;
-use crate::feature_flags::catalogue::features;
-use crate::feature_flags::member::{Behind, Host};
 
 impl Host for QueueHosts {
     /// Whether a deprecated feature is in use, where that can be told.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use warren_cluster::metadata::{Metadata, Observer};
+use warren_cluster::policy::quorum_config;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Definition, Delta, Queue, QueueKind};
@@ -17,8 +19,6 @@ use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
 use super::links::{Links, LocalQueues};
 use super::machine::GroupMachine;
 use super::protocol::{NO_TERM, QueueItem, ToQueue};
-use crate::metadata::{Metadata, Observer};
-use crate::policy::quorum_config;
 use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.
@@ -197,7 +197,7 @@ impl QueueHosts {
 pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> QuorumMachine {
     let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
     QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
-        .with_priority_mode(crate::policy::priority_mode(&arguments))
+        .with_priority_mode(warren_cluster::policy::priority_mode(&arguments))
 }
 
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.

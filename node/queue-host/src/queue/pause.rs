@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
-
-use crate::metadata::Metadata;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The silence after which peers may take this node for down.

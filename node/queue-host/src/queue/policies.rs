@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use warren_cluster::policy::warn_of_fallback;
 use warren_metastore::projections::{Policies, QueueTarget, View};
 use warren_raft::machine::Role;
 
 use super::group::GroupRequest;
 use super::hosts::QueueHosts;
 use crate::capabilities::Capabilities;
-use crate::policy::warn_of_fallback;
 
 /// Queues that are looked at before a pause.
 const AT_ONCE: usize = 256;

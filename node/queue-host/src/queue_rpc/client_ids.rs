@@ -12,13 +12,13 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use warren_cluster::clock::now_ms;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
 use super::links::Links;
 use super::router::QueueRouter;
-use crate::clock::now_ms;
 
 /// How long a new connection waits for older ones to end.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -18,7 +19,6 @@ use warren_raft::transport::{CallTarget, Transport};
 use super::protocol::{QueueReply, QueueRequest};
 use super::router::QueueRouter;
 use crate::error::{BrokerError, Missing};
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 /// How long a request waits for a crashed node.
 const CRASH_WAIT: Duration = Duration::from_secs(60);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
+use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
 use warren_raft::machine::EntryReader;
@@ -23,7 +24,6 @@ use super::client_ids::ClientIds;
 use super::mailbox::{MailBatch, Mailboxes};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::wire;
-use crate::metadata::Metadata;
 use crate::queue_rpc::registry::Sessions;
 
 /// Bytes of one frame after which a new one is begun.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Failure, Unavailable};
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::Metadata;
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::links::Links;
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{mpsc, watch};
+use warren_cluster::metadata::now_ms;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_proto::message::Record;
 
 use super::credit::CreditGrant;
-use crate::metadata::now_ms;
 use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 use crate::stream::{ReadError, ReadOptions, Reader};

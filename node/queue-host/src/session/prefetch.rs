@@ -1,9 +1,10 @@
 //! Applies the prefetch limit that a session's consumers share (`basic.qos` with `global`).
 
+use warren_cluster::feature_flags::Feature;
+
 use super::Session;
 use super::consumer::SessionConsumer;
 use super::queue_client::QueueClient;
-use crate::feature_flags::Feature;
 use crate::queue_rpc::protocol::QueueRequest;
 
 impl Session {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_cluster::events::{ACTOR, EventKind, Events, Trace, table, texts};
+use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_proto::table::FieldTable;
 
 use super::{ConsumerSpec, Session};
-use crate::events::{ACTOR, EventKind, Events, Trace, table, texts};
-use crate::metadata::Metadata;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::{Route, Traced};
 

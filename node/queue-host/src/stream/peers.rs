@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamRead, StreamReplicaStatus};
 use warren_raft::transport::{CallTarget, Replies};
@@ -12,7 +13,6 @@ use warren_stream_store::Chunks;
 
 use super::loss::{Hole, Miss};
 use super::{ClientInfo, Endpoint, Streams};
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 const READ: &str = "streams/read";
 const STATUS: &str = "streams/status";

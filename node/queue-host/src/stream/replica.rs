@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::Metadata;
 use warren_files as fs;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus};
@@ -18,8 +20,6 @@ use warren_stream_store::{Chunks, Store};
 
 use super::Clients;
 use super::loss::Miss;
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::Metadata;
 
 /// Disk reads of about 1 MiB at once; each takes a thread.
 const MAX_READS: usize = 16;

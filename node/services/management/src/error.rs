@@ -1,7 +1,7 @@
 //! The error of all management operations, and how the broker's errors are classified.
 
 use warren_broker::BrokerError;
-use warren_broker::cluster::join::JoinError;
+use warren_broker::membership::join::JoinError;
 use warren_broker::metadata::WriteError;
 use warren_broker::operations::admin::AdminError;
 use warren_broker::operations::forget::ForgetError;

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use warren_broker::cluster::contacts::contacts;
-use warren_broker::cluster::formation::Peer;
-use warren_broker::cluster::join::{Joined, join};
-use warren_broker::cluster::next_life::NextLife;
+use warren_broker::membership::contacts::contacts;
+use warren_broker::membership::formation::Peer;
+use warren_broker::membership::join::{Joined, join};
+use warren_broker::membership::next_life::NextLife;
 use warren_raft::transport::{CallError, CallTarget};
 
 use crate::forget::{self, LastReplica};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use warren_broker::Broker;
-use warren_broker::cluster::formation::Peer;
-use warren_broker::cluster::identity_file::NodeIdentity;
 use warren_broker::feature_flags::FeatureFlags;
+use warren_broker::membership::formation::Peer;
+use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::stats::MetricFamily;
 use warren_net::TlsAcceptor;
 use warren_raft::transport::Transport;

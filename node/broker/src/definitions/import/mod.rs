@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
+use warren_cluster::metadata::WriteError;
+use warren_cluster::metadata::batch::{Item, MANY, Refused, write_all};
 use warren_metastore::machine::Write;
 use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::document::{self, Document};
-use crate::metadata::WriteError;
-use crate::metadata::batch::{Item, MANY, Refused, write_all};
 use crate::node::Broker;
 use crate::operations::policy::{SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};

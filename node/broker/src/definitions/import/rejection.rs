@@ -1,12 +1,12 @@
 //! Why one object of a definitions document cannot be imported.
 
 use serde_json::Value;
+use warren_cluster::feature_flags::FeatureDenied;
+use warren_cluster::field_json::NotATable;
+use warren_queue_host::error::BrokerError;
 
 use super::lines;
 use crate::definitions_document::InvalidTags;
-use crate::error::BrokerError;
-use crate::feature_flags::FeatureDenied;
-use crate::field_json::NotATable;
 use crate::operations::admin::AdminError;
 use crate::operations::parameter_limits::ValueTooLarge;
 use crate::operations::policy::SetError;

@@ -1,6 +1,8 @@
 //! Virtual hosts, policies and parameters.
 
 use serde_json::{Map, Value};
+use warren_cluster::metadata::WriteError;
+use warren_cluster::policy::Kind;
 use warren_metastore::records::{self, GlobalParameter, OperatorPolicy, Unknown};
 use warren_metastore::tree::MetaError;
 
@@ -8,13 +10,11 @@ use super::{Made, Rejection, Run, Why, is_nothing, name};
 use crate::definitions::document::{self, tags};
 use crate::definitions::unsupported::{KEPT_POLICY_KEYS, queue_type, take_mirroring};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
-use crate::metadata::WriteError;
 use crate::operations::Actor;
 use crate::operations::policy::{
     LIMITS, OPERATOR_POLICY, POLICY, PolicySpec, VHOST_LIMITS, checked_except, operator_policy,
 };
 use crate::operations::rules::{self, ATTEMPTS};
-use crate::policy::Kind;
 
 /// The cluster's own id: that of another cluster means nothing here.
 const CLUSTER_ID: &str = "internal_cluster_id";

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use warren_cluster::field_json;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_queue_host::capabilities::Capabilities;
 
 use super::{Made, Rejection, Run, name, named_binding, vhost_of};
-use crate::capabilities::Capabilities;
 use crate::definitions::document;
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
-use crate::field_json;
 use crate::operations::arguments::{self, Named};
 use crate::operations::binding::{binding, fits};
 use crate::operations::exchange::{bare, check_type};

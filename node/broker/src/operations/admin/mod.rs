@@ -9,13 +9,13 @@ mod vhost;
 
 use std::sync::Arc;
 
+use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::records;
+use warren_queue_host::error::BrokerError;
 
 use super::Denied;
 use super::rules::Invalid;
 use crate::config::NodeConfig;
-use crate::error::BrokerError;
-use crate::metadata::{Metadata, WriteError};
 
 pub use queue::DeleteConditions;
 pub use user::Password;

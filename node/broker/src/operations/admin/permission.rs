@@ -1,9 +1,9 @@
 //! Granting and revoking permissions and topic permissions.
 
+use warren_cluster::events::Attributed;
 use warren_metastore::records::{Permission, TopicPermission};
 
 use super::AdminError;
-use crate::events::Attributed;
 use crate::operations::admin::Accounts;
 use crate::operations::{Actor, rules};
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::events::Attributed;
 use warren_metastore::projections::QueueTarget;
+use warren_queue_host::queue::protocol::QueueStats;
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
-use crate::events::Attributed;
 use crate::operations::queue::locked;
 use crate::operations::{Actor, Topology};
-use crate::queue::protocol::QueueStats;
 
 /// What must hold for a queue to be deleted.
 #[derive(Debug, Clone, Copy, Default)]

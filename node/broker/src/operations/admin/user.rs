@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use warren_cluster::events::Attributed;
+use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{HashingAlgorithm, Stored, User};
 use warren_metastore::tree::MetaError;
 
 use super::AdminError;
 use crate::PasswordPolicy;
-use crate::events::Attributed;
-use crate::metadata::WriteError;
 use crate::operations::Actor;
 use crate::operations::admin::Accounts;
 use crate::operations::rules::{self, ATTEMPTS, Invalid};

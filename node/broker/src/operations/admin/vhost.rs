@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use warren_cluster::events::Attributed;
+use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{QueueKind, Stored, Vhost};
 use warren_metastore::tree::MetaError;
 
 use super::AdminError;
-use crate::events::Attributed;
-use crate::metadata::WriteError;
 use crate::operations::Actor;
 use crate::operations::admin::Accounts;
 use crate::operations::rules::{self, ATTEMPTS};

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
+use warren_queue_host::error::{BrokerError, Precondition, no_queue};
 
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
 use crate::access::Resource;
-use crate::error::{BrokerError, Precondition, no_queue};
 use crate::operations::arguments::{self, Named};
 use crate::operations::{Context, Topology};
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_classic_store::Store;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::dead_letter::DeadLetters;
-use crate::feature_flags::FeatureFlags;
-use crate::metadata::Metadata;
 use crate::queue::links::Links;
 
 /// What the classic queues of this node share.

@@ -1,10 +1,9 @@
 //! Reports by name the queues that the store found damaged.
 
 use warren_classic_store::Damage;
+use warren_cluster::metadata::Metadata;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
-
-use crate::metadata::Metadata;
 
 /// The metadata has to be current. Queues that were deleted meanwhile are left out.
 pub fn report_damage(damage: &Damage, metadata: &Metadata, me: NodeId) {

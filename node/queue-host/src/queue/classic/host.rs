@@ -8,6 +8,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_classic_store::{Recovered, Store, StoreConfig, StoreError, StoreStats};
+use warren_cluster::clock::now_ms;
+use warren_cluster::policy;
 use warren_env::random;
 use warren_env::time::Instant;
 use warren_metastore::records::Queue;
@@ -17,8 +19,6 @@ use warren_queues::classic::{Assigned, Config, Machine};
 
 use super::context::Context;
 use super::queue::{ClassicQueue, State};
-use crate::clock::now_ms;
-use crate::policy;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 

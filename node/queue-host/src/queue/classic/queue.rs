@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use warren_cluster::clock::now_ms;
 use warren_env::time::Instant;
 use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::{Reference, SessionRef};
@@ -14,7 +15,6 @@ use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
 
 use super::context::Context;
-use crate::clock::now_ms;
 use crate::dead_letter::{Outlet, Treatment};
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_cluster::clock::now_ms;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::stats;
-use crate::clock::now_ms;
 use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
 
 impl ClassicQueue {

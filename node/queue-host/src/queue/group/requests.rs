@@ -215,7 +215,7 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
             ids,
             failed: modification.failed,
             undeliverable_here: modification.undeliverable_here,
-            deliver_at_ms: modification.deliver_at_ms.map(crate::clock::from_wall),
+            deliver_at_ms: modification.deliver_at_ms.map(warren_cluster::clock::from_wall),
             annotations: modification.annotations,
         })),
         QueueRequest::Purge => Command::Purge,

@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_cluster::policy::stream_config;
 use warren_metastore::records::Definition;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
@@ -22,7 +23,6 @@ use warren_raft::machine::{
 
 use super::group::{GroupContext, GroupRequest, refusal, refuse};
 use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
-use crate::policy::stream_config;
 use crate::stream::{Replica, Streams};
 
 pub(super) use peek::peek;

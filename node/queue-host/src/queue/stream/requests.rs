@@ -1,6 +1,7 @@
 //! Turns requests of sessions into log commands.
 
 use bytes::BytesMut;
+use warren_cluster::clock::WALL_TOLERANCE_MS;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::RecordPrefix;
@@ -10,7 +11,6 @@ use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::wall_offset_ms;
 
 use super::StreamMachine;
-use crate::clock::WALL_TOLERANCE_MS;
 use crate::queue::protocol::{
     ConsumerStats, ConsumerStatus, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue,
 };
