@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use rand::{Rng, RngExt};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -27,7 +27,6 @@ const CREDIT: u32 = 20;
 /// Publishers and consumers of one quorum queue. Each drops its socket after a few seconds and moves to another node.
 pub struct Amqp10;
 
-#[async_trait]
 impl Workload for Amqp10 {
     fn name(&self) -> &'static str {
         NAME
@@ -37,42 +36,48 @@ impl Workload for Amqp10 {
         queues::first_group(NAME)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        queues::declare(context, NAME, &[queues::quorum(context.options.replicas())]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { queues::declare(context, NAME, &[queues::quorum(context.options.replicas())]).await })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(2)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let (mut random, mut place) = (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot));
-        let role = if slot.is_multiple_of(2) { Role::Sender } else { Role::Receiver };
-        while !context.stop.is_cancelled() {
-            let node = place.choose(&context, &mut random);
-            let until = Instant::now() + Duration::from_millis(random.random_range(3_000..12_000));
-            if let Ok(mut client) = connect(&context, node, role).await {
-                let scribe = Scribe::new(&context, NAME, node);
-                match role {
-                    Role::Sender => produce(&context, &scribe, &mut client, until, &mut random).await,
-                    Role::Receiver => consume(&context, &scribe, &mut client, until, &mut random).await,
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (mut random, mut place) = (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot));
+            let role = if slot.is_multiple_of(2) { Role::Sender } else { Role::Receiver };
+            while !context.stop.is_cancelled() {
+                let node = place.choose(&context, &mut random);
+                let until = Instant::now() + Duration::from_millis(random.random_range(3_000..12_000));
+                if let Ok(mut client) = connect(&context, node, role).await {
+                    let scribe = Scribe::new(&context, NAME, node);
+                    match role {
+                        Role::Sender => produce(&context, &scribe, &mut client, until, &mut random).await,
+                        Role::Receiver => consume(&context, &scribe, &mut client, until, &mut random).await,
+                    }
                 }
+                context.rest(POLL).await;
             }
-            context.rest(POLL).await;
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        let mut client = connect(context, node, Role::Sender).await?;
-        match publish(context, &Scribe::new(context, NAME, node), &mut client, 0).await {
-            Outcome::Confirmed => Ok(()),
-            Outcome::Refused(outcome) | Outcome::Unknown(outcome) => Err(OperationError::Unsuccessful { outcome }),
-        }
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move {
+            let mut client = connect(context, node, Role::Sender).await?;
+            match publish(context, &Scribe::new(context, NAME, node), &mut client, 0).await {
+                Outcome::Confirmed => Ok(()),
+                Outcome::Refused(outcome) | Outcome::Unknown(outcome) => Err(OperationError::Unsuccessful { outcome }),
+            }
+        })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        drain::drain(context, NAME, 1, How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            drain::drain(context, NAME, 1, How::Get).await;
+            Ok(())
+        })
     }
 }
 

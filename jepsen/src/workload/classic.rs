@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lapin::types::FieldTable;
 
 use super::drain::{How, drain};
@@ -41,7 +41,6 @@ impl Classic {
     }
 }
 
-#[async_trait]
 impl Workload for Classic {
     fn name(&self) -> &'static str {
         self.consumers.name()
@@ -51,29 +50,35 @@ impl Workload for Classic {
         self.settings.clone()
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut arguments = FieldTable::default();
-        queues::set_text(&mut arguments, "x-queue-type", "classic");
-        queues::declare(context, self.name(), &vec![arguments; QUEUES]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut arguments = FieldTable::default();
+            queues::set_text(&mut arguments, "x-queue-type", "classic");
+            queues::declare(context, self.name(), &vec![arguments; QUEUES]).await
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(2)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match slot % 2 {
-            0 => self.publisher.run(&context, slot).await,
-            _ => self.consumers.process(context, slot).await,
-        }
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match slot % 2 {
+                0 => self.publisher.run(&context, slot).await,
+                _ => self.consumers.process(context, slot).await,
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        drain(context, self.name(), QUEUES, How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            drain(context, self.name(), QUEUES, How::Get).await;
+            Ok(())
+        })
     }
 }

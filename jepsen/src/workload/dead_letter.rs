@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
@@ -85,7 +85,6 @@ impl DeadLetter {
     }
 }
 
-#[async_trait]
 impl Workload for DeadLetter {
     fn name(&self) -> &'static str {
         self.name
@@ -95,28 +94,34 @@ impl Workload for DeadLetter {
         queues::first_group(self.name)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        queues::declare(context, self.name, &[self.source(), queues::quorum(self.replicas)]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(
+            async move { queues::declare(context, self.name, &[self.source(), queues::quorum(self.replicas)]).await },
+        )
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(3)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match slot {
-            0 => self.willing.subscribe(&context, slot).await,
-            _ if slot % 2 == 1 => self.publisher.run(&context, slot).await,
-            _ => self.unwilling.subscribe(&context, slot).await,
-        }
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match slot {
+                0 => self.willing.subscribe(&context, slot).await,
+                _ if slot % 2 == 1 => self.publisher.run(&context, slot).await,
+                _ => self.unwilling.subscribe(&context, slot).await,
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        drain::drain(context, self.name, TARGET + 1, How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            drain::drain(context, self.name, TARGET + 1, How::Get).await;
+            Ok(())
+        })
     }
 }

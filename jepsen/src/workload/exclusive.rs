@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use lapin::options::{BasicConsumeOptions, BasicPublishOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Connection, Consumer};
@@ -211,80 +211,83 @@ async fn listed(context: &Context) -> Result<Vec<(NodeIndex, BTreeSet<String>)>,
     Ok(all)
 }
 
-#[async_trait]
 impl Workload for Exclusive {
     fn name(&self) -> &'static str {
         "exclusive"
     }
 
-    async fn set_up(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn set_up<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut caller = Caller::new(&context, self.name(), slot);
-        for count in 0u64.. {
-            if !caller.pace().await {
-                return;
-            }
-            let name = format!("{PREFIX}{slot}-{count}");
-            let life = Duration::from_millis(caller.random.random_range(LIFE));
-            let life = if slot.is_multiple_of(FAITHFUL) { FOR_GOOD } else { life };
-            let mut owner = match self.own(caller, name).await {
-                Ok(owner) => owner,
-                Err(back) => {
-                    caller = back;
-                    continue;
-                }
-            };
-            match owner.live(Instant::now() + life).await {
-                Because::Stop => {
-                    self.living.lock().unwrap_or_else(PoisonError::into_inner).push(owner);
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut caller = Caller::new(&context, self.name(), slot);
+            for count in 0u64.. {
+                if !caller.pace().await {
                     return;
                 }
-                Because::Enough => caller = self.end(owner).await,
-                Because::Told => {
-                    owner.told();
-                    caller = self.end(owner).await;
-                    caller.move_on();
+                let name = format!("{PREFIX}{slot}-{count}");
+                let life = Duration::from_millis(caller.random.random_range(LIFE));
+                let life = if slot.is_multiple_of(FAITHFUL) { FOR_GOOD } else { life };
+                let mut owner = match self.own(caller, name).await {
+                    Ok(owner) => owner,
+                    Err(back) => {
+                        caller = back;
+                        continue;
+                    }
+                };
+                match owner.live(Instant::now() + life).await {
+                    Because::Stop => {
+                        self.living.lock().unwrap_or_else(PoisonError::into_inner).push(owner);
+                        return;
+                    }
+                    Because::Enough => caller = self.end(owner).await,
+                    Because::Told => {
+                        owner.told();
+                        caller = self.end(owner).await;
+                        caller.move_on();
+                    }
                 }
             }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        session::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { session::probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let living = std::mem::take(&mut *self.living.lock().unwrap_or_else(PoisonError::into_inner));
-        for mut owner in living {
-            // What ended while the cluster was healed ended its queue too.
-            match owner.connection.status().connected() {
-                true => self.examine(&mut owner).await?,
-                false => owner.told(),
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let living = std::mem::take(&mut *self.living.lock().unwrap_or_else(PoisonError::into_inner));
+            for mut owner in living {
+                // What ended while the cluster was healed ended its queue too.
+                match owner.connection.status().connected() {
+                    true => self.examine(&mut owner).await?,
+                    false => owner.told(),
+                }
+                self.end(owner).await;
             }
-            self.end(owner).await;
-        }
-        let unconsumed = std::mem::take(&mut *self.unconsumed.lock().unwrap_or_else(PoisonError::into_inner));
-        for name in &unconsumed {
-            consume_once(context, name).await?;
-        }
-        let deadline = Instant::now() + GONE_LIMIT;
-        let last = loop {
-            let all = listed(context).await?;
-            if all.iter().all(|(_, names)| names.is_empty()) || Instant::now() > deadline {
-                break all;
+            let unconsumed = std::mem::take(&mut *self.unconsumed.lock().unwrap_or_else(PoisonError::into_inner));
+            for name in &unconsumed {
+                consume_once(context, name).await?;
             }
-            sleep(Duration::from_millis(500)).await;
-        };
-        let caller = Caller::new(context, self.name(), 0);
-        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for name in &ended {
-            for (node, names) in &last {
-                caller.ok("exists", json!({"name": name, "node": node, "found": names.contains(name)}));
+            let deadline = Instant::now() + GONE_LIMIT;
+            let last = loop {
+                let all = listed(context).await?;
+                if all.iter().all(|(_, names)| names.is_empty()) || Instant::now() > deadline {
+                    break all;
+                }
+                sleep(Duration::from_millis(500)).await;
+            };
+            let caller = Caller::new(context, self.name(), 0);
+            let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            for name in &ended {
+                for (node, names) in &last {
+                    caller.ok("exists", json!({"name": name, "node": node, "found": names.contains(name)}));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

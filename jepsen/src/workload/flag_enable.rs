@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -97,75 +97,80 @@ fn shown(caller: &Caller, states: &States, last: bool) {
     caller.ok("flags", json!({"node": caller.node, "enabled": enabled, "changing": changing, "final": last}));
 }
 
-#[async_trait]
 impl Workload for FlagEnable {
     fn name(&self) -> &'static str {
         "flag-enable"
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let broken = |error: std::io::Error| Broken(format!("flag-enable cannot be set up: {error}"));
-        for node in &context.cluster.nodes {
-            define(node).map_err(broken)?;
-        }
-        let members: Vec<Arc<Node>> =
-            context.cluster.members().into_iter().map(|node| context.cluster.node(node).clone()).collect();
-        for node in &members {
-            node.terminate(START_LIMIT).await;
-        }
-        for node in &members {
-            node.start().map_err(broken)?;
-        }
-        for node in &members {
-            node.wait_ready(START_LIMIT).await.map_err(broken)?;
-            let states = states(node).await.map_err(|failure| Broken(failure.why))?;
-            if in_state(&states, "disabled").len() != FLAGS as usize {
-                return Err(Broken(format!("{} does not have the flags disabled: {states:?}", node.name())));
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let broken = |error: std::io::Error| Broken(format!("flag-enable cannot be set up: {error}"));
+            for node in &context.cluster.nodes {
+                define(node).map_err(broken)?;
             }
-        }
-        Ok(())
+            let members: Vec<Arc<Node>> =
+                context.cluster.members().into_iter().map(|node| context.cluster.node(node).clone()).collect();
+            for node in &members {
+                node.terminate(START_LIMIT).await;
+            }
+            for node in &members {
+                node.start().map_err(broken)?;
+            }
+            for node in &members {
+                node.wait_ready(START_LIMIT).await.map_err(broken)?;
+                let states = states(node).await.map_err(|failure| Broken(failure.why))?;
+                if in_state(&states, "disabled").len() != FLAGS as usize {
+                    return Err(Broken(format!("{} does not have the flags disabled: {states:?}", node.name())));
+                }
+            }
+            Ok(())
+        })
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut caller = Caller::new(&context, self.name(), slot);
-        while caller.pace().await {
-            match caller.below(2) {
-                0 => self.enable(&mut caller).await,
-                _ => self.list(&mut caller).await,
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut caller = Caller::new(&context, self.name(), slot);
+            while caller.pace().await {
+                match caller.below(2) {
+                    0 => self.enable(&mut caller).await,
+                    _ => self.list(&mut caller).await,
+                }
+                caller.move_on();
+                tokio::select! {
+                    () = context.stop.cancelled() => return,
+                    () = sleep(PAUSE) => {}
+                }
             }
-            caller.move_on();
-            tokio::select! {
-                () = context.stop.cancelled() => return,
-                () = sleep(PAUSE) => {}
-            }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        states(context.cluster.node(node)).await.map(drop).map_err(OperationError::from)
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { states(context.cluster.node(node)).await.map(drop).map_err(OperationError::from) })
     }
 
     /// Enables one more by way of one node, which is to make all nodes agree.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut caller = Caller::new(context, self.name(), 0);
-        self.enable(&mut caller).await;
-        let deadline = Instant::now() + SETTLE_LIMIT;
-        loop {
-            let mut all: Vec<(NodeIndex, States)> = Vec::new();
-            for node in context.cluster.members() {
-                let states = states(context.cluster.node(node)).await;
-                all.push((node, states.map_err(|failure| Broken(format!("the last list: {}", failure.why)))?));
-            }
-            let calm = |states: &States| in_state(states, "state_changing").is_empty();
-            let agree = all.iter().all(|(_, states)| *states == all[0].1 && calm(states));
-            if agree || Instant::now() > deadline {
-                for (node, states) in all {
-                    caller.node = node;
-                    shown(&caller, &states, true);
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut caller = Caller::new(context, self.name(), 0);
+            self.enable(&mut caller).await;
+            let deadline = Instant::now() + SETTLE_LIMIT;
+            loop {
+                let mut all: Vec<(NodeIndex, States)> = Vec::new();
+                for node in context.cluster.members() {
+                    let states = states(context.cluster.node(node)).await;
+                    all.push((node, states.map_err(|failure| Broken(format!("the last list: {}", failure.why)))?));
                 }
-                return Ok(());
+                let calm = |states: &States| in_state(states, "state_changing").is_empty();
+                let agree = all.iter().all(|(_, states)| *states == all[0].1 && calm(states));
+                if agree || Instant::now() > deadline {
+                    for (node, states) in all {
+                        caller.node = node;
+                        shown(&caller, &states, true);
+                    }
+                    return Ok(());
+                }
+                sleep(PAUSE).await;
             }
-            sleep(PAUSE).await;
-        }
+        })
     }
 }

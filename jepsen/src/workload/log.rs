@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use lapin::types::FieldTable;
 use rand::RngExt;
@@ -93,7 +93,6 @@ async fn replay_natively(context: &Arc<Context>) {
     Scribe::new(context, NAME, 0).info("replay", json!({}), "no node serves the stream protocol".to_owned());
 }
 
-#[async_trait]
 impl Workload for Log {
     fn name(&self) -> &'static str {
         NAME
@@ -107,56 +106,62 @@ impl Workload for Log {
         vec![format!("stream.listeners.tcp.1 = {{address}}:{STREAM_PORT}")]
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut arguments = FieldTable::default();
-        queues::set_text(&mut arguments, "x-queue-type", "stream");
-        queues::set_number(&mut arguments, "x-initial-cluster-size", context.options.replicas() as i64);
-        queues::set_number(&mut arguments, "x-stream-max-segment-size-bytes", SEGMENT_BYTES);
-        queues::declare(context, NAME, &[arguments]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut arguments = FieldTable::default();
+            queues::set_text(&mut arguments, "x-queue-type", "stream");
+            queues::set_number(&mut arguments, "x-initial-cluster-size", context.options.replicas() as i64);
+            queues::set_number(&mut arguments, "x-stream-max-segment-size-bytes", SEGMENT_BYTES);
+            queues::declare(context, NAME, &[arguments]).await
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(4)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        if slot.is_multiple_of(4) {
-            return self.0.run(&context, slot).await;
-        }
-        let (mut random, mut place, mut from) =
-            (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot), 0);
-        while context.pace(&mut random).await {
-            let node = place.choose(&context, &mut random);
-            let (address, name) = (context.cluster.node(node).amqp().ip(), queues::name(NAME, 0));
-            let entries = match slot % 4 {
-                1 => read(&context, node, from, VISIT, QUIET).await.unwrap_or_default(),
-                2 => {
-                    produce(&context, node, VISIT as u64).await;
-                    continue;
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if slot.is_multiple_of(4) {
+                return self.0.run(&context, slot).await;
+            }
+            let (mut random, mut place, mut from) =
+                (context.streams.stream(&format!("{NAME}/{slot}")), Place::new(slot), 0);
+            while context.pace(&mut random).await {
+                let node = place.choose(&context, &mut random);
+                let (address, name) = (context.cluster.node(node).amqp().ip(), queues::name(NAME, 0));
+                let entries = match slot % 4 {
+                    1 => read(&context, node, from, VISIT, QUIET).await.unwrap_or_default(),
+                    2 => {
+                        produce(&context, node, VISIT as u64).await;
+                        continue;
+                    }
+                    _ => stream::read(address, &name, from, VISIT, QUIET).await.unwrap_or_default(),
+                };
+                if let Some((last, _)) = entries.last() {
+                    from = last.saturating_sub(random.random_range(0..VISIT as u64));
+                    Scribe::new(&context, NAME, node).ok("poll", json!({"entries": entries}));
                 }
-                _ => stream::read(address, &name, from, VISIT, QUIET).await.unwrap_or_default(),
+            }
+        })
+    }
+
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.0.probe(context, node).await })
+    }
+
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let replay = |node| async move {
+                let scribe = Scribe::new(context, NAME, node);
+                match read(context, node, 0, usize::MAX, FINAL_QUIET).await {
+                    Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
+                    Err(error) => scribe.info("replay", json!({}), error.to_string()),
+                }
             };
-            if let Some((last, _)) = entries.last() {
-                from = last.saturating_sub(random.random_range(0..VISIT as u64));
-                Scribe::new(&context, NAME, node).ok("poll", json!({"entries": entries}));
-            }
-        }
-    }
-
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.0.probe(context, node).await
-    }
-
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let replay = |node| async move {
-            let scribe = Scribe::new(context, NAME, node);
-            match read(context, node, 0, usize::MAX, FINAL_QUIET).await {
-                Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
-                Err(error) => scribe.info("replay", json!({}), error.to_string()),
-            }
-        };
-        replay_natively(context).await;
-        join_all(context.cluster.members().into_iter().map(replay)).await;
-        Ok(())
+            replay_natively(context).await;
+            join_all(context.cluster.members().into_iter().map(replay)).await;
+            Ok(())
+        })
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::AMQPValue;
 use rand::Rng;
@@ -226,7 +226,6 @@ impl Change {
     }
 }
 
-#[async_trait]
 impl Workload for Members {
     fn name(&self) -> &'static str {
         "members"
@@ -236,20 +235,22 @@ impl Workload for Members {
         format!("//{QUEUE}")
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let broken = |why: String| Broken(format!("members cannot be set up: {why}"));
-        let node = context.cluster.node(0);
-        let (_connection, channel) = session::connect(context, 0).await.map_err(|failure| broken(failure.why))?;
-        let mut arguments = texts(&[("x-queue-type", "quorum")]);
-        let size = context.cluster.initial as i32;
-        arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(size));
-        let declare = channel.queue_declare(QUEUE.into(), QueueDeclareOptions::durable(), arguments);
-        declare.await.map_err(|error| broken(error.to_string()))?;
-        let found = (cluster_members(node).await, queue_members(node).await);
-        let (Ok(inside), Ok(here)) = found else { return Err(broken(format!("{found:?}"))) };
-        self.wanted(CLUSTER, |wanted| wanted.members = inside);
-        self.wanted(QUEUE, |wanted| wanted.members = here);
-        Ok(())
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let broken = |why: String| Broken(format!("members cannot be set up: {why}"));
+            let node = context.cluster.node(0);
+            let (_connection, channel) = session::connect(context, 0).await.map_err(|failure| broken(failure.why))?;
+            let mut arguments = texts(&[("x-queue-type", "quorum")]);
+            let size = context.cluster.initial as i32;
+            arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(size));
+            let declare = channel.queue_declare(QUEUE.into(), QueueDeclareOptions::durable(), arguments);
+            declare.await.map_err(|error| broken(error.to_string()))?;
+            let found = (cluster_members(node).await, queue_members(node).await);
+            let (Ok(inside), Ok(here)) = found else { return Err(broken(format!("{found:?}"))) };
+            self.wanted(CLUSTER, |wanted| wanted.members = inside);
+            self.wanted(QUEUE, |wanted| wanted.members = here);
+            Ok(())
+        })
     }
 
     /// One client: no two changes are under way at once.
@@ -257,44 +258,48 @@ impl Workload for Members {
         1
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut caller = Caller::new(&context, self.name(), slot);
-        while caller.pace().await {
-            // What was not possible is tried again by way of another node.
-            let _ = self.turn(&mut caller).await;
-            caller.move_on();
-            tokio::select! {
-                () = context.stop.cancelled() => return,
-                () = sleep(PAUSE) => {}
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut caller = Caller::new(&context, self.name(), slot);
+            while caller.pace().await {
+                // What was not possible is tried again by way of another node.
+                let _ = self.turn(&mut caller).await;
+                caller.move_on();
+                tokio::select! {
+                    () = context.stop.cancelled() => return,
+                    () = sleep(PAUSE) => {}
+                }
             }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        queue_members(context.cluster.node(node)).await.map(drop).map_err(OperationError::from)
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { queue_members(context.cluster.node(node)).await.map(drop).map_err(OperationError::from) })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut caller = Caller::new(context, self.name(), 0);
-        let restarted = self.restart_removed(&mut caller).await;
-        restarted.map_err(|failure| Broken(format!("a node whose member was removed: {}", failure.why)))?;
-        let deadline = Instant::now() + SETTLE_LIMIT;
-        let all = loop {
-            let mut all = Vec::new();
-            for node in context.cluster.members() {
-                let compared = self.compared(context.cluster.node(node)).await;
-                let compared = compared.map_err(|failure| Broken(format!("the last members: {}", failure.why)))?;
-                all.extend(compared.map(|compared| (node, compared)));
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut caller = Caller::new(context, self.name(), 0);
+            let restarted = self.restart_removed(&mut caller).await;
+            restarted.map_err(|failure| Broken(format!("a node whose member was removed: {}", failure.why)))?;
+            let deadline = Instant::now() + SETTLE_LIMIT;
+            let all = loop {
+                let mut all = Vec::new();
+                for node in context.cluster.members() {
+                    let compared = self.compared(context.cluster.node(node)).await;
+                    let compared = compared.map_err(|failure| Broken(format!("the last members: {}", failure.why)))?;
+                    all.extend(compared.map(|compared| (node, compared)));
+                }
+                if all.iter().all(|(_, (_, found, wanted))| found == wanted) || Instant::now() > deadline {
+                    break all;
+                }
+                sleep(PAUSE).await;
+            };
+            for (node, (of, found, wanted)) in all {
+                caller.node = node;
+                caller.ok("members", json!({"queue": of, "members": found, "desired": wanted, "final": true}));
             }
-            if all.iter().all(|(_, (_, found, wanted))| found == wanted) || Instant::now() > deadline {
-                break all;
-            }
-            sleep(PAUSE).await;
-        };
-        for (node, (of, found, wanted)) in all {
-            caller.node = node;
-            caller.ok("members", json!({"queue": of, "members": found, "desired": wanted, "final": true}));
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

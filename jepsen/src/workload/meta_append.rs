@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use warren_proto::test_service::{List, MicroOp, TxnRequest};
 
@@ -51,43 +51,46 @@ fn described(parts: &[MicroOp], found: Option<&[List]>) -> Value {
     json!({"ops": parts.iter().enumerate().map(part).collect::<Vec<Value>>()})
 }
 
-#[async_trait]
 impl Workload for MetaAppend {
     fn name(&self) -> &'static str {
         "meta-append"
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        kv::check_service(context).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { kv::check_service(context).await })
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut client = KvClient::new(&context, self.name(), slot);
-        while client.next().await.is_some() {
-            let parts = self.parts(&mut client.caller);
-            let access = if parts.iter().any(|part| part.append.is_some()) { Access::Write } else { Access::Read };
-            let request = TxnRequest { ops: parts.clone() };
-            let call = |mut kv: MetaKv| async move { kv.txn(request).await };
-            if let Ok(reply) = client.call("txn", described(&parts, None), access, call).await {
-                client.caller.ok("txn", described(&parts, Some(&reply.results)));
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut client = KvClient::new(&context, self.name(), slot);
+            while client.next().await.is_some() {
+                let parts = self.parts(&mut client.caller);
+                let access = if parts.iter().any(|part| part.append.is_some()) { Access::Write } else { Access::Read };
+                let request = TxnRequest { ops: parts.clone() };
+                let call = |mut kv: MetaKv| async move { kv.txn(request).await };
+                if let Ok(reply) = client.call("txn", described(&parts, None), access, call).await {
+                    client.caller.ok("txn", described(&parts, Some(&reply.results)));
+                }
             }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        kv::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { kv::probe(context, node).await })
     }
 
     /// Reads every list once more, so that what was added last is seen too.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let last = (self.next.load(Ordering::Relaxed) / APPENDS + 1) * KEYS;
-        let keys: Vec<String> = (0..last).map(|key| format!("a{key}")).collect();
-        let mut client = KvClient::new(context, self.name(), 0);
-        for keys in keys.chunks(KEYS as usize) {
-            let parts: Vec<MicroOp> = keys.iter().map(|key| MicroOp { key: key.clone(), append: None }).collect();
-            read_all(&mut client, &parts).await?;
-        }
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let last = (self.next.load(Ordering::Relaxed) / APPENDS + 1) * KEYS;
+            let keys: Vec<String> = (0..last).map(|key| format!("a{key}")).collect();
+            let mut client = KvClient::new(context, self.name(), 0);
+            for keys in keys.chunks(KEYS as usize) {
+                let parts: Vec<MicroOp> = keys.iter().map(|key| MicroOp { key: key.clone(), append: None }).collect();
+                read_all(&mut client, &parts).await?;
+            }
+            Ok(())
+        })
     }
 }
 

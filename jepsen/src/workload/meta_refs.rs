@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lapin::options::{
     ExchangeBindOptions, ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions,
     QueueDeleteOptions,
@@ -187,14 +187,13 @@ async fn export(caller: &mut Caller) -> Result<(), Failure> {
     }
 }
 
-#[async_trait]
 impl Workload for MetaRefs {
     fn name(&self) -> &'static str {
         "meta-refs"
     }
 
-    async fn set_up(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn set_up<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// One that exports and two that change things at least.
@@ -202,32 +201,36 @@ impl Workload for MetaRefs {
         asked.max(EXPORTERS)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut session = Session::new(&context, self.name(), slot);
-        if slot.is_multiple_of(EXPORTERS) {
-            while session.caller.pace().await {
-                let _ = export(&mut session.caller).await;
-                session.caller.move_on();
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut session = Session::new(&context, self.name(), slot);
+            if slot.is_multiple_of(EXPORTERS) {
+                while session.caller.pace().await {
+                    let _ = export(&mut session.caller).await;
+                    session.caller.move_on();
+                }
+                return;
             }
-            return;
-        }
-        while session.next().await.is_some() {
-            let _ = self.change(&mut session).await;
-        }
+            while session.next().await.is_some() {
+                let _ = self.change(&mut session).await;
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        session::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { session::probe(context, node).await })
     }
 
     /// Every node exports once more.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        for node in context.cluster.members() {
-            let mut caller = Caller::new(context, self.name(), 0);
-            caller.node = node;
-            export(&mut caller).await.map_err(|failure| Broken(format!("the last export: {}", failure.why)))?;
-        }
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            for node in context.cluster.members() {
+                let mut caller = Caller::new(context, self.name(), 0);
+                caller.node = node;
+                export(&mut caller).await.map_err(|failure| Broken(format!("the last export: {}", failure.why)))?;
+            }
+            Ok(())
+        })
     }
 }
 

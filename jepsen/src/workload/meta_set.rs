@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lapin::options::{
     ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
 };
@@ -165,62 +165,67 @@ async fn settled(context: &Context) -> Vec<(NodeIndex, Result<Lists, Failure>)> 
     }
 }
 
-#[async_trait]
 impl Workload for MetaSet {
     fn name(&self) -> &'static str {
         "meta-set"
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let why = |why: String| Broken(format!("meta-set cannot be set up: {why}"));
-        let node = context.cluster.members().first().copied().unwrap_or_default();
-        let (_connection, channel) = session::connect(context, node).await.map_err(|failure| why(failure.why))?;
-        let (exchange, queue) = (ExchangeDeclareOptions { durable: true, ..Default::default() }, TARGET);
-        let source = channel.exchange_declare(SOURCE.into(), ExchangeKind::Direct, exchange, FieldTable::default());
-        source.await.map_err(|error| why(error.to_string()))?;
-        let arguments = texts(&[("x-queue-type", "quorum")]);
-        let target = channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
-        target.await.map_err(|error| why(error.to_string()))?;
-        Ok(())
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let why = |why: String| Broken(format!("meta-set cannot be set up: {why}"));
+            let node = context.cluster.members().first().copied().unwrap_or_default();
+            let (_connection, channel) = session::connect(context, node).await.map_err(|failure| why(failure.why))?;
+            let (exchange, queue) = (ExchangeDeclareOptions { durable: true, ..Default::default() }, TARGET);
+            let source = channel.exchange_declare(SOURCE.into(), ExchangeKind::Direct, exchange, FieldTable::default());
+            source.await.map_err(|error| why(error.to_string()))?;
+            let arguments = texts(&[("x-queue-type", "quorum")]);
+            let target = channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
+            target.await.map_err(|error| why(error.to_string()))?;
+            Ok(())
+        })
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut session = Session::new(&context, self.name(), slot);
-        for count in 0u64.. {
-            if session.next().await.is_none() {
-                return;
-            }
-            let full = self.there().len() >= MOST;
-            match session.caller.below(10) {
-                0..7 if !full => {
-                    let name = format!("{PREFIX}{slot}-{count}");
-                    self.declare(&mut session, name).await;
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut session = Session::new(&context, self.name(), slot);
+            for count in 0u64.. {
+                if session.next().await.is_none() {
+                    return;
                 }
-                _ => self.delete(&mut session).await,
-            }
-        }
-    }
-
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        session::probe(context, node).await
-    }
-
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        for (node, lists) in settled(context).await {
-            let mut caller = Caller::new(context, self.name(), 0);
-            caller.node = node;
-            for kind in Kind::ALL {
-                let mut value: Value = json!({"node": node, "kind": kind.word(), "names": null, "final": true});
-                caller.invoke("list", &value);
-                match &lists {
-                    Ok(lists) => {
-                        value["names"] = json!(lists[&kind]);
-                        caller.ok("list", value);
+                let full = self.there().len() >= MOST;
+                match session.caller.below(10) {
+                    0..7 if !full => {
+                        let name = format!("{PREFIX}{slot}-{count}");
+                        self.declare(&mut session, name).await;
                     }
-                    Err(failure) => caller.failed("list", value, &Failure::certain(&failure.why)),
+                    _ => self.delete(&mut session).await,
                 }
             }
-        }
-        Ok(())
+        })
+    }
+
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { session::probe(context, node).await })
+    }
+
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            for (node, lists) in settled(context).await {
+                let mut caller = Caller::new(context, self.name(), 0);
+                caller.node = node;
+                for kind in Kind::ALL {
+                    let mut value: Value = json!({"node": node, "kind": kind.word(), "names": null, "final": true});
+                    caller.invoke("list", &value);
+                    match &lists {
+                        Ok(lists) => {
+                            value["names"] = json!(lists[&kind]);
+                            caller.ok("list", value);
+                        }
+                        Err(failure) => caller.failed("list", value, &Failure::certain(&failure.why)),
+                    }
+                }
+            }
+            Ok(())
+        })
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use warren_proto::test_service::FailpointRequest;
@@ -59,7 +59,6 @@ async fn state(node: &Node) -> Result<Value, Failure> {
     Ok(json!({"store": status["store"], "flag": flag, "objects": objects.count()}))
 }
 
-#[async_trait]
 impl Workload for Migrate {
     fn name(&self) -> &'static str {
         "migrate"
@@ -77,55 +76,64 @@ impl Workload for Migrate {
         1
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let node = context.cluster.node(0);
-        let exchange = |n| json!({"vhost": "/", "name": format!("{PREFIX}{n}"), "type": "direct", "durable": true});
-        let file = node.folder().join("migrate.json");
-        let preload = async {
-            std::fs::write(&file, json!({"exchanges": (0..PRELOADED).map(exchange).collect::<Vec<_>>()}).to_string())?;
-            command(node, "ctl", &["import_definitions", &file.to_string_lossy()], TIMEOUT).await?;
-            state(node).await
-        };
-        match preload.await {
-            Ok(state) if state["store"] == "legacy" => Ok(()),
-            Ok(state) => Err(Broken(format!("the cluster is not on the legacy store: {state}"))),
-            Err(failure) => Err(Broken(format!("failed to preload the legacy store: {}", failure.why))),
-        }
-    }
-
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut caller = Caller::new(&context, self.name(), slot);
-        sleep(FIRST_ATTEMPT_AFTER).await;
-        while caller.pace().await {
-            // Fails on a node that is down, or that has no failpoints.
-            let _ = tokio::time::timeout(RETRY_DELAY, slow_down(context.cluster.node(caller.node))).await;
-            if enable(&mut caller).await {
-                return;
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let node = context.cluster.node(0);
+            let exchange = |n| json!({"vhost": "/", "name": format!("{PREFIX}{n}"), "type": "direct", "durable": true});
+            let file = node.folder().join("migrate.json");
+            let preload = async {
+                std::fs::write(
+                    &file,
+                    json!({"exchanges": (0..PRELOADED).map(exchange).collect::<Vec<_>>()}).to_string(),
+                )?;
+                command(node, "ctl", &["import_definitions", &file.to_string_lossy()], TIMEOUT).await?;
+                state(node).await
+            };
+            match preload.await {
+                Ok(state) if state["store"] == "legacy" => Ok(()),
+                Ok(state) => Err(Broken(format!("the cluster is not on the legacy store: {state}"))),
+                Err(failure) => Err(Broken(format!("failed to preload the legacy store: {}", failure.why))),
             }
-            caller.move_on();
-            sleep(RETRY_DELAY).await;
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        super::session::probe(context, node).await
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut caller = Caller::new(&context, self.name(), slot);
+            sleep(FIRST_ATTEMPT_AFTER).await;
+            while caller.pace().await {
+                // Fails on a node that is down, or that has no failpoints.
+                let _ = tokio::time::timeout(RETRY_DELAY, slow_down(context.cluster.node(caller.node))).await;
+                if enable(&mut caller).await {
+                    return;
+                }
+                caller.move_on();
+                sleep(RETRY_DELAY).await;
+            }
+        })
+    }
+
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { super::session::probe(context, node).await })
     }
 
     /// Whatever earlier attempts left, one on the healed cluster must succeed.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut caller = Caller::new(context, self.name(), 0);
-        let deadline = Instant::now() + TIMEOUT;
-        while !enable(&mut caller).await && Instant::now() < deadline {
-            sleep(RETRY_DELAY).await;
-        }
-        for node in context.cluster.members() {
-            caller.node = node;
-            caller.invoke("store", &Value::Null);
-            match state(context.cluster.node(node)).await {
-                Ok(state) => caller.ok("store", state),
-                Err(failure) => caller.failed("store", Value::Null, &failure),
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut caller = Caller::new(context, self.name(), 0);
+            let deadline = Instant::now() + TIMEOUT;
+            while !enable(&mut caller).await && Instant::now() < deadline {
+                sleep(RETRY_DELAY).await;
             }
-        }
-        Ok(())
+            for node in context.cluster.members() {
+                caller.node = node;
+                caller.invoke("store", &Value::Null);
+                match state(context.cluster.node(node)).await {
+                    Ok(state) => caller.ok("store", state),
+                    Err(failure) => caller.failed("store", Value::Null, &failure),
+                }
+            }
+            Ok(())
+        })
     }
 }

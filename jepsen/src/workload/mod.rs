@@ -33,7 +33,7 @@ mod unique_create;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use crate::context::Context;
 use crate::options::{Options, OptionsError, Reads};
@@ -64,7 +64,6 @@ impl std::error::Error for Broken {}
 pub const METADATA: &str = "metadata";
 
 /// Something that clients do. Records carry its name.
-#[async_trait]
 pub trait Workload: Send + Sync {
     /// Its name on the command line.
     fn name(&self) -> &'static str;
@@ -75,7 +74,7 @@ pub trait Workload: Send + Sync {
     }
 
     /// Declares what it needs, before any fault.
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken>;
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>>;
 
     /// Lines that it wants in the nodes' configuration files. `{address}` stands for the node's own.
     fn settings(&self) -> Vec<String> {
@@ -89,13 +88,13 @@ pub trait Workload: Send + Sync {
 
     /// One client, until [`Context::stop`] is cancelled. It reconnects by itself, to another node if need be, and takes a new
     /// process number after each operation of which nobody knows what became of it.
-    async fn process(&self, context: Arc<Context>, slot: usize);
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()>;
 
     /// One operation by way of a node, as proof that the healed cluster works. An error says what did not.
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError>;
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>>;
 
     /// After the recovery gate: drains and reads what the checkers want to see at the end.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken>;
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>>;
 }
 
 /// Makes a workload as the options have it.

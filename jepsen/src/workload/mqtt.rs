@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use rand::{Rng, RngExt};
 use rumqttc::{Packet, PubAck, PubComp, PubRec, PubRel, Publish, QoS, Subscribe};
 use serde_json::{Value, json};
@@ -37,7 +37,6 @@ struct Publisher {
     pending: Option<Packet>,
 }
 
-#[async_trait]
 impl Workload for Mqtt {
     fn name(&self) -> &'static str {
         self.name
@@ -47,53 +46,62 @@ impl Workload for Mqtt {
         vec![format!("mqtt.listeners.tcp.1 = {{address}}:{MQTT_PORT}"), "mqtt.durable_queue_type = quorum".to_owned()]
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        for slot in 0..self.unreleased.len() {
-            let subscribe = Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&self.filter, QoS::ExactlyOnce) });
-            let reply = async { open(context, 0, &self.client_id(slot)).await?.call(subscribe).await };
-            reply.await.map_err(|error| Broken(format!("cannot subscribe over MQTT: {error}")))?;
-        }
-        Ok(())
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            for slot in 0..self.unreleased.len() {
+                let subscribe =
+                    Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&self.filter, QoS::ExactlyOnce) });
+                let reply = async { open(context, 0, &self.client_id(slot)).await?.call(subscribe).await };
+                reply.await.map_err(|error| Broken(format!("cannot subscribe over MQTT: {error}")))?;
+            }
+            Ok(())
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(self.unreleased.len() + 1)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut random = context.streams.stream(&format!("{}/{slot}", self.name));
-        let (client_id, mut publisher) = (self.client_id(slot), Publisher::new(self.name));
-        while context.rest(RETRY).await {
-            let node = random.random_range(0..context.options.nodes);
-            let Ok(mut connection) = open(&context, node, &client_id).await else { continue };
-            let (scribe, stay) =
-                (Scribe::new(&context, self.name, node), Duration::from_millis(random.random_range(1_000..6_000)));
-            // The socket is dropped wherever the flows happen to be.
-            let _ = match self.unreleased.get(slot) {
-                Some(unreleased) => timeout(stay, receive(unreleased, &scribe, &mut connection)).await,
-                None => timeout(stay, publisher.run(&context, &scribe, &mut connection, &mut random)).await,
-            };
-        }
-    }
-
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        let (scribe, mut publisher) = (Scribe::new(context, self.name, node), Publisher::new(self.name));
-        let published = async {
-            publisher.step(&scribe, &mut open(context, node, &format!("{}-probe-{node}", self.name)).await?).await
-        };
-        published.await.map_err(OperationError::Io)
-    }
-
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        // The second round takes what other members have handed over in the first.
-        let rounds = self.unreleased.len().min(2);
-        for slot in (0..rounds).flat_map(|_| 0..self.unreleased.len()) {
-            if !self.drain(context, slot).await {
-                return Ok(());
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut random = context.streams.stream(&format!("{}/{slot}", self.name));
+            let (client_id, mut publisher) = (self.client_id(slot), Publisher::new(self.name));
+            while context.rest(RETRY).await {
+                let node = random.random_range(0..context.options.nodes);
+                let Ok(mut connection) = open(&context, node, &client_id).await else { continue };
+                let (scribe, stay) =
+                    (Scribe::new(&context, self.name, node), Duration::from_millis(random.random_range(1_000..6_000)));
+                // The socket is dropped wherever the flows happen to be.
+                let _ = match self.unreleased.get(slot) {
+                    Some(unreleased) => timeout(stay, receive(unreleased, &scribe, &mut connection)).await,
+                    None => timeout(stay, publisher.run(&context, &scribe, &mut connection, &mut random)).await,
+                };
             }
-        }
-        Scribe::new(context, self.name, 0).ok("drained", json!({}));
-        Ok(())
+        })
+    }
+
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move {
+            let (scribe, mut publisher) = (Scribe::new(context, self.name, node), Publisher::new(self.name));
+            let published = async {
+                publisher.step(&scribe, &mut open(context, node, &format!("{}-probe-{node}", self.name)).await?).await
+            };
+            published.await.map_err(OperationError::Io)
+        })
+    }
+
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            // The second round takes what other members have handed over in the first.
+            let rounds = self.unreleased.len().min(2);
+            for slot in (0..rounds).flat_map(|_| 0..self.unreleased.len()) {
+                if !self.drain(context, slot).await {
+                    return Ok(());
+                }
+            }
+            Scribe::new(context, self.name, 0).ok("drained", json!({}));
+            Ok(())
+        })
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use lapin::options::{
     BasicPublishOptions, ConfirmSelectOptions, ExchangeBindOptions, ExchangeDeclareOptions, ExchangeDeleteOptions,
@@ -77,40 +77,41 @@ async fn route_everywhere(context: &Arc<Context>, workload: &'static str, key: &
     join_all(context.cluster.members().into_iter().map(route)).await;
 }
 
-#[async_trait]
 impl Workload for Propagation {
     fn name(&self) -> &'static str {
         "propagation"
     }
 
-    async fn set_up(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn set_up<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 
     fn processes(&self, _: usize) -> usize {
         CLIENTS
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut session = Session::new(&context, self.name(), slot);
-        while session.next().await.is_some() {
-            let key = &format!("jepsen.propagation.{}", context.new_process());
-            if session.call("bind", json!({"key": key}), |channel| bind(channel, key)).await.is_ok() {
-                route_everywhere(&context, self.name(), key).await;
-                let way = session.caller.below(3);
-                if session.call("unbind", json!({"key": key}), |channel| unbind(channel, key, way)).await.is_ok() {
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut session = Session::new(&context, self.name(), slot);
+            while session.next().await.is_some() {
+                let key = &format!("jepsen.propagation.{}", context.new_process());
+                if session.call("bind", json!({"key": key}), |channel| bind(channel, key)).await.is_ok() {
                     route_everywhere(&context, self.name(), key).await;
+                    let way = session.caller.below(3);
+                    if session.call("unbind", json!({"key": key}), |channel| unbind(channel, key, way)).await.is_ok() {
+                        route_everywhere(&context, self.name(), key).await;
+                    }
                 }
+                let _ = session.call("clean", json!({"key": key}), |channel| unbind(channel, key, 0)).await;
             }
-            let _ = session.call("clean", json!({"key": key}), |channel| unbind(channel, key, 0)).await;
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        session::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { session::probe(context, node).await })
     }
 
-    async fn finish(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn finish<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 }

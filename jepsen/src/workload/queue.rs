@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
@@ -71,7 +71,6 @@ impl QueueWorkload {
     }
 }
 
-#[async_trait]
 impl Workload for QueueWorkload {
     fn name(&self) -> &'static str {
         self.name
@@ -81,28 +80,34 @@ impl Workload for QueueWorkload {
         queues::first_group(self.name)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        queues::declare(context, self.name, &vec![queues::quorum(self.replicas); self.queues]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(
+            async move { queues::declare(context, self.name, &vec![queues::quorum(self.replicas); self.queues]).await },
+        )
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(2)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match slot % 2 {
-            0 => self.publisher.run(&context, slot).await,
-            _ if self.polls(slot / 2) => self.consumer.poll(&context, slot).await,
-            _ => self.consumer.subscribe(&context, slot).await,
-        }
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match slot % 2 {
+                0 => self.publisher.run(&context, slot).await,
+                _ if self.polls(slot / 2) => self.consumer.poll(&context, slot).await,
+                _ => self.consumer.subscribe(&context, slot).await,
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        drain::drain(context, self.name, self.queues, How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            drain::drain(context, self.name, self.queues, How::Get).await;
+            Ok(())
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
 use super::drain::How;
@@ -46,7 +46,6 @@ impl QueueOrder {
     }
 }
 
-#[async_trait]
 impl Workload for QueueOrder {
     fn name(&self) -> &'static str {
         NAME
@@ -56,30 +55,36 @@ impl Workload for QueueOrder {
         queues::first_group(NAME)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        queues::declare(context, NAME, &vec![queues::quorum(self.replicas); PREFETCH.len()]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(
+            async move { queues::declare(context, NAME, &vec![queues::quorum(self.replicas); PREFETCH.len()]).await },
+        )
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(PREFETCH.len() + 1)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match PREFETCH.get(slot) {
-            Some(prefetch) => {
-                let consumer = Consumer { queues: vec![slot], prefetch: *prefetch, ..self.consumer.clone() };
-                consumer.subscribe(&context, slot).await;
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match PREFETCH.get(slot) {
+                Some(prefetch) => {
+                    let consumer = Consumer { queues: vec![slot], prefetch: *prefetch, ..self.consumer.clone() };
+                    consumer.subscribe(&context, slot).await;
+                }
+                None => self.publisher.run(&context, slot).await,
             }
-            None => self.publisher.run(&context, slot).await,
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        drain::drain(context, NAME, PREFETCH.len(), How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            drain::drain(context, NAME, PREFETCH.len(), How::Get).await;
+            Ok(())
+        })
     }
 }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serde_json::json;
 use warren_proto::test_service::{CasRequest, GetRequest, PutRequest, ReadMode};
 
@@ -102,7 +102,6 @@ fn only_reads(slot: usize, nodes: usize) -> bool {
     (slot / nodes + slot % nodes) % 2 == 1
 }
 
-#[async_trait]
 impl Workload for Register {
     fn name(&self) -> &'static str {
         match self.reads {
@@ -111,37 +110,39 @@ impl Workload for Register {
         }
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        kv::check_service(context).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { kv::check_service(context).await })
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut client = KvClient::new(&context, self.name(), slot);
-        let only_reads = only_reads(slot, context.cluster.members().len());
-        let (mut known, mut written) = (Known::default(), 0);
-        while client.next().await.is_some() {
-            let key = self.keys.take(slot);
-            if key != known.key {
-                known = Known { key, version: 0 };
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut client = KvClient::new(&context, self.name(), slot);
+            let only_reads = only_reads(slot, context.cluster.members().len());
+            let (mut known, mut written) = (Known::default(), 0);
+            while client.next().await.is_some() {
+                let key = self.keys.take(slot);
+                if key != known.key {
+                    known = Known { key, version: 0 };
+                }
+                written += 1;
+                // No two clients write the same, so that a read tells who wrote.
+                let value = written * 1000 + slot as u64;
+                match client.caller.below(10) {
+                    _ if only_reads => drop(self.read(&mut client, &mut known).await),
+                    0..5 => drop(self.read(&mut client, &mut known).await),
+                    5..8 => self.write(&mut client, slot, &mut known, value).await,
+                    _ => self.swap(&mut client, slot, &mut known, value).await,
+                }
             }
-            written += 1;
-            // No two clients write the same, so that a read tells who wrote.
-            let value = written * 1000 + slot as u64;
-            match client.caller.below(10) {
-                _ if only_reads => drop(self.read(&mut client, &mut known).await),
-                0..5 => drop(self.read(&mut client, &mut known).await),
-                5..8 => self.write(&mut client, slot, &mut known, value).await,
-                _ => self.swap(&mut client, slot, &mut known, value).await,
-            }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        kv::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { kv::probe(context, node).await })
     }
 
-    async fn finish(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn finish<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

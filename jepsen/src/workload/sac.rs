@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use lapin::types::{AMQPValue, FieldTable};
 use serde_json::json;
@@ -103,7 +103,6 @@ async fn rank(context: &Arc<Context>, publisher: &Publisher) -> Result<(), Opera
     taken.into_iter().chain([published]).collect()
 }
 
-#[async_trait]
 impl Workload for Sac {
     fn name(&self) -> &'static str {
         NAME
@@ -113,34 +112,40 @@ impl Workload for Sac {
         queues::first_group(NAME)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let mut arguments = queues::quorum(self.replicas);
-        arguments.insert("x-single-active-consumer".into(), AMQPValue::Boolean(true));
-        set_number(&mut arguments, "x-consumer-disconnected-timeout", DISCONNECTED_TIMEOUT);
-        queues::declare(context, NAME, &[arguments]).await
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let mut arguments = queues::quorum(self.replicas);
+            arguments.insert("x-single-active-consumer".into(), AMQPValue::Boolean(true));
+            set_number(&mut arguments, "x-consumer-disconnected-timeout", DISCONNECTED_TIMEOUT);
+            queues::declare(context, NAME, &[arguments]).await
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(4)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match slot % 4 {
-            0 | 2 => self.publisher.run(&context, slot).await,
-            1 => self.consumer.subscribe(&context, slot).await,
-            _ => self.slow.subscribe(&context, slot).await,
-        }
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match slot % 4 {
+                0 | 2 => self.publisher.run(&context, slot).await,
+                1 => self.consumer.subscribe(&context, slot).await,
+                _ => self.slow.subscribe(&context, slot).await,
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        if let Err(why) = rank(context, &self.publisher).await {
-            Scribe::new(context, NAME, 0).info("rank", json!({}), why.to_string());
-        }
-        drain::drain(context, NAME, 1, How::Subscribe).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            if let Err(why) = rank(context, &self.publisher).await {
+                Scribe::new(context, NAME, 0).info("rank", json!({}), why.to_string());
+            }
+            drain::drain(context, NAME, 1, How::Subscribe).await;
+            Ok(())
+        })
     }
 }

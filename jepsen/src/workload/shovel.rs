@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -64,7 +64,6 @@ async fn await_empty_source(context: &Context) {
     }
 }
 
-#[async_trait]
 impl Workload for Shovel {
     fn name(&self) -> &'static str {
         NAME
@@ -74,40 +73,46 @@ impl Workload for Shovel {
         queues::first_group(NAME)
     }
 
-    async fn set_up(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        queues::declare(context, NAME, &vec![queues::quorum(self.replicas); 2]).await?;
-        let definition = json!({
-            "src-uri": "amqp://",
-            "src-queue": queues::name(NAME, SOURCE),
-            "dest-uri": "amqp://",
-            "dest-queue": queues::name(NAME, DESTINATION),
-            "reconnect-delay": 1,
-        });
-        let arguments = ["set_parameter", "shovel", NAME, &definition.to_string()];
-        command(context.cluster.node(0), "ctl", &arguments, COMMAND_TIMEOUT)
-            .await
-            .map_err(|failure| Broken(failure.why))
+    fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            queues::declare(context, NAME, &vec![queues::quorum(self.replicas); 2]).await?;
+            let definition = json!({
+                "src-uri": "amqp://",
+                "src-queue": queues::name(NAME, SOURCE),
+                "dest-uri": "amqp://",
+                "dest-queue": queues::name(NAME, DESTINATION),
+                "reconnect-delay": 1,
+            });
+            let arguments = ["set_parameter", "shovel", NAME, &definition.to_string()];
+            command(context.cluster.node(0), "ctl", &arguments, COMMAND_TIMEOUT)
+                .await
+                .map_err(|failure| Broken(failure.why))
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {
         asked.max(2)
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        match slot % 2 {
-            0 => self.publisher.run(&context, slot).await,
-            _ => self.consumer.subscribe(&context, slot).await,
-        }
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match slot % 2 {
+                0 => self.publisher.run(&context, slot).await,
+                _ => self.consumer.subscribe(&context, slot).await,
+            }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        self.publisher.probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { self.publisher.probe(context, node).await })
     }
 
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        // The checker reports what the shovel leaves behind.
-        let _ = timeout(CATCH_UP, await_empty_source(context)).await;
-        drain::drain(context, NAME, DESTINATION + 1, How::Get).await;
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            // The checker reports what the shovel leaves behind.
+            let _ = timeout(CATCH_UP, await_empty_source(context)).await;
+            drain::drain(context, NAME, DESTINATION + 1, How::Get).await;
+            Ok(())
+        })
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lapin::options::{ExchangeDeclareOptions, ExchangeDeleteOptions, QueueDeclareOptions, QueueDeleteOptions};
 use lapin::types::AMQPValue;
 use lapin::{Channel, ExchangeKind};
@@ -118,52 +118,55 @@ impl UniqueCreate {
     }
 }
 
-#[async_trait]
 impl Workload for UniqueCreate {
     fn name(&self) -> &'static str {
         "unique-create"
     }
 
-    async fn set_up(&self, _: &Arc<Context>) -> Result<(), Broken> {
-        Ok(())
+    fn set_up<'a>(&'a self, _: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move { Ok(()) })
     }
 
     fn processes(&self, _: usize) -> usize {
         CLIENTS
     }
 
-    async fn process(&self, context: Arc<Context>, slot: usize) {
-        let mut session = Session::new(&context, self.name(), slot);
-        loop {
-            // After their first timeouts, all clients would otherwise be on one side of a partition.
-            session.return_home(slot).await;
-            session.open().await;
-            self.barrier.wait().await;
-            let round = self.round(|round| round.clone());
-            if round.over {
-                return;
+    fn process(&self, context: Arc<Context>, slot: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut session = Session::new(&context, self.name(), slot);
+            loop {
+                // After their first timeouts, all clients would otherwise be on one side of a partition.
+                session.return_home(slot).await;
+                session.open().await;
+                self.barrier.wait().await;
+                let round = self.round(|round| round.clone());
+                if round.over {
+                    return;
+                }
+                self.create(&mut session, slot, &round).await;
+                self.barrier.wait().await;
+                if slot == 0 {
+                    self.turn(&mut session).await;
+                }
             }
-            self.create(&mut session, slot, &round).await;
-            self.barrier.wait().await;
-            if slot == 0 {
-                self.turn(&mut session).await;
-            }
-        }
+        })
     }
 
-    async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        session::probe(context, node).await
+    fn probe<'a>(&'a self, context: &'a Arc<Context>, node: usize) -> BoxFuture<'a, Result<(), OperationError>> {
+        Box::pin(async move { session::probe(context, node).await })
     }
 
     /// Deletes what is left of names of which something was unclear.
-    async fn finish(&self, context: &Arc<Context>) -> Result<(), Broken> {
-        let last = self.round(|round| round.name);
-        let mut session = Session::new(context, self.name(), 0);
-        for name in 0..=last {
-            let Some(channel) = session.open().await else { continue };
-            let round = Round { name, ..Round::default() };
-            let _ = tokio::time::timeout(session::LIMIT, delete(channel, round.kind(), round.full_name())).await;
-        }
-        Ok(())
+    fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
+        Box::pin(async move {
+            let last = self.round(|round| round.name);
+            let mut session = Session::new(context, self.name(), 0);
+            for name in 0..=last {
+                let Some(channel) = session.open().await else { continue };
+                let round = Round { name, ..Round::default() };
+                let _ = tokio::time::timeout(session::LIMIT, delete(channel, round.kind(), round.full_name())).await;
+            }
+            Ok(())
+        })
     }
 }
