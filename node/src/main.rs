@@ -8,6 +8,11 @@
 //! | `warren migrate`, `transfer` | [`warren_migrate`], through [`cli::migrate`] |
 //! | `warren perf` | [`warren_perf`] |
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the configuration, the log and the command line belong to the real process"
+)]
+
 #[macro_use]
 mod output;
 

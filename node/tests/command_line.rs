@@ -1,5 +1,7 @@
 //! The command line as scripts see it: exit codes, and what goes to which stream. None of these needs a node.
 
+#![allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads")]
+
 use std::path::Path;
 
 use assert_cmd::Command;

@@ -1,5 +1,7 @@
 //! A running node as operators see it through the command line.
 
+#![allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads")]
+
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

@@ -7,6 +7,8 @@
 //! The layers below are `warren-queue-host` and `warren-cluster`. What frontends need of them is re-exported here, so
 //! that a frontend depends on one crate.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 pub mod access;
 mod announce;
 mod config;

@@ -97,6 +97,7 @@ impl Broker {
 }
 
 /// Since Linux 6.2 the directory's size is the count, which saves listing every socket.
+#[allow(clippy::disallowed_methods, reason = "the descriptors are those of the real process")]
 fn open_descriptors() -> u64 {
     const DIRECTORY: &str = "/proc/self/fd";
     match std::fs::metadata(DIRECTORY).map(|directory| directory.len()) {

@@ -1,4 +1,5 @@
 //! Ending the process when its disk has failed.
+#![allow(clippy::disallowed_methods, reason = "it ends the real process")]
 #![allow(
     unsafe_code,
     reason = "the standard library has no calls that end a process without running exit handlers, and its connections"

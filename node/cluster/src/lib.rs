@@ -11,6 +11,8 @@
 //!
 //! Nothing here knows of messages, queues' contents or clients.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 pub mod abandon;
 pub mod alarms;
 pub mod clock;

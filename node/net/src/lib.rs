@@ -8,6 +8,8 @@
 //!
 //! Beneath them, [`tcp`] is the one place that opens sockets and resolves names, for real or in a simulation.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 mod descriptors;
 mod dispatch;
 mod listener;

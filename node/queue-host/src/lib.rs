@@ -10,6 +10,8 @@
 //!
 //! Nothing here knows of users, permissions or protocols.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 pub mod budget;
 pub mod capabilities;
 pub mod dead_letter;

@@ -10,15 +10,17 @@
 //! | [`log_store`], [`storage`] | the interface of the log, and its implementation in RocksDB |
 //! | [`transport`] | connections between nodes: ordered lanes, heartbeats and calls |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 pub mod driver;
 pub mod failpoint;
 pub mod histogram;
 pub mod log_store;
 pub mod machine;
 pub mod meter;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
+#[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod runtime;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "RocksDB's files are real, and so is its time")]
 pub mod storage;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
+#[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod transport;

@@ -4,6 +4,8 @@
 //! has returned. The parent kills it, throws away or garbles what no sync covered, opens the store and compares it with a
 //! model of the same history: it must stand at the last acknowledged step, or at the one that was being written.
 
+#![allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads")]
+
 mod history;
 
 use std::fs;

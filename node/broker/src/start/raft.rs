@@ -79,7 +79,7 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
 
 pub(super) fn shards(configured: usize) -> usize {
     match configured {
-        0 => std::thread::available_parallelism().map_or(1, usize::from).min(8),
+        0 => warren_env::blocking::cores().min(8),
         n => n,
     }
 }

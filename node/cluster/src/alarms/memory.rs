@@ -1,5 +1,7 @@
 //! How much memory there is for this process: the machine's, or what its control groups leave it.
 
+#![allow(clippy::disallowed_methods, reason = "the limits are those of the real process")]
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;

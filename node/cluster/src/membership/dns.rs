@@ -23,10 +23,9 @@ pub enum DnsError {
 /// The nodes behind a host name, in order of their names. They are called like `own` (`name@host`) before the `@`, and have
 /// its kind of host name, short or with dots; their peer port is `port`.
 pub async fn discover(hostname: &str, own: &str, port: u16) -> Result<Vec<Peer>, DnsError> {
-    let found = tokio::net::lookup_host((hostname, port))
+    let addresses = warren_net::tcp::resolve((hostname, port))
         .await
         .map_err(|cause| DnsError::Lookup { hostname: hostname.to_owned(), cause })?;
-    let addresses: Vec<SocketAddr> = found.collect();
     if addresses.is_empty() {
         return Err(DnsError::NoAddress { hostname: hostname.to_owned() });
     }

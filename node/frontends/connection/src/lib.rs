@@ -17,6 +17,8 @@
 //! no buffer, and one task can wait for the client and for queues at once. Any protocol can run over [`websocket`] by
 //! naming its subprotocols.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 mod admission;
 mod lifecycle;
 mod login;

@@ -1,5 +1,7 @@
 //! Reads the certificates, key and revocation lists that the options name.
 
+#![allow(clippy::disallowed_methods, reason = "the configuration names these files")]
+
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! The TLS keys of the configuration, without their prefix.
 
+#![allow(clippy::disallowed_methods, reason = "the configuration names these files")]
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;

@@ -460,6 +460,7 @@ impl Transport {
     }
 
     /// Ends all connections and tasks, waiting a bounded time.
+    #[allow(clippy::disallowed_methods, reason = "a Unix socket is a real file")]
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
         for link in std::mem::take(&mut *self.inner.links.write()).into_values() {

@@ -146,6 +146,7 @@ fn bind_tcp(address: SocketAddr, accepting: &Handle) -> io::Result<TcpListener> 
 }
 
 /// Binds under another name, so that the socket never exists under its own with a wider mode.
+#[allow(clippy::disallowed_methods, reason = "a Unix socket is a real file")]
 fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(".new");

@@ -1,5 +1,7 @@
 //! Unix socket paths beyond the 107 bytes of a socket address, which long node names produce.
 
+#![allow(clippy::disallowed_methods, reason = "a Unix socket is a real file")]
+
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;

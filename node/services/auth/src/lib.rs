@@ -4,6 +4,8 @@
 //! [`Login`] names the [`Authority`] that answers each later [`Question`]: the internal database, which belongs to the
 //! broker, a [`Token`], or an HTTP server. A backend that cannot be reached denies.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 mod blocking;
 mod cache;
 mod chain;

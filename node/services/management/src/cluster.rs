@@ -86,7 +86,7 @@ fn relays(broker: &Broker) -> Relays {
 /// This node's contribution to [`status`].
 pub fn local_facts(process: &dyn Process) -> NodeFacts {
     NodeFacts {
-        cpu_cores: std::thread::available_parallelism().map_or(1, usize::from),
+        cpu_cores: warren_env::blocking::cores(),
         listeners: node::listeners(process),
         rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
         product_version: Some(identity::VERSION.to_owned()),

@@ -9,6 +9,8 @@
 //! This is not the Raft log's store because that one syncs every write, which its recovery relies on, and has no
 //! entries that groups share. `docs/storage-format.md` describes the files.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 mod cache;
 mod checkpoint;
 mod compaction;

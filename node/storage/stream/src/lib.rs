@@ -11,6 +11,8 @@
 //!
 //! All calls block. No file stays open between them, so idle streams hold no descriptors.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
+
 mod files;
 mod read;
 mod repair;

@@ -1,5 +1,7 @@
 //! An identity provider: its settings, and the check of its signatures.
 
+#![allow(clippy::disallowed_methods, reason = "the configuration names these files")]
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
