@@ -49,7 +49,7 @@ fn every_dependency_has_its_reason() {
 fn links_between_documents_lead_to_files() {
     let docs = fs::read_dir(root().join("docs")).expect("there is a docs folder");
     let mut documents: Vec<PathBuf> = docs.map(|entry| entry.unwrap().path()).collect();
-    documents.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    documents.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| root().join(name)));
     let mut broken = Vec::new();
     for document in documents {
         let text = read(&document);

@@ -259,7 +259,7 @@ async fn probe(context: &Arc<Context>, workload: &Arc<dyn warren_jepsen::workloa
     for _ in 0..30 {
         match workload.probe(context, node).await {
             Ok(()) => return,
-            Err(why) => last = why,
+            Err(why) => last = why.to_string(),
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

@@ -62,7 +62,7 @@ fn a_cluster_of_three_on_one_host_is_read() {
     assert_eq!(seeds, ["w1@localhost", "w2@localhost", "w3@localhost"]);
     assert_eq!(found.peer.port, 25673);
     assert_eq!(found.queues.default_type, QueueType::Quorum);
-    assert_eq!(found.amqp091.heartbeat, Duration::from_secs(30));
+    assert_eq!(found.handshake.heartbeat, Duration::from_secs(30));
     assert_eq!(found.metadata.leader_wait_timeout, Duration::from_secs(10));
     assert_eq!(found.limits.max_message_size, 1 << 20);
     assert_eq!(found.log.console.format, LogFormat::Json);
