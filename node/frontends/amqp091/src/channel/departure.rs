@@ -10,9 +10,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use warren_env::time::Instant;
 
-/// How long such methods may still take, all together. Those of available queues end as if the client were there: an
+/// How long after the departure such methods still wait. Those of available queues end as if the client were there: an
 /// error closes the channel, and an auto-delete queue has had its consumer.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long a consume that begins after that may take. An available queue replies sooner.
+const LATE_GRACE: Duration = Duration::from_millis(250);
 
 /// Whether and when a connection's client left.
 #[derive(Default)]
@@ -59,6 +61,17 @@ impl Departure {
         }
     }
 
+    /// Like [`unless_overdue`](Self::unless_overdue), but `work` always has a short turn. An auto-delete queue that was
+    /// slow to be declared would otherwise never get the consumer whose end deletes it.
+    pub async fn at_least_briefly<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let earliest = Instant::now() + LATE_GRACE;
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = async { tokio::time::sleep_until((self.left().await + GRACE).max(earliest)).await } => None,
+        }
+    }
+
     async fn left(&self) -> Instant {
         loop {
             // Made before the check, so that an announcement in between wakes it.
@@ -86,5 +99,7 @@ mod tests {
         assert_eq!(departure.unless_left(ready(1)).await, None);
         assert_eq!(departure.unless_overdue(pending::<()>()).await, None);
         assert_eq!(departure.unless_overdue(ready(1)).await, None);
+        assert_eq!(departure.at_least_briefly(ready(1)).await, Some(1));
+        assert_eq!(departure.at_least_briefly(pending::<()>()).await, None);
     }
 }

@@ -257,7 +257,7 @@ impl Channel {
         let answer = match method {
             Method::ChannelOpen(_) => admit(context).await,
             Method::BasicConsume(consume) => {
-                departure.unless_overdue(self.consume(consume, context)).await.unwrap_or(given_up)
+                departure.at_least_briefly(self.consume(consume, context)).await.unwrap_or(given_up)
             }
             // It would settle a message that nobody receives.
             Method::BasicGet(get) if get.no_ack => {
