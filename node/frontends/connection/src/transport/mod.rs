@@ -25,6 +25,8 @@ pub use options::TransportOptions;
 
 use crate::websocket::{CloseStatus, WebSocket};
 
+/// How long a connection keeps its read size without reading.
+const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login, and
 /// a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
@@ -378,7 +380,11 @@ impl Transport {
     /// Frees the empty buffers of a connection that has been quiet.
     pub fn shrink(&mut self) {
         if self.input.is_empty() {
-            (self.input, self.read_size) = (BytesMut::new(), self.options.min_read);
+            self.input = BytesMut::new();
+            // A busy connection whose input happens to be empty would need several reads to grow it again.
+            if self.last_read.elapsed() >= READ_SIZE_TIMEOUT {
+                self.read_size = self.options.min_read;
+            }
         }
         if let Some(websocket) = &mut self.websocket {
             websocket.shrink();
