@@ -1,46 +1,33 @@
 //! A node's feature flags as the rest of the broker has them.
 
+mod operators;
+mod peers;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_env::random;
 use warren_metastore::records;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallReplies, CallTarget, Incompatibility, Introduction, Replies, Transport};
+use warren_raft::transport::{CallError, CallReplies, CallTarget, Transport};
 
-use super::card::Card;
-use super::controller::{Controller, EnableError, Nodes, Planned, lacking};
+use super::controller::{Controller, EnableError, Nodes};
 use super::deprecated::{self, Permits, Told};
 use super::file::{Enabled, FileError, FlagFile};
 use super::first_start::{self, Forced, StartRefused};
-use super::inventory::{Incompatible, Inventory, check_compatible};
-use super::member::{Answer, Ask, AskError, Description, Host, Member};
-use super::registry::{FlagId, Properties, Registry};
-use super::states::State;
+use super::inventory::Inventory;
+use super::member::{Description, Host, Member};
+use super::registry::{FlagId, Registry};
 use super::{catalogue, definitions};
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls};
+use peers::Cluster;
+pub(crate) use peers::join_turn;
 
-/// Method by which a controller asks a node.
-pub const ASK: &str = "feature_flags.ask";
-/// Method by which a node that joins holds the turn until it belongs to the cluster.
-pub const JOIN_TURN: &str = "feature_flags.join_turn";
-
-/// How long a node has to answer about others.
-const OTHERS: Duration = Duration::from_secs(10);
-/// How long a node may take to join, the wait for its turn included.
-const JOIN_TIME: Duration = Duration::from_secs(300);
-/// How long it may hold the turn.
-const JOIN_HOLD: Duration = Duration::from_secs(120);
-/// A node that is asked is given up soon after it is seen down.
-const LOOK: Duration = Duration::from_millis(250);
 /// Attempts of a starting node to agree with the others, and the pause between them.
 const START_ATTEMPTS: u32 = 10;
 const START_PAUSE: Duration = Duration::from_secs(1);
@@ -331,16 +318,6 @@ impl FeatureFlags {
         self.member.connect(host);
     }
 
-    /// Registers the calls by which other nodes read and change this node's flags.
-    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(ASK, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.answer_ask(&payload, &replies).await;
-        });
-        calls.register(JOIN_TURN, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.answer_join(&payload, &replies).await;
-        });
-    }
-
     /// Sets the way to the other nodes, which starts later than the flags.
     pub fn set_transport(&self, transport: &Transport) {
         let _ = self.cluster.transport.set(transport.clone());
@@ -479,165 +456,6 @@ impl FeatureFlags {
         let names: Vec<String> = deprecated.map(|(_, entry)| entry.properties.name.clone()).collect();
         self.member.used(&names)
     }
-
-    // --- Operators.
-
-    /// All flags and deprecated features of this node with their state: `enabled`, `disabled`, `state_changing`, and
-    /// `unavailable` where one that is off cannot be enabled because a running node does not know it.
-    pub async fn states(&self) -> Vec<(Properties, &'static str)> {
-        let others = self.inventories().await;
-        let state = |(id, entry): (FlagId, &super::registry::Entry)| {
-            let properties = entry.properties.clone();
-            let word = match self.member.states().get(id) {
-                State::Enabled => "enabled",
-                State::Changing => "state_changing",
-                State::Disabled if !lacking(&properties.name, &others).is_empty() => "unavailable",
-                State::Disabled => "disabled",
-            };
-            (properties, word)
-        };
-        self.registry().entries().map(state).collect()
-    }
-
-    /// The inventories of all nodes that run; this one's first.
-    pub async fn inventories(&self) -> Vec<Inventory> {
-        let me = self.member.node().to_owned();
-        let nodes = self.cluster.members().into_iter().filter(|node| *node != me && self.cluster.is_running(node));
-        let asked: Vec<_> = nodes.map(|node| self.cluster.ask(&node, Ask::Inventory, OTHERS)).collect();
-        let mut all = vec![self.inventory()];
-        all.extend(join_all(asked).await.into_iter().filter_map(|answer| match answer {
-            Ok(Answer::Inventory(inventory)) => Some(*inventory),
-            _ => None,
-        }));
-        all
-    }
-
-    /// Whether a flag may be enabled by that name: nodes must know it, and an experimental one has to be wanted.
-    async fn check_wanted(&self, name: &str, opt_in: bool) -> Result<(), EnableError> {
-        let inventories = self.inventories().await;
-        let flag = super::inventory::merged(name, &inventories);
-        if let Some(flag) = &flag
-            && flag.stability == super::registry::Stability::Experimental
-            && !flag.is_deprecated()
-            && !opt_in
-            && !inventories.iter().all(|i| !i.has_off(name))
-        {
-            return Err(EnableError::Experimental(name.to_owned()));
-        }
-        if flag.is_none() {
-            let nodes = inventories.into_iter().map(|inventory| inventory.node).collect();
-            return Err(EnableError::Unsupported { name: name.to_owned(), nodes });
-        }
-        Ok(())
-    }
-
-    /// Enables a flag on all nodes, or denies a deprecated feature. An experimental one has to be wanted.
-    pub async fn enable(&self, name: &str, opt_in: bool) -> Result<(), EnableError> {
-        self.check_wanted(name, opt_in).await?;
-        let (controller, names) = (Arc::clone(&self.controller), vec![name.to_owned()]);
-        // It goes on when nobody waits for it any more.
-        let was_legacy = self.is_on_legacy_store();
-        let result = on_its_own(async move { controller.enable(&names).await }).await;
-        // Past the migration's commit point, losing a node does not undo the flag.
-        if name == catalogue::KHEPRI_DB && was_legacy && !self.is_on_legacy_store() { Ok(()) } else { result }
-    }
-
-    fn is_on_legacy_store(&self) -> bool {
-        self.cluster.metadata.get().is_some_and(Metadata::is_legacy)
-    }
-
-    /// Enables all stable and required flags on all nodes. Returns those that some node lacks.
-    pub async fn enable_all(&self) -> Result<Vec<super::Skipped>, EnableError> {
-        let controller = Arc::clone(&self.controller);
-        on_its_own(async move { controller.enable_all().await }).await
-    }
-
-    /// What [`enable`](Self::enable) would do now, in order, or why it would fail.
-    pub async fn plan(&self, name: &str, opt_in: bool) -> Result<Vec<Planned>, EnableError> {
-        self.check_wanted(name, opt_in).await?;
-        self.controller.plan(Some(&[name.to_owned()])).await
-    }
-
-    /// What [`enable_all`](Self::enable_all) would do now, in order, or why it would fail.
-    pub async fn plan_all(&self) -> Result<Vec<Planned>, EnableError> {
-        self.controller.plan(None).await
-    }
-
-    // --- Other nodes.
-
-    /// Answers a controller.
-    async fn answer_ask(&self, payload: &[u8], replies: &Replies) {
-        let ask: Ask = match serde_json::from_slice(payload) {
-            Ok(ask) => ask,
-            Err(error) => return replies.fail("unreadable", error.to_string()).await,
-        };
-        match self.member.answer(ask).await {
-            Ok(answer) => match serde_json::to_vec(&answer) {
-                Ok(bytes) => drop(replies.send(bytes).await),
-                Err(error) => replies.fail("internal", error.to_string()).await,
-            },
-            Err(error) => {
-                let word = match &error {
-                    AskError::Busy(_) => "busy_turn",
-                    AskError::LeaseLost => "lease_lost",
-                    AskError::Unknown => "unknown_flag",
-                    AskError::Failed(_) | AskError::Unreachable(_) => "failed",
-                };
-                let text = match error {
-                    AskError::Busy(owner) => owner,
-                    error => error.to_string(),
-                };
-                replies.fail(word, text).await;
-            }
-        }
-    }
-
-    /// Holds the turn for a node that joins, until it has joined or gives up.
-    async fn answer_join(&self, payload: &[u8], replies: &Replies) {
-        let guest: Inventory = match serde_json::from_slice(payload) {
-            Ok(guest) => guest,
-            Err(error) => return replies.fail("unreadable", error.to_string()).await,
-        };
-        // An answer that is certain needs no turn.
-        if let Err(why) = check_compatible(&guest, &self.inventories().await) {
-            return replies.fail(why.word(), why.to_string()).await;
-        }
-        let refused: Mutex<Option<Incompatible>> = Mutex::default();
-        let (guest, refused_here) = (&guest, &refused);
-        let held = self.controller.hold(|inventories: Vec<Inventory>| async move {
-            if let Err(why) = check_compatible(guest, &inventories) {
-                *refused_here.lock() = Some(why);
-                return;
-            }
-            let Ok(bytes) = serde_json::to_vec(&self.enabled()) else { return };
-            if replies.send(bytes).await {
-                tracing::info!(node = guest.node, "feature flags locked while a node joins");
-                let _ = tokio::time::timeout(JOIN_HOLD, replies.closed()).await;
-            }
-        });
-        if let Err(error) = held.await {
-            replies.fail("not_admitted", error.to_string()).await;
-        }
-        let why = refused.lock().take();
-        if let Some(why) = why {
-            replies.fail(why.word(), why.to_string()).await;
-        }
-    }
-}
-
-/// Has the cluster at an address check that it goes together with a node, and waits for the node's turn to join. Answers what the
-/// cluster has enabled; no feature flag changes there while the second part of the answer is kept.
-pub(crate) async fn join_turn(
-    guest: Inventory,
-    transport: &Transport,
-    target: CallTarget,
-) -> Result<(BTreeSet<String>, CallReplies), CallError> {
-    let payload = serde_json::to_vec(&guest.brief()).map_err(|e| CallError::failed("internal", e.to_string()))?;
-    let mut turn = transport.call(target, JOIN_TURN, payload, JOIN_TIME).await?;
-    let none = || CallError::failed("no_reply", "the node did not reply with its feature flags");
-    let bytes = turn.next().await.ok_or_else(none)??;
-    let enabled = serde_json::from_slice(&bytes).map_err(|error| CallError::failed("unreadable", error.to_string()))?;
-    Ok((enabled, turn))
 }
 
 /// Flags whose file is lost, as the operator remembers them.
@@ -657,110 +475,8 @@ fn recreate(member: &Member, registry: &Registry, names: &[String]) -> Result<()
     Ok(())
 }
 
-async fn on_its_own<T: Send + 'static>(
-    work: impl Future<Output = Result<T, EnableError>> + Send + 'static,
-) -> Result<T, EnableError> {
-    match tokio::spawn(work).await {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            let why = AskError::Failed(error.to_string());
-            Err(EnableError::NoAnswer { node: "this one".to_owned(), why })
-        }
-    }
-}
-
 impl fmt::Debug for FeatureFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FeatureFlags").field("node", &self.member.node()).finish_non_exhaustive()
-    }
-}
-
-impl Introduction for FeatureFlags {
-    fn version(&self) -> String {
-        self.version.clone()
-    }
-
-    fn say(&self) -> Bytes {
-        serde_json::to_vec(&Card::of(&self.inventory())).map(Bytes::from).unwrap_or_default()
-    }
-
-    fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
-        let card: Card = match said {
-            // A node from before feature flags: it knows none.
-            [] => Card::default(),
-            said => serde_json::from_slice(said)
-                .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,
-        };
-        let verdict = check_compatible(&self.inventory(), &[card.inventory(name, version)]);
-        verdict.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
-    }
-
-    fn refused(&self, reason: &str) {
-        *self.refused.lock() = Some(reason.to_owned());
-    }
-}
-
-/// The nodes of the cluster by way of the transport.
-struct Cluster {
-    member: Arc<Member>,
-    transport: OnceLock<Transport>,
-    metadata: OnceLock<Metadata>,
-}
-
-impl Nodes for Cluster {
-    fn members(&self) -> Vec<String> {
-        let mut names: Vec<String> = match self.metadata.get() {
-            Some(metadata) => metadata.nodes().iter().map(|node| node.name.to_string()).collect(),
-            None => Vec::new(),
-        };
-        let me = self.member.node();
-        if !names.iter().any(|name| name == me) {
-            names.push(me.to_owned());
-        }
-        names
-    }
-
-    fn is_running(&self, node: &str) -> bool {
-        node == self.member.node() || self.transport.get().is_some_and(|t| t.is_up(NodeId::of_name(node)))
-    }
-
-    fn ask(&self, node: &str, ask: Ask, time: Duration) -> BoxFuture<'static, Result<Answer, AskError>> {
-        if node == self.member.node() {
-            let member = Arc::clone(&self.member);
-            return Box::pin(async move { member.answer(ask).await });
-        }
-        let (id, transport) = (NodeId::of_name(node), self.transport.get().cloned());
-        Box::pin(async move {
-            let transport = transport.ok_or_else(|| AskError::Unreachable("this node is starting".to_owned()))?;
-            let payload = serde_json::to_vec(&ask).map_err(|error| AskError::Failed(error.to_string()))?;
-            let down = async {
-                while transport.is_up(id) {
-                    tokio::time::sleep(LOOK).await;
-                }
-            };
-            let asked = async {
-                let replies = transport.call(CallTarget::Node(id), ASK, payload, time).await.map_err(refusal)?;
-                replies.one().await.map_err(refusal)
-            };
-            let bytes = tokio::select! {
-                bytes = asked => bytes?,
-                () = down => return Err(AskError::Unreachable("the node is down".to_owned())),
-            };
-            serde_json::from_slice(&bytes).map_err(|error| AskError::Failed(error.to_string()))
-        })
-    }
-}
-
-fn refusal(error: CallError) -> AskError {
-    match error {
-        CallError::Failed { code, message } => match code.as_str() {
-            "busy_turn" => AskError::Busy(message),
-            "lease_lost" => AskError::LeaseLost,
-            "unknown_flag" => AskError::Unknown,
-            "failed" | "internal" | "unreadable" => AskError::Failed(message),
-            // It starts, or does not go together with this node.
-            _ => AskError::Unreachable(message),
-        },
-        other => AskError::Unreachable(other.to_string()),
     }
 }
