@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use warren_cluster::metadata::Observer;
@@ -34,7 +34,7 @@ impl Observer for QueueChurn {
 pub(crate) async fn run(broker: Weak<Broker>) {
     let Some(interval_s) = broker.upgrade().map(|broker| broker.config().statistics.interval_s) else { return };
     loop {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = warren_env::time::since_epoch();
         let next_s = (now.as_secs() / interval_s + 1) * interval_s;
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
         let Some(broker) = broker.upgrade().filter(|broker| broker.stats().is_enabled()) else { return };

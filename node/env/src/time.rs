@@ -2,7 +2,7 @@
 //!
 //! Timers are tokio's. They and [`Instant`] follow the runtime's clock, which a simulation pauses and advances.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use tokio::time::Instant;
 
@@ -15,7 +15,12 @@ pub fn wall() -> SystemTime {
     SystemTime::now()
 }
 
-/// The wall clock in milliseconds since 1970, or 0 before then.
+/// The wall clock as the time since 1970, or zero before then.
+pub fn since_epoch() -> Duration {
+    wall().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The same in milliseconds.
 pub fn wall_ms() -> u64 {
-    wall().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    since_epoch().as_millis() as u64
 }

@@ -32,7 +32,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
     // Peers with a reported status. The failure detector reports none for a peer that it never heard, but hibernating
     // groups must learn that it is down.
     let mut reported: HashSet<NodeId> = HashSet::new();
-    let mut look = tokio::time::interval_at((Instant::now() + FIRST_HEARTBEAT_TIMEOUT).into(), FIRST_HEARTBEAT_TIMEOUT);
+    let mut look = tokio::time::interval_at(Instant::now() + FIRST_HEARTBEAT_TIMEOUT, FIRST_HEARTBEAT_TIMEOUT);
     loop {
         tokio::select! {
             _ = look.tick() => {

@@ -103,7 +103,7 @@ pub(super) fn start_hosts(
         streams,
         groups,
         heads: Default::default(),
-        pauses: Arc::new(warren_queue_host::queue::pause::PauseDetector::new()),
+        pauses: Arc::default(),
     });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))

@@ -12,7 +12,6 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use warren_proto::table::{FieldTable, FieldValue};
@@ -85,7 +84,7 @@ impl Events {
     /// Reports an event. `fields` runs only if the event is kept.
     pub fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
         let event = LazyCell::new(|| {
-            let at_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            let at_ms = warren_env::time::wall_ms();
             Event { kind, at_ms, fields: fields().to_bytes() }
         });
         if self.watchers.any() {

@@ -46,7 +46,7 @@ impl Callers {
 
     /// Waits until a running member has had the time to call.
     pub(super) async fn listen(&self) {
-        tokio::time::sleep_until((self.opened + LISTEN_TIME).into()).await;
+        tokio::time::sleep_until(self.opened + LISTEN_TIME).await;
     }
 
     /// The callers whose cluster has a node of this name. The others are forgotten until they call again.

@@ -1,7 +1,7 @@
 //! Who is calling: Basic credentials, a login token in a header or cookie, or an OAuth 2 token.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use aes_gcm::aead::Aead;
 use aes_gcm::{Aes256Gcm, KeyInit};
@@ -50,7 +50,7 @@ impl Tokens {
 }
 
 pub fn now_s() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+    warren_env::time::since_epoch().as_secs()
 }
 
 /// The user of routes that need no credentials. No real user has an empty name.

@@ -148,7 +148,7 @@ impl Connection {
                 Some(event) = self.events.recv() => self.event(event)?,
                 Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
                 Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
-                () = tokio::time::sleep_until(tick.into()) => {
+                () = tokio::time::sleep_until(tick) => {
                     ticked = Instant::now();
                     self.tick()?;
                 }

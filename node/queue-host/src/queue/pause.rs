@@ -23,12 +23,13 @@ pub struct PauseDetector {
     checked_ms: AtomicU64,
 }
 
-impl PauseDetector {
-    /// Has seen no pause yet.
-    pub fn new() -> Self {
+impl Default for PauseDetector {
+    fn default() -> Self {
         PauseDetector { start: Instant::now(), checked_ms: AtomicU64::new(0) }
     }
+}
 
+impl PauseDetector {
     /// Whether there was a pause that the metadata has not made up for. True from the moment that the process resumes.
     pub fn is_catching_up(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.start)

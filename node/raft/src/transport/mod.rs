@@ -544,7 +544,7 @@ impl Inner {
         for sequence in 1.. {
             let leads = loop {
                 tokio::select! {
-                    () = tokio::time::sleep_until(next.into()) => break true,
+                    () = tokio::time::sleep_until(next) => break true,
                     () = self.pulse.notified() => {}
                 }
                 if last.elapsed() >= FOLLOW_AFTER {

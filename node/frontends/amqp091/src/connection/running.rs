@@ -272,7 +272,7 @@ impl Running {
         if armed.is_some_and(|at| at <= due) {
             return armed;
         }
-        timer.reset(due.into());
+        timer.reset(due);
         Some(due)
     }
 

@@ -96,7 +96,7 @@ impl OAuth2 {
     }
 
     fn check_lifetime(&self, claims: &Value) -> Result<Option<SystemTime>, AuthError> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let now = warren_env::time::since_epoch().as_secs_f64();
         let seconds = |time: &Value| time.as_f64().ok_or(AuthError::Token("exp or nbf is not a number"));
         if claims.get("nbf").map(seconds).transpose()?.is_some_and(|start| start > now + CLOCK_SKEW) {
             return Err(AuthError::Token("it is not valid yet"));
