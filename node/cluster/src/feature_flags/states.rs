@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::sync::Notify;
-
 use super::registry::{FlagId, Registry};
 
 /// A flag's state on this node.
@@ -24,7 +22,6 @@ pub struct States {
     registry: Arc<Registry>,
     enabled: Box<[AtomicU64]>,
     changing: Box<[AtomicU64]>,
-    decided: Notify,
 }
 
 fn place(id: FlagId) -> (usize, u64) {
@@ -36,7 +33,7 @@ impl States {
     pub fn new(registry: Arc<Registry>) -> Self {
         let words = registry.entries().len().div_ceil(64);
         let zeros = || (0..words).map(|_| AtomicU64::new(0)).collect();
-        States { enabled: zeros(), changing: zeros(), decided: Notify::new(), registry }
+        States { enabled: zeros(), changing: zeros(), registry }
     }
 
     /// The flags.
@@ -62,20 +59,6 @@ impl States {
         }
     }
 
-    /// Whether the flag is on; waits while it is being decided.
-    pub async fn decided(&self, id: FlagId) -> bool {
-        loop {
-            let decided = self.decided.notified();
-            tokio::pin!(decided);
-            decided.as_mut().enable();
-            match self.get(id) {
-                State::Enabled => return true,
-                State::Disabled => return false,
-                State::Changing => decided.await,
-            }
-        }
-    }
-
     pub(super) fn set(&self, id: FlagId, state: State) {
         let (word, bit) = place(id);
         let write = |words: &[AtomicU64], on: bool| match on {
@@ -97,9 +80,6 @@ impl States {
                 write(&self.changing, false);
             }
         }
-        if state != State::Changing {
-            self.decided.notify_waiters();
-        }
     }
 }
 
@@ -108,24 +88,17 @@ mod tests {
     use super::super::registry::{Entry, Properties, Stability};
     use super::*;
 
-    #[tokio::test]
-    async fn whoever_asks_while_a_flag_is_decided_waits_and_message_paths_do_not() {
+    #[test]
+    fn a_flag_that_is_being_decided_is_off() {
         let flags = (0..70).map(|n| Properties::flag(&format!("f{n:02}"), Stability::Stable, ""));
         let entries = flags.map(|properties| Entry { properties, callback: None });
         let registry = Arc::new(Registry::new(entries, []).unwrap());
-        let states = Arc::new(States::new(Arc::clone(&registry)));
+        let states = States::new(Arc::clone(&registry));
         let id = registry.id("f69").unwrap();
-        assert_eq!((states.get(id), states.decided(id).await), (State::Disabled, false));
+        assert_eq!((states.get(id), states.is_on(id)), (State::Disabled, false));
         states.set(id, State::Changing);
         assert_eq!((states.get(id), states.is_on(id)), (State::Changing, false));
-        let asking = tokio::spawn({
-            let states = Arc::clone(&states);
-            async move { states.decided(id).await }
-        });
-        tokio::task::yield_now().await;
-        assert!(!asking.is_finished());
         states.set(id, State::Enabled);
-        assert!(asking.await.unwrap());
         assert!(states.is_on(id) && !states.is_on(registry.id("f05").unwrap()));
     }
 }

@@ -63,17 +63,6 @@ pub enum WriteError {
     Refused(#[from] MetaError),
 }
 
-/// What matters more in a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Favor {
-    /// The answer comes at once, from what this node has applied.
-    #[default]
-    LowLatency,
-    /// The answer has everything that was committed when the question was asked: the leader, confirmed by a majority, says
-    /// how far that is, and this node catches up to it first.
-    Consistency,
-}
-
 /// Notified of changed records, after the projections show them and before the write is acknowledged.
 ///
 /// Called while the entry is applied, also during log replay, so it must not block.
@@ -243,15 +232,6 @@ impl Metadata {
     /// The tree as applied on this node now.
     pub fn tree(&self) -> Tree {
         self.shared.projections.peek().tree().clone()
-    }
-
-    /// A tree as new as the caller asks for. Without a majority only [`Favor::LowLatency`] is answered; the others time out.
-    pub async fn tree_favoring(&self, favor: Favor, timeout: Duration) -> Result<Tree, WriteError> {
-        match favor {
-            Favor::LowLatency => {}
-            Favor::Consistency => self.fence(timeout).await?,
-        }
-        Ok(self.tree())
     }
 
     /// What changed on this node at places that the pattern names after the command `from`, and the command up to which that is
@@ -506,11 +486,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_group_only_a_read_that_waits_for_nobody_is_answered() {
+    async fn without_a_group_a_fence_times_out() {
         let metadata = unconnected();
         let limit = Duration::from_millis(20);
-        assert!(metadata.tree_favoring(Favor::LowLatency, limit).await.is_ok());
-        let fenced = metadata.tree_favoring(Favor::Consistency, limit).await;
+        let fenced = metadata.fence(limit).await;
         assert!(matches!(fenced, Err(WriteError::Timeout)));
     }
 
