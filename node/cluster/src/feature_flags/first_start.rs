@@ -30,7 +30,7 @@ impl Forced {
     }
 
     /// Reads `a,b`, which may be empty, or `+a,-b`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ListError> {
         let (mut plain, mut with, mut without) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             let (set, name) = match name.split_at_checked(1) {
@@ -39,19 +39,31 @@ impl Forced {
                 _ => (&mut plain, name),
             };
             if name.is_empty() {
-                return Err("syntax_error: a sign without the name of a feature flag".to_owned());
+                return Err(ListError::NoName);
             }
             set.insert(name.to_owned());
         }
         if let Some(both) = with.intersection(&without).next() {
-            return Err(format!("syntax_error: `{both}` has both signs"));
+            return Err(ListError::BothSigns { name: both.clone() });
         }
         match (plain.is_empty(), with.is_empty() && without.is_empty()) {
-            (false, false) => Err("syntax_error: plain names and names with + or - cannot be mixed".to_owned()),
+            (false, false) => Err(ListError::Mixed),
             (true, false) => Ok(Forced::Changes { with, without }),
             (_, true) => Ok(Forced::Only(plain)),
         }
     }
+}
+
+/// Why a text is no list of feature flags.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant's text says what it and its fields are")]
+pub enum ListError {
+    #[error("syntax_error: a sign without the name of a feature flag")]
+    NoName,
+    #[error("syntax_error: `{name}` has both signs")]
+    BothSigns { name: String },
+    #[error("syntax_error: plain names and names with + or - cannot be mixed")]
+    Mixed,
 }
 
 /// Why a node does not start with the flags that it has.
@@ -195,7 +207,8 @@ mod tests {
     }
 
     fn start(list: Option<&str>) -> Result<Vec<String>, StartRefused> {
-        let forced = list.map_or(Ok(Forced::No), Forced::parse).map_err(StartRefused::Forced)?;
+        let forced =
+            list.map_or(Ok(Forced::No), Forced::parse).map_err(|error| StartRefused::Forced(error.to_string()))?;
         initial(&registry(), &forced, |_| true).map(|names| names.into_iter().collect())
     }
 
