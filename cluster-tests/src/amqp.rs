@@ -13,7 +13,7 @@ use lapin::{
 use crate::Node;
 
 /// How long a healthy cluster may take to answer a publish; generous, since the machine may be busy.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects to the node as `guest`.
 pub async fn connect(node: &Node) -> Result<Connection> {
@@ -44,7 +44,7 @@ pub async fn ready(channel: &Channel, queue: &str) -> Result<u32> {
 }
 
 /// Publishes one persistent message to a queue; the answer is for the caller to await.
-pub async fn answer(channel: &Channel, queue: &str, body: &[u8]) -> Result<PublisherConfirm> {
+pub async fn publish_for_confirm(channel: &Channel, queue: &str, body: &[u8]) -> Result<PublisherConfirm> {
     channel
         .basic_publish(
             "".into(),
@@ -58,8 +58,8 @@ pub async fn answer(channel: &Channel, queue: &str, body: &[u8]) -> Result<Publi
 
 /// Publishes one persistent message to a queue and waits for its answer; `None` when none comes in time.
 pub async fn publish(channel: &Channel, queue: &str, body: &[u8], limit: Duration) -> Result<Option<bool>> {
-    let answer = answer(channel, queue, body).await?;
-    match tokio::time::timeout(limit, answer).await {
+    let reply = publish_for_confirm(channel, queue, body).await?;
+    match tokio::time::timeout(limit, reply).await {
         Ok(confirmation) => Ok(Some(matches!(confirmation?, Confirmation::Ack(_)))),
         Err(_) => Ok(None),
     }

@@ -187,7 +187,7 @@ fn an_alarm_goes_with_its_node_and_one_that_starts_knows_those_of_others() {
 
     // Its first client publishes at once, and is held back all the same.
     let (connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
-    let answer = runtime.block_on(amqp::answer(&channel, queue, b"held")).unwrap();
+    let reply = runtime.block_on(amqp::publish_for_confirm(&channel, queue, b"held")).unwrap();
     wait_for("the publisher to be blocked", SOON, || (states(&cluster[0]) == ["blocked"]).then_some(()));
     runtime.block_on(async {
         let (_connection, other) = amqp::confirm_channel(&cluster[2]).await.unwrap();
@@ -195,7 +195,7 @@ fn an_alarm_goes_with_its_node_and_one_that_starts_knows_those_of_others() {
     });
 
     cluster[1].stop(Stop::Kill);
-    let confirmed = runtime.block_on(async { tokio::time::timeout(SOON, answer).await });
+    let confirmed = runtime.block_on(async { tokio::time::timeout(SOON, reply).await });
     assert!(confirmed.expect("it goes on without the node").unwrap().is_ack(), "what was held back is published");
     assert!(alarms(&cluster[0]).is_empty());
     drop(connection);
@@ -218,7 +218,7 @@ fn a_blocked_client_that_leaves_is_noticed_and_one_can_be_told_to_go() {
 
     let runtime = runtime();
     let (connection, channel) = runtime.block_on(amqp::confirm_channel(node)).unwrap();
-    let _answer = runtime.block_on(amqp::answer(&channel, "nowhere", b"x")).unwrap();
+    let _reply = runtime.block_on(amqp::publish_for_confirm(&channel, "nowhere", b"x")).unwrap();
     wait_for("the publisher to be blocked", SOON, || (states(node) == ["blocked"]).then_some(()));
     node.ctl_ok(&["close_all_connections", "go away"]);
     wait_for("the client to be told", SOON, || (!connection.status().connected()).then_some(()));

@@ -51,7 +51,7 @@ impl<'a> Vhost<'a> {
     async fn capacity(&self, queue: &str, max_length: Option<i32>) -> u32 {
         self.declare(queue, max_length.map(|limit| ("x-max-length", AMQPValue::LongInt(limit)))).await.unwrap();
         for _ in 0..12 {
-            amqp::publish(&self.channel, queue, b"m", amqp::ANSWER_LIMIT).await.unwrap();
+            amqp::publish(&self.channel, queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap();
         }
         amqp::ready(&self.channel, queue).await.unwrap()
     }

@@ -63,8 +63,8 @@ fn a_channel_that_waits_for_a_queue_without_a_majority_keeps_no_other_waiting() 
 
         reconnect(&cluster);
         let mut consumer = consumer.await.unwrap().expect("the queue has its majority again");
-        assert_eq!(amqp::publish(&waiting, "stuck", b"hello", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
-        let delivery = tokio::time::timeout(amqp::ANSWER_LIMIT, consumer.next()).await.expect("a delivery");
+        assert_eq!(amqp::publish(&waiting, "stuck", b"hello", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        let delivery = tokio::time::timeout(amqp::REPLY_TIMEOUT, consumer.next()).await.expect("a delivery");
         assert_eq!(delivery.unwrap().unwrap().data, b"hello");
     });
 }
@@ -97,9 +97,9 @@ fn what_is_sent_on_a_channel_that_waits_is_handled_behind_what_it_waits_for_and_
         let getting = waiting.clone();
         let got = tokio::spawn(async move { getting.basic_get("stuck".into(), BasicGetOptions::default()).await });
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for number in 0..1000u32 {
-            answers.push(amqp::answer(&waiting, "local", number.to_string().as_bytes()).await.unwrap());
+            replies.push(amqp::publish_for_confirm(&waiting, "local", number.to_string().as_bytes()).await.unwrap());
         }
         let watching = connection.create_channel().await.unwrap();
         let looked = Instant::now();
@@ -108,15 +108,17 @@ fn what_is_sent_on_a_channel_that_waits_is_handled_behind_what_it_waits_for_and_
         }
         // More than the node keeps for busy channels: then it reads no further.
         for number in 1000..1200u32 {
-            answers.push(amqp::answer(&waiting, "local", format!("{number:60000}").as_bytes()).await.unwrap());
+            replies.push(
+                amqp::publish_for_confirm(&waiting, "local", format!("{number:60000}").as_bytes()).await.unwrap(),
+            );
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!got.is_finished());
 
         reconnect(&cluster);
         assert!(got.await.unwrap().unwrap().is_none(), "the queue is empty");
-        for answer in answers {
-            assert!(tokio::time::timeout(AT_ONCE, answer).await.expect("a confirm").unwrap().is_ack());
+        for reply in replies {
+            assert!(tokio::time::timeout(AT_ONCE, reply).await.expect("a confirm").unwrap().is_ack());
         }
         let bodies = amqp::drain(&watching, "local").await.unwrap();
         let numbers: Vec<u32> = bodies.iter().map(|b| String::from_utf8_lossy(b).trim().parse().unwrap()).collect();
@@ -143,7 +145,7 @@ fn a_connection_ends_while_a_channel_of_it_waits_and_leaves_no_consumer() {
 
         reconnect(&cluster);
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "stuck", b"hello", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, "stuck", b"hello", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     });
     wait_for("nobody to consume", SOON, || {
         let rows = cluster[0].ctl_rows(&["list_queues", "name", "consumers", "messages_ready"])?;
@@ -165,7 +167,7 @@ fn the_get_of_a_client_that_left_is_given_up_and_its_message_stays() {
     };
     runtime().block_on(async {
         let (_connection, channel) = connect(&cluster).await;
-        assert_eq!(amqp::publish(&channel, "stuck", b"kept", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, "stuck", b"kept", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
         cut_off(&cluster);
         let leaves = Program::python("leave_while_waiting.py").arg("--ports", cluster.ports());
         leaves.arg("--method", "get").arg("--waits-for", "stuck").arg("--queue", "local").pass();

@@ -200,15 +200,15 @@ fn publishers_of_a_fanout_go_on_when_the_node_of_one_queue_is_down() {
     runtime.block_on(async {
         // More than may wait for a queue.
         let body = vec![0; 100 << 10];
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for _ in 0..COUNT {
             let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
-            answers
+            replies
                 .push(channel.basic_publish("amq.fanout".into(), "".into(), options, &body, properties).await.unwrap());
         }
-        for answer in answers {
-            let answer = tokio::time::timeout(SOON, answer).await.expect("it is answered").unwrap();
-            assert!(answer.is_nack(), "one queue does not have it");
+        for reply in replies {
+            let reply = tokio::time::timeout(SOON, reply).await.expect("it is answered").unwrap();
+            assert!(reply.is_nack(), "one queue does not have it");
         }
         assert_eq!(amqp::ready(&channel, "here").await.unwrap(), COUNT);
     });
@@ -228,7 +228,7 @@ fn a_closed_channel_gives_back_what_it_holds_although_another_queue_has_lost_its
         for node in &cluster[1..] {
             node.suspend();
         }
-        let pending = amqp::answer(&channel, "stuck", b"waits").await.unwrap();
+        let pending = amqp::publish_for_confirm(&channel, "stuck", b"waits").await.unwrap();
         tokio::time::sleep(A_WHILE).await;
         channel.close(200, "".into()).await.unwrap();
         drop(pending);

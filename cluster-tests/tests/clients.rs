@@ -30,7 +30,7 @@ fn lapin_publishes_and_consumes_through_every_node() {
                 amqp::declare_quorum(&out, &queue).await.unwrap();
                 let bodies: Vec<Vec<u8>> = (0..100u32).map(|n| n.to_string().into()).collect();
                 for body in &bodies {
-                    let confirmed = amqp::publish(&out, &queue, body, amqp::ANSWER_LIMIT).await;
+                    let confirmed = amqp::publish(&out, &queue, body, amqp::REPLY_TIMEOUT).await;
                     assert_eq!(confirmed.unwrap(), Some(true));
                 }
                 let (_in_connection, into) = amqp::confirm_channel(consumer).await.unwrap();
@@ -134,9 +134,9 @@ fn a_consumer_that_may_not_read_any_more_ends_when_its_clients_secret_is_updated
         }
         node.ctl_ok(&["set_permissions", "reader", ".*", ".*", "^kept$"]);
         connection.update_secret("secret".into(), "test".into()).await.unwrap();
-        amqp::publish(&channel, "kept", b"kept", amqp::ANSWER_LIMIT).await.unwrap();
+        amqp::publish(&channel, "kept", b"kept", amqp::REPLY_TIMEOUT).await.unwrap();
         let [kept, lost] = &mut consumers[..] else { unreachable!() };
-        let limit = amqp::ANSWER_LIMIT;
+        let limit = amqp::REPLY_TIMEOUT;
         let delivered = tokio::time::timeout(limit, kept.next()).await.unwrap().unwrap().unwrap();
         assert_eq!(delivered.data, b"kept");
         assert!(tokio::time::timeout(limit, lost.next()).await.unwrap().is_none());

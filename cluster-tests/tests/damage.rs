@@ -15,13 +15,13 @@ const SOON: Duration = Duration::from_secs(60);
 /// Declares the queue and publishes numbers to it, each of which must be confirmed.
 async fn fill(channel: &Channel, queue: &str, count: u32) {
     amqp::declare_quorum(channel, queue).await.unwrap();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for number in 0..count {
-        answers.push(amqp::answer(channel, queue, body(number).as_bytes()).await.unwrap());
+        replies.push(amqp::publish_for_confirm(channel, queue, body(number).as_bytes()).await.unwrap());
     }
-    for answer in answers {
-        let answered = tokio::time::timeout(amqp::ANSWER_LIMIT, answer).await.expect("an answer");
-        assert!(answered.unwrap().is_ack());
+    for reply in replies {
+        let replied = tokio::time::timeout(amqp::REPLY_TIMEOUT, reply).await.expect("an answer");
+        assert!(replied.unwrap().is_ack());
     }
 }
 
@@ -135,7 +135,7 @@ fn a_missing_or_shortened_write_ahead_log_is_reported_with_its_queues() {
             let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
             let queue = format!("orders-{round}");
             amqp::declare_quorum(&channel, &queue).await.unwrap();
-            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
         });
         cluster[0].stop(how);
         let before = reports(&cluster[0]);

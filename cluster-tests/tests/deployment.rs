@@ -269,7 +269,7 @@ fn streams_are_stored_in_their_own_directory() {
         let connection = amqp::connect(&cluster[0]).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
         channel.confirm_select(Default::default()).await.unwrap();
-        assert!(amqp::answer(&channel, "s", b"m").await.unwrap().await.unwrap().is_ack());
+        assert!(amqp::publish_for_confirm(&channel, "s", b"m").await.unwrap().await.unwrap().is_ack());
     });
     cluster[0].stop(Stop::Kill);
     fs::rename(cluster.folder().join("w1/volume/w1@localhost/streams"), cluster[0].database("streams")).unwrap();

@@ -18,7 +18,7 @@ const END_LIMIT: Duration = Duration::from_secs(30);
 async fn publish_numbers(channel: &Channel, queue: &str, first: u32, most: u32) -> u32 {
     for number in first..first + most {
         let body = number.to_string();
-        let outcome = amqp::publish(channel, queue, body.as_bytes(), amqp::ANSWER_LIMIT).await;
+        let outcome = amqp::publish(channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT).await;
         if !matches!(outcome, Ok(Some(true))) {
             return number - first;
         }
@@ -255,9 +255,9 @@ fn confirms_again(
     let started = Instant::now();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[other]).await.unwrap();
-        let answer = amqp::answer(&channel, queue, published.to_string().as_bytes()).await.unwrap();
-        let answered = tokio::time::timeout(Duration::from_secs(40), answer).await;
-        assert!(answered.expect("it is answered").unwrap().is_ack(), "it is confirmed");
+        let reply = amqp::publish_for_confirm(&channel, queue, published.to_string().as_bytes()).await.unwrap();
+        let replied = tokio::time::timeout(Duration::from_secs(40), reply).await;
+        assert!(replied.expect("it is answered").unwrap().is_ack(), "it is confirmed");
     });
     *published += 1;
     started.elapsed()

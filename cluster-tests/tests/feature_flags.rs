@@ -104,7 +104,7 @@ fn publish(node: &Node, queue: &str) {
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     });
 }
 
@@ -809,7 +809,7 @@ async fn given(node: &Node) -> (usize, usize) {
     let mut one = channel.basic_consume("shared".into(), "one".into(), options, Default::default()).await.unwrap();
     let mut two = channel.basic_consume("shared".into(), "two".into(), options, Default::default()).await.unwrap();
     for body in 0..20_u8 {
-        assert_eq!(amqp::publish(&channel, "shared", &[body], amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, "shared", &[body], amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     }
     // A delivery comes before the answer to what is asked after it.
     let settle = async || {

@@ -9,7 +9,7 @@ use warren_cluster_tests::{Cluster, Setup, Stop, amqp, runtime, wait_for};
 const SOON: Duration = Duration::from_secs(60);
 
 async fn publish(channel: &lapin::Channel, queue: &str, body: &str) {
-    let confirmed = amqp::publish(channel, queue, body.as_bytes(), amqp::ANSWER_LIMIT).await;
+    let confirmed = amqp::publish(channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT).await;
     assert_eq!(confirmed.unwrap(), Some(true));
 }
 

@@ -72,7 +72,7 @@ async fn declare_filled(node: &Node, queues: &[String], members: i32) {
     for queue in queues {
         let options = QueueDeclareOptions::durable();
         channel.queue_declare(queue.as_str().into(), options, quorum_of(members)).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"kept", amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true));
     }
 }

@@ -10,7 +10,7 @@ async fn publish_numbers(node: &Node, queue: &str, numbers: std::ops::Range<u32>
     let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
     for number in numbers {
         let body = number.to_string();
-        let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true), "{number}");
     }
 }

@@ -87,9 +87,9 @@ async fn publish(cluster: &Cluster, index: usize, progress: &Progress) -> Longes
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         let properties = BasicProperties::default();
         let sent = channel.basic_publish("amq.topic".into(), key.as_str().into(), options, b"x", properties);
-        let answer = tokio::time::timeout(amqp::ANSWER_LIMIT, sent.await.unwrap()).await.expect("an answer in time");
+        let reply = tokio::time::timeout(amqp::REPLY_TIMEOUT, sent.await.unwrap()).await.expect("an answer in time");
         // One that no queue took would come back with its acknowledgement.
-        assert!(matches!(answer, Ok(Confirmation::Ack(None))), "{answer:?}");
+        assert!(matches!(reply, Ok(Confirmation::Ack(None))), "{reply:?}");
         longest[stage] = longest[stage].max(began.elapsed());
         progress.confirmed[index].fetch_add(1, Ordering::Relaxed);
     }

@@ -43,7 +43,7 @@ fn declare_with_one_member(node: &Node, queues: &[String]) {
             arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(1));
             let options = QueueDeclareOptions::durable();
             channel.queue_declare(queue.as_str().into(), options, arguments).await.unwrap();
-            let confirmed = amqp::publish(&channel, queue, b"kept", amqp::ANSWER_LIMIT).await;
+            let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
             assert_eq!(confirmed.unwrap(), Some(true));
         }
     });
@@ -98,7 +98,11 @@ fn queues_on_five_nodes_outlive_two_of_them() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
         for name in &names {
-            assert_eq!(amqp::publish(&channel, name, b"more", amqp::ANSWER_LIMIT).await.unwrap(), Some(true), "{name}");
+            assert_eq!(
+                amqp::publish(&channel, name, b"more", amqp::REPLY_TIMEOUT).await.unwrap(),
+                Some(true),
+                "{name}"
+            );
             assert_eq!(amqp::drain(&channel, name).await.unwrap(), [b"kept", b"more"], "{name}");
         }
     });
@@ -241,12 +245,12 @@ fn a_new_member_gets_a_backlog_without_traffic_and_serves_it_alone() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for number in 1..COUNT {
-            answers.push(amqp::answer(&channel, "backlog", number.to_string().as_bytes()).await.unwrap());
+            replies.push(amqp::publish_for_confirm(&channel, "backlog", number.to_string().as_bytes()).await.unwrap());
         }
-        for answer in answers {
-            assert!(answer.await.unwrap().is_ack());
+        for reply in replies {
+            assert!(reply.await.unwrap().is_ack());
         }
     });
     let [first, second] = [0, 1].map(|index| cluster[index].name().to_owned());
@@ -276,7 +280,7 @@ fn a_member_of_a_deleted_queue_neither_votes_nor_serves_what_it_had() {
         runtime.block_on(async {
             let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
             amqp::declare_quorum(&channel, "again").await.unwrap();
-            assert_eq!(amqp::publish(&channel, "again", body, amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&channel, "again", body, amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
         });
     };
     publish(&cluster[0], b"old");
@@ -300,7 +304,7 @@ fn removals_at_once_leave_a_queue_that_works_and_one_without_a_majority_is_not_r
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "shrunk").await.unwrap();
-        assert_eq!(amqp::publish(&channel, "shrunk", b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, "shrunk", b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     });
     let here = nodes_of(&cluster[0], "shrunk");
     // All three at once, from three nodes: whatever the order, one member stays.

@@ -151,7 +151,7 @@ async fn declare_of_size(node: &Node, queue: &str, members: i32) {
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
     arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(members));
     channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
-    let confirmed = amqp::publish(&channel, queue, b"kept", amqp::ANSWER_LIMIT).await;
+    let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
     assert_eq!(confirmed.unwrap(), Some(true));
 }
 

@@ -36,7 +36,7 @@ async fn declare_delay(channel: &Channel, queue: &str, ttl_ms: i32, exchange: &s
 async fn publish(channel: &Channel, queue: &str, count: usize) {
     let mut confirms = Vec::new();
     for _ in 0..count {
-        confirms.push(amqp::answer(channel, queue, b"m").await.unwrap());
+        confirms.push(amqp::publish_for_confirm(channel, queue, b"m").await.unwrap());
     }
     for confirm in confirms {
         assert!(confirm.await.unwrap().is_ack());

@@ -62,10 +62,10 @@ async fn count(client: usize, ways: Vec<Way>, stop: Arc<AtomicBool>, known: Arc<
             continue;
         };
         let key = format!("{client}-{number}");
-        let answer = kv.add(add(&key, 1)).await;
+        let response = kv.add(add(&key, 1)).await;
         let mut known = known.lock().unwrap();
         let counter = known.entry(key).or_default();
-        match answer {
+        match response {
             Ok(reply) => {
                 counter.acknowledged += 1;
                 assert_eq!(reply.value, counter.acknowledged, "an addition was done twice, or got lost");

@@ -67,15 +67,15 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
     let (_connection, known) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"before", amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&channel, queue, b"before", amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true));
         (connection, channel)
     });
     cluster[1].stop(Stop::Kill);
     cluster[2].stop(Stop::Kill);
 
-    let answer = runtime.block_on(amqp::answer(&known, queue, b"pending"));
-    let mut pending = Box::pin(answer.unwrap());
+    let reply = runtime.block_on(amqp::publish_for_confirm(&known, queue, b"pending"));
+    let mut pending = Box::pin(reply.unwrap());
     runtime.block_on(async {
         // who has published before stays pending: neither confirmed nor refused
         let early = tokio::time::timeout(Duration::from_secs(10), &mut pending).await;
@@ -99,10 +99,10 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
 
     cluster.start_all();
     runtime.block_on(async {
-        let answer = tokio::time::timeout(Duration::from_secs(30), pending)
+        let reply = tokio::time::timeout(Duration::from_secs(30), pending)
             .await
             .expect("the pending publish is answered when the majority is back");
-        assert!(answer.unwrap().is_ack(), "the pending publish is confirmed");
+        assert!(reply.unwrap().is_ack(), "the pending publish is confirmed");
         let (_connection, reader) = amqp::confirm_channel(&cluster[1]).await.unwrap();
         let bodies = amqp::drain(&reader, queue).await.unwrap();
         assert_eq!(bodies, [b"before".to_vec(), b"pending".to_vec()]);
@@ -145,7 +145,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for n in 0..200u32 {
             let body = n.to_string();
-            let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::ANSWER_LIMIT);
+            let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT);
             assert_eq!(confirmed.await.unwrap(), Some(true));
         }
     });
@@ -160,7 +160,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
     });
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"after", amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&channel, queue, b"after", amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true));
         assert_eq!(amqp::ready(&channel, queue).await.unwrap(), 201);
     });
@@ -174,7 +174,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
     cluster[0].stop(Stop::Kill);
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"by two", amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&channel, queue, b"by two", amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true));
     });
     cluster.restart(0);
@@ -210,7 +210,7 @@ fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_c
         runtime().block_on(async {
             let (_connection, channel) = amqp::confirm_channel(&cluster[asked]).await.unwrap();
             amqp::declare_quorum(&channel, &queue).await.unwrap();
-            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
         });
         wait_for("one leader and its followers", Duration::from_secs(30), || {
             let rows = cluster[asked].ctl_rows(&["quorum_status", &queue])?;

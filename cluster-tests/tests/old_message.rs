@@ -36,7 +36,7 @@ fn bytes_in(folder: &Path) -> u64 {
 async fn hold_the_first(node: &Node, queue: &str) -> (Connection, Channel, Consumer) {
     let (connection, channel) = amqp::confirm_channel(node).await.unwrap();
     amqp::declare_quorum(&channel, queue).await.unwrap();
-    let confirmed = amqp::publish(&channel, queue, b"the first", amqp::ANSWER_LIMIT).await;
+    let confirmed = amqp::publish(&channel, queue, b"the first", amqp::REPLY_TIMEOUT).await;
     assert_eq!(confirmed.unwrap(), Some(true));
     channel.basic_qos(1, BasicQosOptions::default()).await.unwrap();
     let options = BasicConsumeOptions::default();
@@ -51,7 +51,7 @@ async fn take_the_first_again(node: &Node, queue: &str) {
     let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
     let options = BasicConsumeOptions::default();
     let mut consumer = channel.basic_consume(queue.into(), "c".into(), options, FieldTable::default()).await.unwrap();
-    let again = tokio::time::timeout(amqp::ANSWER_LIMIT, consumer.next()).await.expect("it comes again");
+    let again = tokio::time::timeout(amqp::REPLY_TIMEOUT, consumer.next()).await.expect("it comes again");
     let again = again.expect("a delivery").expect("the connection works");
     assert_eq!((again.data.as_slice(), again.redelivered), (b"the first".as_slice(), true));
     again.acker.ack(BasicAckOptions::default()).await.unwrap();
@@ -127,7 +127,7 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for _ in 0..100 {
-            let confirmed = amqp::publish(&channel, queue, &[7; 1000], amqp::ANSWER_LIMIT).await;
+            let confirmed = amqp::publish(&channel, queue, &[7; 1000], amqp::REPLY_TIMEOUT).await;
             assert_eq!(confirmed.unwrap(), Some(true));
         }
         let options = BasicConsumeOptions::default();

@@ -21,7 +21,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// How often a message is delivered that is rejected every time.
 async fn deliveries(channel: &Channel, queue: &str) -> usize {
-    let confirmed = amqp::publish(channel, queue, b"poison", amqp::ANSWER_LIMIT).await;
+    let confirmed = amqp::publish(channel, queue, b"poison", amqp::REPLY_TIMEOUT).await;
     assert_eq!(confirmed.unwrap(), Some(true));
     let mut count = 0;
     while let Some(message) = channel.basic_get(queue.into(), BasicGetOptions::default()).await.unwrap() {
@@ -275,8 +275,8 @@ fn declarations_are_checked_and_policies_route_what_an_exchange_cannot() {
             .unwrap();
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         let publish = channel.basic_publish("in".into(), "k".into(), options, b"m", BasicProperties::default());
-        let answer = publish.await.unwrap().await.unwrap();
-        assert!(answer.is_ack(), "{answer:?}");
+        let reply = publish.await.unwrap().await.unwrap();
+        assert!(reply.is_ack(), "{reply:?}");
         assert_eq!(amqp::drain(&channel, "rest").await.unwrap(), [b"m".to_vec()]);
     });
     node.ctl_ok(&["clear_parameter", "vhost-limits", "limits"]);

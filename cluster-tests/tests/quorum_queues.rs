@@ -95,7 +95,7 @@ fn a_policy_that_limits_a_queue_refuses_publishes_until_it_is_cleared() {
     runtime().block_on(async {
         let (_connection, channel) = channel(&cluster[0]).await;
         declare(&channel, "limited", &[]).await;
-        let publish = || amqp::publish(&channel, "limited", b"x", amqp::ANSWER_LIMIT);
+        let publish = || amqp::publish(&channel, "limited", b"x", amqp::REPLY_TIMEOUT);
         assert_eq!(publish().await.unwrap(), Some(true));
         let limit = r#"{"max-length": 1, "overflow": "reject-publish"}"#;
         cluster[1].ctl_ok(&["set_policy", "limit", "limited", limit]);
@@ -157,7 +157,7 @@ fn at_least_once_loses_no_dead_letter_when_the_target_is_down_and_the_leader_die
         let (_c0, near) = channel(&cluster[0]).await;
         for n in 0..MESSAGES {
             let body = n.to_string();
-            let confirmed = amqp::publish(&near, "source", body.as_bytes(), amqp::ANSWER_LIMIT).await;
+            let confirmed = amqp::publish(&near, "source", body.as_bytes(), amqp::REPLY_TIMEOUT).await;
             assert_eq!(confirmed.unwrap(), Some(true));
         }
     });
@@ -192,7 +192,7 @@ fn a_consumer_that_is_cut_off_keeps_its_messages_for_as_long_as_the_queue_says()
     runtime().block_on(async {
         let (_c0, near) = channel(&cluster[0]).await;
         declare(&near, "cut-off", &[("x-consumer-disconnected-timeout", AMQPValue::LongInt(2_000))]).await;
-        let confirmed = amqp::publish(&near, "cut-off", b"held", amqp::ANSWER_LIMIT).await;
+        let confirmed = amqp::publish(&near, "cut-off", b"held", amqp::REPLY_TIMEOUT).await;
         assert_eq!(confirmed.unwrap(), Some(true));
         let (_c2, far) = channel(&cluster[2]).await;
         far.basic_qos(1, BasicQosOptions::default()).await.unwrap();
@@ -252,12 +252,12 @@ fn kept_dead_letters_follow_the_policy_and_go_with_a_purge() {
         // The policy is there when a message dies and stays.
         while kept().is_none_or(|count| count == 0) {
             amqp::drain(&channel, "kept").await.unwrap();
-            assert_eq!(amqp::publish(&channel, "kept", b"first", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&channel, "kept", b"first", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         cluster[0].ctl_ok(&["purge_queue", "kept"]);
         for n in 0..MESSAGES {
-            let confirmed = amqp::publish(&channel, "kept", n.to_string().as_bytes(), amqp::ANSWER_LIMIT).await;
+            let confirmed = amqp::publish(&channel, "kept", n.to_string().as_bytes(), amqp::REPLY_TIMEOUT).await;
             assert_eq!(confirmed.unwrap(), Some(true));
         }
         wait_for("all to be dead and kept", SOON, || (kept()? == MESSAGES as u64).then_some(()));
@@ -291,7 +291,7 @@ fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_answers_them() 
         let (_c2, far) = channel(&cluster[2]).await;
         let options = lapin::options::BasicConsumeOptions::default();
         let mut consumer = far.basic_consume("kept".into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        let publish = || amqp::publish(&near, "kept", b"held", amqp::ANSWER_LIMIT);
+        let publish = || amqp::publish(&near, "kept", b"held", amqp::REPLY_TIMEOUT);
         assert_eq!(publish().await.unwrap(), Some(true));
         let held = consumer.next().await.expect("a delivery").unwrap();
         cluster[2].suspend();

@@ -41,7 +41,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::ANSWER_LIMIT).await;
+        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
     });
     let frozen = cluster.wait_leader(queue);
     cluster.freeze_disk(frozen);
@@ -50,7 +50,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
         publish(&channel, queue, 20..21, Duration::from_secs(40)).await;
         println!("another leader confirmed {:?} after the freeze", began.elapsed());
-        publish(&channel, queue, 21..100, amqp::ANSWER_LIMIT).await;
+        publish(&channel, queue, 21..100, amqp::REPLY_TIMEOUT).await;
     });
     assert_ne!(cluster.wait_leader(queue), frozen);
     std::thread::sleep(Duration::from_secs(30).saturating_sub(began.elapsed()));
@@ -62,7 +62,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     });
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[frozen]).await.unwrap();
-        publish(&channel, queue, 100..101, amqp::ANSWER_LIMIT).await;
+        publish(&channel, queue, 100..101, amqp::REPLY_TIMEOUT).await;
         println!("it took part again {:?} after the thaw", thawed.elapsed());
         // It counts: without it there is no majority once another one is gone.
         cluster[(frozen + 1) % 3].stop(warren_cluster_tests::Stop::Kill);
@@ -79,7 +79,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::ANSWER_LIMIT).await;
+        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
     });
     let frozen = cluster.wait_leader(queue);
     let client = runtime.block_on(amqp::connect(&cluster[frozen])).unwrap();
@@ -123,7 +123,7 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
     let (_connection, channel) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::ANSWER_LIMIT).await;
+        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
         (connection, channel)
     });
     // Below the default limit of 50 MB, and enough for all that is under way.
@@ -132,16 +132,16 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
     wait_for("another node to know", Duration::from_secs(20), || {
         String::from_utf8_lossy(&cluster[0].ctl(&["check_alarms"]).stderr).contains(&alarm).then_some(())
     });
-    let held = runtime.block_on(amqp::answer(&channel, queue, b"20")).unwrap();
+    let held = runtime.block_on(amqp::publish_for_confirm(&channel, queue, b"20")).unwrap();
     wait_for("the publisher to be blocked", Duration::from_secs(20), || {
         let rows = cluster[0].ctl_rows(&["list_connections", "state"])?;
         rows.iter().all(|row| row["state"] == "blocked").then_some(())
     });
     cluster.release_disk(2);
     runtime.block_on(async {
-        let answered = tokio::time::timeout(Duration::from_secs(20), held).await;
-        assert!(answered.expect("it goes on by itself").unwrap().is_ack());
-        publish(&channel, queue, 21..40, amqp::ANSWER_LIMIT).await;
+        let replied = tokio::time::timeout(Duration::from_secs(20), held).await;
+        assert!(replied.expect("it goes on by itself").unwrap().is_ack());
+        publish(&channel, queue, 21..40, amqp::REPLY_TIMEOUT).await;
         drain(&channel, queue, 40).await;
     });
     assert!(cluster.iter_mut().all(|node| node.exited().is_none()), "no node ended");

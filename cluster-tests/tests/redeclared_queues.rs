@@ -39,7 +39,7 @@ async fn delete(channel: &Channel, queue: &str) {
 }
 
 async fn outcome(confirm: PublisherConfirm) -> Confirmation {
-    tokio::time::timeout(amqp::ANSWER_LIMIT, confirm).await.unwrap().unwrap()
+    tokio::time::timeout(amqp::REPLY_TIMEOUT, confirm).await.unwrap().unwrap()
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_publish_for_a_deleted_queue_is_routed_again() {
         for (queue, kind) in kinds.into_iter().zip(kinds).chain([("transaction", "classic"), ("gone", "classic")]) {
             declare(&admin, queue, kind).await;
             amqp::ready(&publisher, queue).await.unwrap();
-            assert!(outcome(amqp::answer(&publisher, queue, b"old").await.unwrap()).await.is_ack());
+            assert!(outcome(amqp::publish_for_confirm(&publisher, queue, b"old").await.unwrap()).await.is_ack());
         }
 
         before_writing(lagging, "pause").await;
@@ -67,13 +67,13 @@ fn a_publish_for_a_deleted_queue_is_routed_again() {
         let mut confirms = Vec::new();
         for queue in kinds {
             for body in [b"1", b"2"] {
-                confirms.push(amqp::answer(&publisher, queue, body).await.unwrap());
+                confirms.push(amqp::publish_for_confirm(&publisher, queue, body).await.unwrap());
             }
         }
         let mandatory = BasicPublishOptions { mandatory: true, ..Default::default() };
         let returned = publisher.basic_publish("".into(), "gone".into(), mandatory, b"m", Default::default());
         let returned = returned.await.unwrap();
-        drop(amqp::answer(&transactional, "transaction", b"t").await.unwrap());
+        drop(amqp::publish_for_confirm(&transactional, "transaction", b"t").await.unwrap());
         // Their replies show that the publishes are routed.
         for channel in [&publisher, &transactional] {
             channel.basic_qos(1, Default::default()).await.unwrap();
@@ -141,13 +141,13 @@ async fn a_resumed_node_confirms_nothing_into_its_deleted_queue(other: &Node, ho
     declare(&publisher, "moved", "classic").await;
     before_writing(home, "pause").await;
     home.suspend();
-    wait_for("the node to be seen as down", amqp::ANSWER_LIMIT, || {
+    wait_for("the node to be seen as down", amqp::REPLY_TIMEOUT, || {
         let rows = other.ctl_rows(&["cluster_status"])?;
         (rows.first()?["running_nodes"].as_array()?.len() == 2).then_some(())
     });
     delete(&admin, "moved").await;
     declare(&admin, "moved", "classic").await;
-    let confirm = amqp::answer(&publisher, "moved", b"m").await.unwrap();
+    let confirm = amqp::publish_for_confirm(&publisher, "moved", b"m").await.unwrap();
     home.resume();
     publisher.basic_qos(1, Default::default()).await.unwrap();
     before_writing(home, "").await;

@@ -96,18 +96,18 @@ fn publishes_under_way_when_the_leader_cannot_be_reached_are_all_confirmed_in_or
             amqp::declare_quorum(&first, &queue).await.unwrap();
             assert_eq!(cluster.leader_of(&queue), Some(0));
             let (_second, second) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-            let mut answers = Vec::new();
+            let mut replies = Vec::new();
             for number in 0..COUNT {
                 if number == COUNT / 2 {
                     cluster[0].suspend();
                 }
-                answers.push(amqp::answer(&second, &queue, number.to_string().as_bytes()).await.unwrap());
+                replies.push(amqp::publish_for_confirm(&second, &queue, number.to_string().as_bytes()).await.unwrap());
             }
             tokio::time::sleep(Duration::from_secs(silence)).await;
             cluster[0].resume();
-            for (number, answer) in answers.into_iter().enumerate() {
-                let answered = tokio::time::timeout(Duration::from_secs(30), answer).await;
-                assert!(answered.expect("it is answered").unwrap().is_ack(), "{number}");
+            for (number, reply) in replies.into_iter().enumerate() {
+                let replied = tokio::time::timeout(Duration::from_secs(30), reply).await;
+                assert!(replied.expect("it is answered").unwrap().is_ack(), "{number}");
             }
             let (_third, third) = amqp::confirm_channel(&cluster[2]).await.unwrap();
             let bodies = amqp::drain(&third, &queue).await.unwrap();
@@ -124,8 +124,8 @@ async fn confirmed_within(channel: &Channel, time: Duration) -> Duration {
     while began.elapsed() < time {
         tick.tick().await;
         let asked = Instant::now();
-        let answer = amqp::answer(channel, "steady", b"steady").await.unwrap();
-        waiting.spawn(async move { answer.await.unwrap().is_ack().then(|| asked.elapsed()) });
+        let reply = amqp::publish_for_confirm(channel, "steady", b"steady").await.unwrap();
+        waiting.spawn(async move { reply.await.unwrap().is_ack().then(|| asked.elapsed()) });
     }
     let mut took: Vec<Duration> = waiting.join_all().await.into_iter().map(|took| took.expect("an ack")).collect();
     took.sort_unstable();

@@ -143,7 +143,7 @@ fn members_have_equal_digests_until_one_leaves_a_command_out() {
         amqp::declare_quorum(&channel, "orders").await.unwrap();
         for number in 0..20 {
             let body = format!("{number}");
-            let confirmed = amqp::publish(&channel, "orders", body.as_bytes(), amqp::ANSWER_LIMIT).await.unwrap();
+            let confirmed = amqp::publish(&channel, "orders", body.as_bytes(), amqp::REPLY_TIMEOUT).await.unwrap();
             assert_eq!(confirmed, Some(true));
         }
         let mut all = services(&cluster).await;
@@ -258,8 +258,8 @@ fn a_node_cut_off_answers_reads_only_where_it_breaks_its_promise() {
         cluster[1].resume();
         while all[1].fence(FenceRequest {}).await.is_err() {}
         cluster[2].suspend();
-        let unanswered = all[1].get(linearizable("r")).await.unwrap_err();
-        assert_eq!(unanswered.code(), Code::DeadlineExceeded);
+        let unconfirmed = all[1].get(linearizable("r")).await.unwrap_err();
+        assert_eq!(unconfirmed.code(), Code::DeadlineExceeded);
         let unknown = all[1].put(put("r", 2)).await.unwrap_err();
         assert_eq!(unknown.code(), Code::DeadlineExceeded);
         assert_eq!(all[1].get(get("r", ReadMode::Local)).await.unwrap().value, Some(1));
@@ -279,7 +279,7 @@ fn a_leader_alone_confirms_only_where_it_breaks_its_promise() {
             amqp::declare_quorum(&channel, "q").await.unwrap();
             let leader = cluster.wait_leader("q");
             let (_other, channel) = amqp::confirm_channel(&cluster[leader]).await.unwrap();
-            assert_eq!(amqp::publish(&channel, "q", b"first", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&channel, "q", b"first", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
             let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
             others.iter().for_each(|index| cluster[*index].suspend());
             // Before it notices.

@@ -31,7 +31,7 @@ fn declare(node: &Node, queue: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::ANSWER_LIMIT).await.unwrap(), Some(true));
+        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     });
 }
 

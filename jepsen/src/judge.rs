@@ -191,7 +191,7 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
             ("single-active", queue_records::single_active(records, faults)),
             ("order-of-all", single_active_rules::order_of_all(records, faults)),
             ("liveness", single_active_rules::liveness(records, faults)),
-            ("late-answers", single_active_rules::late_answers(records)),
+            ("late-answers", single_active_rules::late_settlements(records)),
         ]),
         // A classic queue is unavailable while its node is down, and may deliver acknowledged or resent messages again after a crash.
         "log" => vec![("offsets", crate::check::log::check(records))],

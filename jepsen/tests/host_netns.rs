@@ -92,8 +92,8 @@ async fn two_nodes_that_refuse_each_other_get_connection_refused() {
     links.cut_both(0, 1, Cut::Reject);
     network.apply(&links).await.unwrap();
     for (from, to) in [(0, 1), (1, 0)] {
-        let (answer, took) = connect_from(&network, from, to);
-        assert!(answer.contains("refused"), "{answer} after {took:?}");
+        let (reply, took) = connect_from(&network, from, to);
+        assert!(reply.contains("refused"), "{reply} after {took:?}");
     }
 }
 

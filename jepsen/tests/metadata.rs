@@ -54,8 +54,8 @@ fn what_was_declared_is_listed_by_every_node_and_what_was_deleted_by_none() {
 #[test]
 fn the_same_holds_where_a_node_is_killed() {
     let records = history(Run { breaks: Break::Kill(1), seconds: 15, ..Run::of("meta-set", false) });
-    let answered = records.iter().filter(|record| record.kind == Kind::Ok && record.node == Some(1));
-    let times: Vec<u64> = answered.map(|record| record.time).collect();
+    let replied = records.iter().filter(|record| record.kind == Kind::Ok && record.node == Some(1));
+    let times: Vec<u64> = replied.map(|record| record.time).collect();
     let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max();
     assert!(longest > Some(4_000_000_000), "the node was not away: {longest:?}");
     judge_set(&records);
@@ -180,8 +180,8 @@ fn calls(history: &[Record]) -> BTreeMap<String, Vec<Timed<Access>>> {
         }
         let began = open.remove(&record.process).expect("it was asked for");
         if record.kind != Kind::Fail {
-            let answered = (record.kind == Kind::Ok).then_some(record.time);
-            let timed = Timed { called: began.time, answered, call: access(record, &versions) };
+            let replied = (record.kind == Kind::Ok).then_some(record.time);
+            let timed = Timed { called: began.time, replied, call: access(record, &versions) };
             all.entry(text(record, "key").to_owned()).or_default().push(timed);
         }
     }
@@ -211,7 +211,7 @@ fn judge_registers(history: &[Record]) {
     assert!(calls.len() >= 4, "{} keys", calls.len());
     for (key, calls) in &calls {
         assert_eq!(check(&Registers, calls, 3_000_000), Verdict::Valid, "{key}: {calls:?}");
-        let unknown = calls.iter().filter(|call| call.answered.is_none()).count();
+        let unknown = calls.iter().filter(|call| call.replied.is_none()).count();
         assert!(calls.len() <= 200 && unknown <= 8, "{key}: {} calls, {unknown} unknown", calls.len());
     }
     for f in ["read", "write", "cas"] {

@@ -128,7 +128,7 @@ impl Ground {
         driver.run().await;
         driver.heal().await.unwrap();
         for index in self.context.cluster.members() {
-            assert!(self.context.cluster.node(index).answers().await, "node {} did not come back", index + 1);
+            assert!(self.context.cluster.node(index).responds().await, "node {} did not come back", index + 1);
         }
         driver.effects().iter().map(|(planned, effect)| (planned.id.clone(), effect.clone())).collect()
     }

@@ -137,7 +137,7 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
         f.events,
         f.virtual_ms / 1000,
         f.confirms,
-        f.answers,
+        f.settlements,
         f.reads,
         f.register_calls,
         f.register_unknown,

@@ -58,7 +58,7 @@ pub struct Figures {
     /// Publishes confirmed.
     pub confirms: u64,
     /// Messages that a consumer answered.
-    pub answers: u64,
+    pub settlements: u64,
     /// Reads answered.
     pub reads: u64,
     /// Calls on shared registers.
@@ -101,7 +101,7 @@ impl Figures {
         self.events += other.events;
         self.virtual_ms += other.virtual_ms;
         self.confirms += other.confirms;
-        self.answers += other.answers;
+        self.settlements += other.settlements;
         self.reads += other.reads;
         self.register_calls += other.register_calls;
         self.register_unknown += other.register_unknown;
@@ -249,11 +249,11 @@ impl World {
 
     fn come_to_rest(&mut self) {
         let mut until = self.now_us + PEACE_US;
-        let mut answered = 0;
+        let mut replied = 0;
         loop {
-            let now_answered: u64 = self.judge.lock().queues().map(|(_, book)| book.answers()).sum();
-            if now_answered > answered {
-                (answered, until) = (now_answered, self.now_us + PEACE_US);
+            let now_settled: u64 = self.judge.lock().queues().map(|(_, book)| book.settlements()).sum();
+            if now_settled > replied {
+                (replied, until) = (now_settled, self.now_us + PEACE_US);
             }
             match self.look_for_service().or_else(|| self.unrest()) {
                 None => return,
@@ -386,7 +386,7 @@ impl World {
         };
         for (_, book) in judge.queues() {
             figures.confirms += book.confirms();
-            figures.answers += book.answers();
+            figures.settlements += book.settlements();
             figures.late_copies += book.late_copies;
             figures.deaths += book.deaths();
         }
@@ -396,7 +396,7 @@ impl World {
             let has = |n: &&crate::node::Node| n.disk.snapshot_size(group.group).0 > 0;
             figures.snapshots += self.nodes.iter().filter(has).count() as u64;
         }
-        let digest = mix(&[self.journal.digest(), figures.confirms, figures.answers, figures.events]);
+        let digest = mix(&[self.journal.digest(), figures.confirms, figures.settlements, figures.events]);
         Report { seed, wrong: judge.verdict().map(str::to_owned), digest, figures }
     }
 }

@@ -881,7 +881,7 @@ impl World {
                     }
                 }
                 Said::ToMember(to, group, ask) => self.send(node, to, Envelope::ToGroup(group, ask)),
-                Said::Answered { origin, seq, index, answer } => {
+                Said::Replied { origin, seq, index, reply } => {
                     let waits = |seat: &Seat| match &seat.client {
                         Client::Metadata(c) => c.origin() == origin && seat.session.is_some_and(|(_, on)| on == node),
                         Client::Registers(c) => c.origin() == origin && seat.session.is_some_and(|(_, on)| on == node),
@@ -892,12 +892,12 @@ impl World {
                         continue;
                     };
                     let tree = tree.tree();
-                    let answered = self.with_client(client, |client, turn| match client {
-                        Client::Metadata(c) => c.answered(seq, &answer, &tree, turn),
-                        Client::Registers(c) => c.answered(seq, &answer, turn),
+                    let replied = self.with_client(client, |client, turn| match client {
+                        Client::Metadata(c) => c.replied(seq, &reply, &tree, turn),
+                        Client::Registers(c) => c.replied(seq, &reply, turn),
                         _ => false,
                     });
-                    if answered == Some(true) {
+                    if replied == Some(true) {
                         self.judge.lock().acknowledged(GroupId::METADATA, index);
                     }
                 }

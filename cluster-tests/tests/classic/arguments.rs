@@ -40,7 +40,7 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
     node.ctl_ok(&["set_operator_policy", "shorter", "^long", r#"{"max-length": 5}"#]);
     client.expect("dead", 900..995);
     node.ctl_ok(&["clear_operator_policy", "shorter"]);
-    wait_for("the policy's own limit", amqp::ANSWER_LIMIT, || {
+    wait_for("the policy's own limit", amqp::REPLY_TIMEOUT, || {
         client.publish(("", "long"), 0..200, 4, PERSISTENT);
         (client.ready("long") == 100).then_some(())
     });
@@ -72,6 +72,6 @@ fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
     });
     confirmed.extend(publisher.try_publish(("", "q"), 100..count, 4, PERSISTENT));
     let last = || publisher.try_publish(("", "q"), count..count + 1, 4, PERSISTENT).pop();
-    wait_for("room for the last message", amqp::ANSWER_LIMIT, last);
+    wait_for("room for the last message", amqp::REPLY_TIMEOUT, last);
     assert!(consuming.join().unwrap() == confirmed);
 }

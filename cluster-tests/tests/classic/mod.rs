@@ -73,8 +73,8 @@ impl Client {
                 }
             }
             for (n, confirm) in pending {
-                match tokio::time::timeout(amqp::ANSWER_LIMIT, confirm).await {
-                    Ok(Ok(answer)) => confirmed.extend(answer.is_ack().then_some(n)),
+                match tokio::time::timeout(amqp::REPLY_TIMEOUT, confirm).await {
+                    Ok(Ok(reply)) => confirmed.extend(reply.is_ack().then_some(n)),
                     _ => {
                         assert!(!self.connection.status().connected(), "publish {n} got neither ack nor nack");
                         break;
@@ -105,7 +105,7 @@ impl Client {
             let consumer = channel.basic_consume(queue.into(), "".into(), Default::default(), Default::default());
             let mut consumer = consumer.await.unwrap();
             loop {
-                let next = tokio::time::timeout(amqp::ANSWER_LIMIT, consumer.next()).await;
+                let next = tokio::time::timeout(amqp::REPLY_TIMEOUT, consumer.next()).await;
                 let delivery = next.expect("a message arrives").unwrap().unwrap();
                 delivery.acker.ack(Default::default()).await.unwrap();
                 if !more(&delivery) {

@@ -131,8 +131,8 @@ fn judge(fates: &BTreeMap<Value, Fate>, strategy: Strategy, outcome: &mut Outcom
             outcome.add("aborted", 1);
             outcome.wrong(format!("message {value} is delivered and was refused"), fate.asked_at);
         }
-        let answered = fate.at_target > 0 || fate.settled;
-        if fate.confirmed && !answered {
+        let settled = fate.at_target > 0 || fate.settled;
+        if fate.confirmed && !settled {
             outcome.add("lost", 1);
             if strategy == Strategy::AtLeastOnce {
                 let place = place(*value, &last);

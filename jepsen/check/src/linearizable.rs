@@ -32,7 +32,7 @@ pub struct Timed<C> {
     /// When it began.
     pub called: u64,
     /// When its answer came. Without one it may take effect at any time since it began, or never.
-    pub answered: Option<u64>,
+    pub replied: Option<u64>,
     /// What was called and answered.
     pub call: C,
 }
@@ -66,7 +66,7 @@ pub struct Limits {
 
 /// Whether the calls are linearizable, and the longest order that was found, as places in the history.
 pub fn explain<M: Model>(model: &M, history: &[Timed<M::Call>], limits: Limits) -> (Verdict<Violation>, Vec<usize>) {
-    if history.iter().all(|timed| timed.answered.is_none()) {
+    if history.iter().all(|timed| timed.replied.is_none()) {
         return (Verdict::Unknown("no call was answered"), Vec::new());
     }
     let mut search = Search::new(model, history);
@@ -87,7 +87,7 @@ const STEPS_BETWEEN_LOOKS: u64 = 1024;
 #[derive(Debug, Clone, Copy)]
 struct Moment {
     call: usize,
-    is_answer: bool,
+    is_reply: bool,
     before: usize,
     after: usize,
 }
@@ -111,7 +111,7 @@ impl<'a, M: Model> Search<'a, M> {
         for (call, timed) in history.iter().enumerate() {
             // At one time, a call comes before an answer: the two may have overlapped.
             order.push((timed.called, false, call));
-            order.extend(timed.answered.map(|at| (at.max(timed.called), true, call)));
+            order.extend(timed.replied.map(|at| (at.max(timed.called), true, call)));
         }
         order.sort_unstable();
         let mut search = Search {
@@ -125,10 +125,10 @@ impl<'a, M: Model> Search<'a, M> {
             longest: Vec::new(),
         };
         let last = order.len() - 1;
-        for (at, (_, is_answer, call)) in order.into_iter().enumerate() {
+        for (at, (_, is_reply, call)) in order.into_iter().enumerate() {
             let (before, after) = (if at == 0 { END } else { at - 1 }, if at == last { END } else { at + 1 });
-            search.moments.push(Moment { call, is_answer, before, after });
-            let moments = if is_answer { &mut search.ended } else { &mut search.began };
+            search.moments.push(Moment { call, is_reply, before, after });
+            let moments = if is_reply { &mut search.ended } else { &mut search.began };
             moments[call] = at;
         }
         search
@@ -148,8 +148,8 @@ impl<'a, M: Model> Search<'a, M> {
                 return Verdict::Unknown("the search for an order was given up");
             }
             left -= 1;
-            let Moment { call, is_answer, after, .. } = self.moments[at];
-            if is_answer {
+            let Moment { call, is_reply, after, .. } = self.moments[at];
+            if is_reply {
                 // Its call must have taken effect by now.
                 if explained > best.explained || self.longest.is_empty() {
                     self.longest = taken.iter().map(|(call, _)| *call).collect();

@@ -22,19 +22,18 @@ pub fn check(nodes: usize, records: &[&Record], faults: &Faults) -> Outcome {
         changes.entry(change.text("key")).or_default().push(change);
     }
     for route in spans(records, &["route"]).iter().filter(|route| route.is_ok()) {
-        let (key, asked, answered) = (route.text("key"), route.asked, route.last());
-        let begun = changes.get(key).into_iter().flatten().filter(|change| change.begin() < answered.index);
+        let (key, asked, replied) = (route.text("key"), route.asked, route.last());
+        let begun = changes.get(key).into_iter().flatten().filter(|change| change.begin() < replied.index);
         let Some(change) = begun.max_by_key(|change| change.begin()) else { continue };
         let Some(node) = asked.node else { continue };
         let due = change.is_ok() && change.last().time + PROPAGATION_NS <= asked.time;
-        if !due || !is_settled(nodes, asked.time, answered.time, faults) || !faults.connects(nodes, node, asked.time) {
+        if !due || !is_settled(nodes, asked.time, replied.time, faults) || !faults.connects(nodes, node, asked.time) {
             continue;
         }
         outcome.add("judged", 1);
         outcome.add("judged-during-a-cut", u64::from(faults.at(asked.time).any(|fault| !fault.cut.is_empty())));
-        if answered.value["routed"] != (change.asked.f == "bind") {
-            outcome
-                .wrong(format!("node {} routes as before the {} of {key}", node + 1, change.asked.f), answered.index);
+        if replied.value["routed"] != (change.asked.f == "bind") {
+            outcome.wrong(format!("node {} routes as before the {} of {key}", node + 1, change.asked.f), replied.index);
         }
     }
     if outcome.count("judged") == 0 {

@@ -130,7 +130,7 @@ fn is_publish(operation: &Operation) -> bool {
 
 fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut Outcome) {
     let mut checker = TotalQueue::new(Until::Delivered);
-    let mut answered: BTreeSet<Value> = BTreeSet::new();
+    let mut settled: BTreeSet<Value> = BTreeSet::new();
     for step in steps {
         let known = checker.violations().1;
         checker.observe(&step.operation);
@@ -141,7 +141,7 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut Outcome) {
             outcome.wrong(format!("queue {queue}: {what}"), step.at);
         }
         if let Event::Settle { value, .. } | Event::Reject { value, .. } = step.operation.event {
-            answered.insert(value);
+            settled.insert(value);
         }
     }
     let asked = places(steps);
@@ -153,7 +153,7 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut Outcome) {
         outcome.wrong(what, asked.get(&value).copied());
     }
     if emptied {
-        abandoned(queue, steps, &answered, outcome);
+        abandoned(queue, steps, &settled, outcome);
     }
     let counts = checker.final_counts();
     tell(outcome, &counts);
@@ -196,8 +196,8 @@ fn places(steps: &[Step]) -> BTreeMap<Value, u64> {
 
 /// Messages that reached consumers which never answered, and are nowhere: an empty queue has lost them. Queues whose
 /// consumers answer nothing at all have consumers that need not.
-fn abandoned(queue: u64, steps: &[Step], answered: &BTreeSet<Value>, outcome: &mut Outcome) {
-    if answered.is_empty() {
+fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mut Outcome) {
+    if settled.is_empty() {
         return;
     }
     let (mut confirmed, mut delivered, mut excused) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
@@ -209,7 +209,7 @@ fn abandoned(queue: u64, steps: &[Step], answered: &BTreeSet<Value>, outcome: &m
             _ => {}
         }
     }
-    for (value, at) in delivered.iter().filter(|(value, _)| confirmed.contains(*value) && !answered.contains(*value)) {
+    for (value, at) in delivered.iter().filter(|(value, _)| confirmed.contains(*value) && !settled.contains(*value)) {
         if !excused.contains(value) {
             outcome.add("abandoned", 1);
             let what = format!("queue {queue}: message {value} was given back by a consumer that ended, and is lost");

@@ -81,13 +81,13 @@ impl Model for Register {
 
 fn call(span: &Span<'_>) -> Option<Call> {
     let of = |name: &str| span.value(name).as_u64();
-    let answered = span.is_ok();
-    let version = if answered { number(&span.last().value, "version") } else { None };
+    let replied = span.is_ok();
+    let version = if replied { number(&span.last().value, "version") } else { None };
     match span.asked.f.as_str() {
-        "read" => answered.then(|| Call::Read { value: number(&span.last().value, "value"), version }),
+        "read" => replied.then(|| Call::Read { value: number(&span.last().value, "value"), version }),
         "write" => Some(Call::Write { value: of("value")?, version }),
         "cas" => {
-            let done = if answered { span.value("done").as_bool().or(Some(true)) } else { None };
+            let done = if replied { span.value("done").as_bool().or(Some(true)) } else { None };
             let version = version.filter(|_| done == Some(true));
             Some(Call::Swap { expected: of("expected_version")?, value: of("value")?, done, version })
         }
@@ -112,13 +112,13 @@ pub fn linearizable_within(records: &[&Record], limit: Duration) -> Outcome {
     for span in all.into_iter().filter(|span| span.may_be() && !is_local(span)) {
         keys.entry(span.text("key")).or_default().push(span);
     }
-    let mut answered = 0;
+    let mut replied = 0;
     for (key, spans) in &keys {
-        answered += one_key(key, spans, limit, &mut outcome);
+        replied += one_key(key, spans, limit, &mut outcome);
     }
     outcome.tell("keys", keys.len());
-    outcome.tell("calls", answered);
-    if answered == 0 {
+    outcome.tell("calls", replied);
+    if replied == 0 {
         outcome.unsure("no call was answered");
     }
     outcome
@@ -126,12 +126,12 @@ pub fn linearizable_within(records: &[&Record], limit: Duration) -> Outcome {
 
 fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut Outcome) -> usize {
     let timed = |span: &Span<'a>| {
-        let answered = span.is_ok().then(|| span.end());
-        Some((*span, Timed { called: span.begin(), answered, call: call(span)? }))
+        let replied = span.is_ok().then(|| span.end());
+        Some((*span, Timed { called: span.begin(), replied, call: call(span)? }))
     };
     let (kept, history): (Vec<Span<'a>>, Vec<Timed<Call>>) = spans.iter().filter_map(timed).unzip();
-    let answered = history.iter().filter(|timed| timed.answered.is_some()).count();
-    if answered == 0 {
+    let replied = history.iter().filter(|timed| timed.replied.is_some()).count();
+    if replied == 0 {
         return 0;
     }
     let (verdict, longest) = explain(&Register, &history, Limits { steps: STEPS, time: Some(limit) });
@@ -140,7 +140,7 @@ fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut Out
         Verdict::Unknown(_) => {
             outcome.add("unknown-keys", 1);
             outcome.unsure(format!(
-                "{key}: no order of its {answered} calls was found in {} s, nor that there is none",
+                "{key}: no order of its {replied} calls was found in {} s, nor that there is none",
                 limit.as_secs()
             ));
         }
@@ -153,7 +153,7 @@ fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut Out
             );
         }
     }
-    answered
+    replied
 }
 
 /// The longest order that explains answers: its end, where it broke.

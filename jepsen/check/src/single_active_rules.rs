@@ -222,7 +222,7 @@ struct Owed {
     /// How often it had been handed out before `from` got it.
     acquired: u64,
     /// The answer that `from` gave too late, by its record's index.
-    answered: Option<u64>,
+    settled: Option<u64>,
 }
 
 /// What consumers hold, and what was taken back from them.
@@ -238,7 +238,7 @@ struct TakenBack {
 
 /// Whoever is replaced because its node seems lost may still answer what it holds, and that changes nothing: the queue has taken
 /// all of it back, and delivers it again.
-pub fn late_answers(records: &[&Record]) -> Outcome {
+pub fn late_settlements(records: &[&Record]) -> Outcome {
     let mut outcome = Outcome::new();
     let mut queues: BTreeMap<u64, TakenBack> = BTreeMap::new();
     for record in records.iter().filter(|record| record.is_client()) {
@@ -248,7 +248,7 @@ pub fn late_answers(records: &[&Record]) -> Outcome {
         match (record.f.as_str(), value) {
             ("dequeue", Some(value)) => queue.deliver(value, consumer, number(of, "acquired").unwrap_or(0)),
             ("ack" | "nack" | "reject", Some(value)) => {
-                outcome.add("late-answers", u64::from(queue.answer(value, consumer, record.index)));
+                outcome.add("late-answers", u64::from(queue.note_settlement(value, consumer, record.index)));
             }
             ("consume", _) if !of["timeout_ms"].is_null() => drop(queue.hurried.insert(consumer)),
             // Whoever ends by itself is not replaced.
@@ -258,8 +258,8 @@ pub fn late_answers(records: &[&Record]) -> Outcome {
     }
     for (number, queue) in &queues {
         outcome.add("replaced", queue.replaced);
-        for (value, Owed { from, answered, .. }) in &queue.owed {
-            if let Some(at) = answered {
+        for (value, Owed { from, settled, .. }) in &queue.owed {
+            if let Some(at) = settled {
                 let what = format!(
                     "queue {number}: message {value} was taken back from consumer {from}, which answered it afterwards, and is lost"
                 );
@@ -286,18 +286,18 @@ impl TakenBack {
         {
             self.replaced += 1;
             messages.remove(&value);
-            let owed = |(value, acquired)| (value, Owed { from, acquired, answered: None });
+            let owed = |(value, acquired)| (value, Owed { from, acquired, settled: None });
             self.owed.extend(messages.into_iter().map(owed));
         }
         self.held.entry(consumer).or_default().insert(value, acquired);
     }
 
     /// Whether the answer is one that comes too late.
-    fn answer(&mut self, value: Value, consumer: u64, at: u64) -> bool {
+    fn note_settlement(&mut self, value: Value, consumer: u64, at: u64) -> bool {
         if let Some(held) = self.held.get_mut(&consumer) {
             held.remove(&value);
         }
         let late = self.owed.get_mut(&value).filter(|owed| owed.from == consumer);
-        late.is_some_and(|owed| owed.answered.replace(at).is_none())
+        late.is_some_and(|owed| owed.settled.replace(at).is_none())
     }
 }

@@ -15,7 +15,7 @@ pub enum Until {
     #[default]
     Delivered,
     /// That a consumer settled or rejected it: for histories at whose end the queue is empty.
-    Answered,
+    Settled,
 }
 
 /// Where a lost message lies among those of its publisher that were delivered.
@@ -78,7 +78,7 @@ pub struct Counts {
     /// Messages that were delivered at least once.
     pub delivered: u64,
     /// Messages that were settled or rejected at least once.
-    pub answered: u64,
+    pub settled: u64,
     /// Deliveries of messages that had been delivered before.
     pub duplicated: u64,
     /// Delivered, though their publish was never confirmed.
@@ -113,7 +113,7 @@ impl Counts {
 struct Open {
     confirmed: bool,
     delivered: bool,
-    answered: bool,
+    settled: bool,
     excused: bool,
     proven: bool,
     copies: bool,
@@ -197,8 +197,8 @@ impl TotalQueue {
                 }
             }
             Event::Deliver { value, .. } => self.deliver(value),
-            Event::Settle { value, proven, .. } => self.answer(value, proven),
-            Event::Reject { value, .. } => self.answer(value, false),
+            Event::Settle { value, proven, .. } => self.note_settlement(value, proven),
+            Event::Reject { value, .. } => self.note_settlement(value, false),
             Event::Gone { value, .. } => self.excuse(value),
             Event::Return { .. }
             | Event::Activate { .. }
@@ -249,13 +249,13 @@ impl TotalQueue {
         self.retire(value);
     }
 
-    fn answer(&mut self, value: Value, proven: bool) {
+    fn note_settlement(&mut self, value: Value, proven: bool) {
         if self.done.contains(value) && proven {
             self.proven.insert(value);
         }
         let Some(open) = self.open.get_mut(&value) else { return };
-        self.counts.answered += u64::from(!open.answered);
-        open.answered = true;
+        self.counts.settled += u64::from(!open.settled);
+        open.settled = true;
         open.proven |= proven;
         self.retire(value);
     }
@@ -271,7 +271,7 @@ impl TotalQueue {
         open.excused
             || match self.until {
                 Until::Delivered => open.delivered,
-                Until::Answered => open.answered,
+                Until::Settled => open.settled,
             }
     }
 

@@ -73,7 +73,7 @@ pub enum Nack {
 
 /// How a delivery is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum Settlement {
     /// Done with it.
     Ack,
     /// Back to the queue, as often as one likes.
@@ -226,16 +226,16 @@ pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> 
 }
 
 /// Answers a delivery. An error if it certainly or possibly was not sent.
-pub async fn answer(delivery: &message::Delivery, answer: Answer) -> Result<(), SessionError> {
+pub async fn settle(delivery: &message::Delivery, settlement: Settlement) -> Result<(), SessionError> {
     let acker = &delivery.acker;
-    let sent = match answer {
-        Answer::Ack => limited(LIMIT, "basic.ack", acker.ack(BasicAckOptions::default())).await,
-        Answer::Requeue => {
+    let sent = match settlement {
+        Settlement::Ack => limited(LIMIT, "basic.ack", acker.ack(BasicAckOptions::default())).await,
+        Settlement::Requeue => {
             let options = BasicNackOptions { requeue: true, multiple: false };
             limited(LIMIT, "basic.nack", acker.nack(options)).await
         }
-        Answer::Return => limited(LIMIT, "basic.reject", acker.reject(BasicRejectOptions { requeue: true })).await,
-        Answer::Reject => limited(LIMIT, "basic.reject", acker.reject(BasicRejectOptions { requeue: false })).await,
+        Settlement::Return => limited(LIMIT, "basic.reject", acker.reject(BasicRejectOptions { requeue: true })).await,
+        Settlement::Reject => limited(LIMIT, "basic.reject", acker.reject(BasicRejectOptions { requeue: false })).await,
     };
     match sent {
         Ok(true) => Ok(()),

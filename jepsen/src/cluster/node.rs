@@ -195,7 +195,7 @@ impl Node {
                 let last = log.lines().next_back().unwrap_or("its log is empty");
                 return Err(io::Error::other(format!("{} ended instead of becoming ready: {last}", self.name)));
             }
-            if self.answers().await {
+            if self.responds().await {
                 return Ok(());
             }
             if Instant::now() > deadline {
@@ -209,7 +209,7 @@ impl Node {
     }
 
     /// Whether it takes AMQP connections.
-    pub async fn answers(&self) -> bool {
+    pub async fn responds(&self) -> bool {
         matches!(timeout(Duration::from_secs(1), TcpStream::connect(self.amqp())).await, Ok(Ok(_)))
     }
 

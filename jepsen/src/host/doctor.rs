@@ -78,11 +78,11 @@ pub async fn told() -> &'static Value {
 /// Prints rows as a table.
 pub fn print(rows: &[Row]) {
     for row in rows {
-        let (answer, remark) = match &row.works {
+        let (reply, remark) = match &row.works {
             Ok(remark) => ("yes", (*remark).to_owned()),
             Err(reason) => ("no", reason.to_string().lines().next().unwrap_or_default().to_owned()),
         };
-        let line = format!("{answer:<4}{:<34}{:<46}{remark}", row.fault, row.mechanism);
+        let line = format!("{reply:<4}{:<34}{:<46}{remark}", row.fault, row.mechanism);
         println!("{}", line.trim_end());
     }
 }

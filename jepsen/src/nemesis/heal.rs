@@ -71,7 +71,7 @@ async fn wait_for_all(field: &Field, deadline: Instant) -> io::Result<Vec<String
         let mut missing = Vec::new();
         for index in field.context.cluster.members() {
             let node = field.node(index);
-            if !node.answers().await {
+            if !node.responds().await {
                 missing.push(node.name().to_owned());
             }
             if !node.is_running() && started.elapsed() > AGAIN {

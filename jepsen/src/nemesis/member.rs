@@ -82,7 +82,7 @@ pub(super) async fn member(action: &mut Action, wishes: &[Change], order: &[Node
     start.found("change", json!(change));
     action.started(&[node], start)?;
     action.now();
-    let (done, answers) = match change {
+    let (done, responds) = match change {
         Change::Join => join(action, &held).await?,
         Change::Forget => forget(action, &held, &mut membership).await?,
         Change::Add => add(action, node).await,
@@ -91,10 +91,10 @@ pub(super) async fn member(action: &mut Action, wishes: &[Change], order: &[Node
     let mut seen = Seen::well();
     // A change may be refused while something else is broken.
     let alone = field.active.load(Ordering::Relaxed) <= 1 && !field.context.stop.is_cancelled();
-    seen.expect(done || !alone, || format!("refused though nothing else is broken: {}", json!(answers)));
+    seen.expect(done || !alone, || format!("refused though nothing else is broken: {}", json!(responds)));
     seen.found("change", json!(change));
     seen.found("done", json!(done));
-    seen.found("answers", json!(answers));
+    seen.found("answers", json!(responds));
     action.stopped(seen)
 }
 
@@ -112,26 +112,26 @@ async fn join(action: &Action, held: &Held) -> Result<(bool, Vec<Value>), Stop> 
     node.kill().await;
     node.disk.wipe().await?;
     node.start()?;
-    let mut answers = Vec::new();
-    while !node.answers().await && node.is_running() && !action.is_over() {
+    let mut responds = Vec::new();
+    while !node.responds().await && node.is_running() && !action.is_over() {
         sleep(AGAIN).await;
     }
     while !action.is_over() {
         let Some(other) = other(field, index) else { break };
         let port = field.context.cluster.network.between(index, other.index(), PEER_PORT).port();
-        let (code, answer) = ask(node, "ctl", &["join_cluster", &format!("{}:{port}", other.name())]).await;
-        answers.push(answer);
+        let (code, reply) = ask(node, "ctl", &["join_cluster", &format!("{}:{port}", other.name())]).await;
+        responds.push(reply);
         if code == Some(0) {
             node.set_member(true);
-            let (_, answer) = ask(other, "queues", &["grow", node.name(), "all"]).await;
-            answers.push(answer);
-            return Ok((true, answers));
+            let (_, reply) = ask(other, "queues", &["grow", node.name(), "all"]).await;
+            responds.push(reply);
+            return Ok((true, responds));
         }
         sleep(AGAIN).await;
     }
     // Nobody knows whether the cluster has taken it in; blank, it cannot do harm, and whoever was taken in is a member.
     node.kill().await;
-    Ok((false, answers))
+    Ok((false, responds))
 }
 
 /// The node is killed and forgotten. Then it is started again with its data: it must find out by itself that it is out.
@@ -140,26 +140,26 @@ async fn forget(action: &Action, held: &Held, membership: &mut Membership) -> Re
     let node = field.node(index);
     node.kill().await;
     membership.leaving = Some(index);
-    let mut answers = Vec::new();
+    let mut responds = Vec::new();
     while !action.is_over() {
-        if forgotten(field, index, &mut answers).await {
+        if forgotten(field, index, &mut responds).await {
             membership.leaving = None;
             node.start()?;
-            return Ok((true, answers));
+            return Ok((true, responds));
         }
         sleep(AGAIN).await;
     }
-    Ok((false, answers))
+    Ok((false, responds))
 }
 
 /// Asks another member to forget a node that is down. Whether it is out.
-async fn forgotten(field: &Field, index: NodeIndex, answers: &mut Vec<Value>) -> bool {
+async fn forgotten(field: &Field, index: NodeIndex, responds: &mut Vec<Value>) -> bool {
     let Some(other) = other(field, index) else { return false };
     field.context.note("forgetting", json!({"node": index}));
-    let (code, answer) = ask(other, "ctl", &["forget_cluster_node", field.node(index).name()]).await;
+    let (code, reply) = ask(other, "ctl", &["forget_cluster_node", field.node(index).name()]).await;
     // The answer to an earlier attempt may have been lost.
-    let is_out = code == Some(0) || answer.to_string().contains("not_a_cluster_node");
-    answers.push(answer);
+    let is_out = code == Some(0) || reply.to_string().contains("not_a_cluster_node");
+    responds.push(reply);
     if is_out {
         field.context.note("forgotten", json!({"node": index}));
         field.node(index).set_member(false);
@@ -172,7 +172,7 @@ async fn add(action: &Action, index: NodeIndex) -> (bool, Vec<Value>) {
     let field = &action.field;
     let (Some(asked), Some(queue)) = (other(field, index), field.queue()) else { return (false, Vec::new()) };
     let name = field.node(index).name();
-    let (code, answer) = ask(asked, "queues", &["add_member", queue, name]).await;
+    let (code, reply) = ask(asked, "queues", &["add_member", queue, name]).await;
     while code == Some(0) && !action.is_over() {
         let groups = field.node(index).groups(false).await.unwrap_or_default();
         let own = groups.iter().find(|group| group.name == field.group);
@@ -181,14 +181,14 @@ async fn add(action: &Action, index: NodeIndex) -> (bool, Vec<Value>) {
         }
         sleep(AGAIN).await;
     }
-    (code == Some(0), vec![answer])
+    (code == Some(0), vec![reply])
 }
 
 async fn remove(action: &Action, index: NodeIndex) -> (bool, Vec<Value>) {
     let field = &action.field;
     let (Some(asked), Some(queue)) = (other(field, index), field.queue()) else { return (false, Vec::new()) };
-    let (code, answer) = ask(asked, "queues", &["delete_member", queue, field.node(index).name()]).await;
-    (code == Some(0), vec![answer])
+    let (code, reply) = ask(asked, "queues", &["delete_member", queue, field.node(index).name()]).await;
+    (code == Some(0), vec![reply])
 }
 
 /// Ends a removal that is not through when everything is mended: the cluster is to agree about who is in it. What was asked
@@ -196,16 +196,16 @@ async fn remove(action: &Action, index: NodeIndex) -> (bool, Vec<Value>) {
 pub(super) async fn finish(field: &Field, deadline: Instant) -> Option<Value> {
     let mut membership = field.membership.lock().await;
     let index = membership.leaving?;
-    let mut answers = Vec::new();
+    let mut responds = Vec::new();
     while Instant::now() < deadline {
         field.node(index).kill().await;
-        if forgotten(field, index, &mut answers).await {
+        if forgotten(field, index, &mut responds).await {
             membership.leaving = None;
             return None;
         }
         sleep(AGAIN).await;
     }
-    answers.pop()
+    responds.pop()
 }
 
 #[cfg(test)]

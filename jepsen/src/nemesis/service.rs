@@ -58,16 +58,16 @@ pub(super) async fn transfer(action: &mut Action, order: &[NodeIndex]) -> Result
     let next = field.members(order).into_iter().find(|node| *node != leader && field.node(*node).is_working());
     let Some(next) = next else { return Err(Stop::Left("no other node is at hand".to_owned())) };
     let name = field.node(next).name().to_owned();
-    let (code, answer) = ask(field.node(leader), "queues", &["transfer_leadership", queue, &name]).await;
+    let (code, reply) = ask(field.node(leader), "queues", &["transfer_leadership", queue, &name]).await;
     if code != Some(0) {
-        return Err(Stop::Left(format!("the leader was not moved: {answer}")));
+        return Err(Stop::Left(format!("the leader was not moved: {reply}")));
     }
     let mut seen = Seen::well();
     let now = successor(&field, leader).await;
     seen.expect(now != Some(leader), || format!("node {} leads still", leader + 1));
     seen.found("from", json!(leader));
     seen.found("to", json!(now));
-    seen.found("answer", answer);
+    seen.found("answer", reply);
     action.started(&[leader, next], seen)?;
     action.now();
     action.stopped(Seen::well())
@@ -79,16 +79,16 @@ async fn transfer_metadata(action: &mut Action, leader: NodeIndex) -> Result<(),
     let field = action.field.clone();
     let held = field.take_one(leader)?;
     let node = field.node(leader);
-    let (code, answer) = ask(node, "upgrade", &["drain"]).await;
+    let (code, reply) = ask(node, "upgrade", &["drain"]).await;
     let now = if code == Some(0) { successor(&field, leader).await } else { None };
     let (_, back) = ask(node, "upgrade", &["revive"]).await;
     if code != Some(0) {
-        return Err(Stop::Left(format!("the leader was not drained: {answer}")));
+        return Err(Stop::Left(format!("the leader was not drained: {reply}")));
     }
     let mut seen = Seen::well();
     seen.expect(now != Some(leader), || format!("node {} leads still", leader + 1));
     seen.found("to", json!(now));
-    seen.found("answers", json!([answer, back]));
+    seen.found("answers", json!([reply, back]));
     action.started(&held.nodes, seen)?;
     action.now();
     action.stopped(Seen::well())
@@ -99,19 +99,19 @@ pub(super) async fn drain(action: &mut Action, target: &Target) -> Result<(), St
     let field = action.field.clone();
     let held = field.take(target).await?;
     let node = field.node(held.nodes[0]).clone();
-    let (code, answer) = ask(&node, "upgrade", &["drain"]).await;
+    let (code, reply) = ask(&node, "upgrade", &["drain"]).await;
     if code != Some(0) {
         let _ = ask(&node, "upgrade", &["revive"]).await;
-        return Err(Stop::Left(format!("the node was not drained: {answer}")));
+        return Err(Stop::Left(format!("the node was not drained: {reply}")));
     }
     let mut seen = Seen::well();
-    seen.expect(!node.answers().await, || format!("{} takes clients still", node.name()));
+    seen.expect(!node.responds().await, || format!("{} takes clients still", node.name()));
     action.started(&held.nodes, seen)?;
     action.hold().await;
     action.now();
     let mut seen = Seen::well();
-    let (_, answer) = ask(&node, "upgrade", &["revive"]).await;
-    seen.found("answer", answer);
+    let (_, reply) = ask(&node, "upgrade", &["revive"]).await;
+    seen.found("answer", reply);
     if !node.is_running() {
         node.start()?;
     }
@@ -132,7 +132,7 @@ pub(super) async fn restart(field: &Field, index: NodeIndex, binary: Option<&Pat
         return Ok(Some(format!("{} is the process that it was", node.name())));
     }
     let deadline = Instant::now() + READY_LIMIT;
-    while !node.answers().await {
+    while !node.responds().await {
         if !node.is_running() {
             return Ok(Some(format!("{} ended instead of coming back", node.name())));
         }
@@ -173,12 +173,12 @@ pub(super) async fn flags(action: &mut Action, order: &[NodeIndex]) -> Result<()
     let field = action.field.clone();
     let node = field.members(order).into_iter().find(|node| field.node(*node).is_working());
     let Some(node) = node else { return Err(Stop::Left("no node runs".to_owned())) };
-    let (code, answer) = ask(field.node(node), "ctl", &["enable_feature_flag", "all"]).await;
+    let (code, reply) = ask(field.node(node), "ctl", &["enable_feature_flag", "all"]).await;
     if code.is_none() {
-        return Err(Stop::Left(format!("no answer: {answer}")));
+        return Err(Stop::Left(format!("no answer: {reply}")));
     }
     let mut seen = Seen::well();
-    seen.found("answer", answer);
+    seen.found("answer", reply);
     action.started(&[node], seen)?;
     action.now();
     action.stopped(Seen::well())

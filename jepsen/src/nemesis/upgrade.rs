@@ -99,7 +99,7 @@ enum RequestError {
 }
 
 async fn send(node: &Node, request: Request) -> Result<(), RequestError> {
-    let (code, answer) = match request {
+    let (code, reply) = match request {
         Request::Enable(flag) => ask(node, "ctl", &["enable_feature_flag", flag]).await,
         Request::Shovel => ask(node, "ctl", &["set_parameter", "shovel", "upgrade", SHOVEL]).await,
         Request::Stream => return Ok(declare_stream(node).await?),
@@ -107,7 +107,7 @@ async fn send(node: &Node, request: Request) -> Result<(), RequestError> {
     if code == Some(0) {
         Ok(())
     } else {
-        Err(RequestError::CommandFailed { output: answer["says"].as_str().unwrap_or("no answer").to_owned() })
+        Err(RequestError::CommandFailed { output: reply["says"].as_str().unwrap_or("no answer").to_owned() })
     }
 }
 

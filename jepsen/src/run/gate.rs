@@ -36,8 +36,8 @@ fn by_group<'a>(states: &'a [(NodeIndex, Vec<Group>)], members: &[NodeIndex]) ->
 /// What is not well with the groups; nothing where all are.
 fn trouble(context: &Context, states: &[(NodeIndex, Vec<Group>)], digests: bool) -> Option<String> {
     let members = context.cluster.members();
-    let answering: BTreeSet<NodeIndex> = states.iter().map(|(node, _)| *node).collect();
-    if let Some(silent) = members.iter().find(|node| !answering.contains(node)) {
+    let replying: BTreeSet<NodeIndex> = states.iter().map(|(node, _)| *node).collect();
+    if let Some(silent) = members.iter().find(|node| !replying.contains(node)) {
         return Some(format!("node {} does not say how its groups are", silent + 1));
     }
     for (name, seen) in by_group(states, &members) {

@@ -57,9 +57,9 @@ impl Book {
     }
 
     /// Asked for and answered at once.
-    pub fn done(&mut self, process: u64, f: &str, asked: Value, answer: Value) {
+    pub fn done(&mut self, process: u64, f: &str, asked: Value, reply: Value) {
         self.client(process, Kind::Invoke, f, asked);
-        self.client(process, Kind::Ok, f, answer);
+        self.client(process, Kind::Ok, f, reply);
     }
 
     /// Everything is well again.

@@ -80,8 +80,8 @@ fn queues(book: &mut Book, random: &mut ChaCha8Rng, count: u64, single: bool) {
         match random.random_range(0..20) {
             0..8 => publish(book, random, queue, model, &mut counters),
             8..14 => deliver(book, queue, model),
-            14..18 => answer(book, queue, model, "ack"),
-            18 => answer(book, queue, model, "nack"),
+            14..18 => settle_held(book, queue, model, "ack"),
+            18 => settle_held(book, queue, model, "nack"),
             _ => change(book, queue, model),
         }
     }
@@ -101,7 +101,7 @@ fn queues(book: &mut Book, random: &mut ChaCha8Rng, count: u64, single: bool) {
 fn drain(book: &mut Book, queue: u64, model: &mut Model) {
     while !model.ready.is_empty() || !model.held.is_empty() {
         deliver(book, queue, model);
-        answer(book, queue, model, "ack");
+        settle_held(book, queue, model, "ack");
     }
 }
 
@@ -140,7 +140,7 @@ fn deliver(book: &mut Book, queue: u64, model: &mut Model) {
     model.held.push_back((value, acquired));
 }
 
-fn answer(book: &mut Book, queue: u64, model: &mut Model, f: &str) {
+fn settle_held(book: &mut Book, queue: u64, model: &mut Model, f: &str) {
     let requeues = f == "nack";
     let Some((value, acquired)) = (if requeues { model.held.pop_back() } else { model.held.pop_front() }) else {
         return;
@@ -167,16 +167,16 @@ fn dead_letters(book: &mut Book, random: &mut ChaCha8Rng) {
         book.done(1, "enqueue", asked.clone(), asked);
         let reason = ["rejected", "expired", "none"][random.random_range(0..3)];
         let delivery = |queue: u64| json!({"queue": queue, "value": value, "consumer": queue, "redelivered": false, "acquired": 0});
-        let answer = |queue: u64| json!({"queue": queue, "value": value, "consumer": queue});
+        let settle_held = |queue: u64| json!({"queue": queue, "value": value, "consumer": queue});
         if reason != "expired" {
             book.client(2, Kind::Ok, "dequeue", delivery(0));
-            book.client(2, Kind::Ok, if reason == "none" { "ack" } else { "reject" }, answer(0));
+            book.client(2, Kind::Ok, if reason == "none" { "ack" } else { "reject" }, settle_held(0));
         }
         if reason != "none" {
             let mut dead = delivery(1);
             dead["deaths"] = json!([{"queue": "jepsen.queue.0", "reason": reason, "count": 1}]);
             book.client(3, Kind::Ok, "dequeue", dead);
-            book.client(3, Kind::Ok, "ack", answer(1));
+            book.client(3, Kind::Ok, "ack", settle_held(1));
         }
     }
     book.healed();
@@ -232,7 +232,7 @@ fn lists(book: &mut Book, random: &mut ChaCha8Rng) {
     let mut next = 0;
     for _ in 0..200 {
         let process = random.random_range(0..4);
-        let (mut asked, mut answered) = (Vec::new(), Vec::new());
+        let (mut asked, mut replied) = (Vec::new(), Vec::new());
         let failed = random.random_range(0..20) == 0;
         let before = held.clone();
         for _ in 0..random.random_range(1..5) {
@@ -242,10 +242,10 @@ fn lists(book: &mut Book, random: &mut ChaCha8Rng) {
                 next += 1;
                 list.push(next);
                 asked.push(json!({"append": next, "key": key}));
-                answered.push(json!({"append": next, "key": key}));
+                replied.push(json!({"append": next, "key": key}));
             } else {
                 asked.push(json!({"read": null, "key": key}));
-                answered.push(json!({"read": list, "key": key}));
+                replied.push(json!({"read": list, "key": key}));
             }
         }
         if failed {
@@ -253,7 +253,7 @@ fn lists(book: &mut Book, random: &mut ChaCha8Rng) {
             book.client(process, Kind::Invoke, "txn", json!({"ops": asked}));
             book.failed(process, "txn", json!({"ops": asked}), "aborted");
         } else {
-            book.done(process, "txn", json!({"ops": asked}), json!({"ops": answered}));
+            book.done(process, "txn", json!({"ops": asked}), json!({"ops": replied}));
         }
     }
     let reads: Vec<Value> = held.iter().map(|(key, list)| json!({"read": list, "key": key})).collect();

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::OperationError;
 use super::queues::{self, Place, Receiver, Scribe, set_number};
-use crate::client::amqp::{Answer, Session};
+use crate::client::amqp::{Session, Settlement};
 use crate::context::Context;
 
 /// How long most clients think about messages that they put aside.
@@ -47,7 +47,7 @@ pub struct Habits {
 
 impl Habits {
     /// What to do with the next message; `None`: put it aside.
-    fn choose(&self, random: &mut impl Rng) -> Option<Answer> {
+    fn choose(&self, random: &mut impl Rng) -> Option<Settlement> {
         let mut drawn = random.random::<f64>();
         let mut falls = |share: f64| {
             drawn -= share;
@@ -56,8 +56,12 @@ impl Habits {
         if falls(self.keep) {
             return None;
         }
-        let others = [(self.requeue, Answer::Requeue), (self.give_back, Answer::Return), (self.reject, Answer::Reject)];
-        Some(others.into_iter().find(|(share, _)| falls(*share)).map_or(Answer::Ack, |(_, answer)| answer))
+        let others = [
+            (self.requeue, Settlement::Requeue),
+            (self.give_back, Settlement::Return),
+            (self.reject, Settlement::Reject),
+        ];
+        Some(others.into_iter().find(|(share, _)| falls(*share)).map_or(Settlement::Ack, |(_, settlement)| settlement))
     }
 }
 
@@ -229,13 +233,13 @@ impl Consumer {
             if let Some(delivery) = got {
                 receiver.got(scribe, &delivery);
                 match self.habits.choose(random) {
-                    Some(answer) => receiver.answer(scribe, &delivery, answer).await?,
+                    Some(settlement) => receiver.settle(scribe, &delivery, settlement).await?,
                     None => kept.push((receiver, delivery)),
                 }
             }
             if idle || kept.len() >= MOST_KEPT {
                 for (receiver, delivery) in kept.drain(..) {
-                    receiver.answer(scribe, &delivery, Answer::Ack).await?;
+                    receiver.settle(scribe, &delivery, Settlement::Ack).await?;
                 }
             }
         }
@@ -305,7 +309,7 @@ impl Subscribed {
         let delivery = message?;
         receiver.got(&self.scribe, &delivery);
         match habits.choose(random) {
-            Some(answer) => Ok(receiver.answer(&self.scribe, &delivery, answer).await?),
+            Some(settlement) => Ok(receiver.settle(&self.scribe, &delivery, settlement).await?),
             None if self.kept.len() < MOST_KEPT => {
                 if self.kept.is_empty() {
                     self.kept_since = Instant::now();
@@ -313,13 +317,13 @@ impl Subscribed {
                 self.kept.push((receiver, delivery));
                 Ok(())
             }
-            None => Ok(receiver.answer(&self.scribe, &delivery, Answer::Ack).await?),
+            None => Ok(receiver.settle(&self.scribe, &delivery, Settlement::Ack).await?),
         }
     }
 
     async fn acknowledge_kept(&mut self) -> Result<(), OperationError> {
         for (receiver, delivery) in self.kept.drain(..) {
-            receiver.answer(&self.scribe, &delivery, Answer::Ack).await?;
+            receiver.settle(&self.scribe, &delivery, Settlement::Ack).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::OperationError;
 use super::queues::{self, Receiver, Scribe};
-use crate::client::amqp::{Answer, Session};
+use crate::client::amqp::{Session, Settlement};
 use crate::context::Context;
 use crate::host::NodeIndex;
 
@@ -110,7 +110,7 @@ async fn get_some(
             && let Some(delivery) = session.get(&scribe.name_of(receiver.queue)).await?
         {
             receiver.got(scribe, &delivery);
-            receiver.answer(scribe, &delivery, Answer::Ack).await?;
+            receiver.settle(scribe, &delivery, Settlement::Ack).await?;
             taken += 1;
         }
         Ok(taken)
@@ -137,7 +137,7 @@ async fn subscribe(
         {
             let delivery = next.ok_or(OperationError::Cancelled)??;
             receiver.got(scribe, &delivery);
-            receiver.answer(scribe, &delivery, Answer::Ack).await?;
+            receiver.settle(scribe, &delivery, Settlement::Ack).await?;
             taken += 1;
         }
         Ok(taken)

@@ -76,9 +76,9 @@ impl KvClient {
     {
         let connection = self.connection.clone().ok_or_else(|| Failure::certain("not connected"))?;
         self.caller.invoke(f, &asked);
-        let answer = timeout(LIMIT, call(connection)).await;
-        let status = match answer {
-            Ok(Ok(answer)) => return Ok(answer),
+        let reply = timeout(LIMIT, call(connection)).await;
+        let status = match reply {
+            Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded("no answer"),
         };

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::publisher::Publisher;
 use super::queues::{self, Place, Scribe};
 use super::{Broken, OperationError, Workload};
-use crate::client::amqp::{self, Answer, Nack, Outcome, Session};
+use crate::client::amqp::{self, Nack, Outcome, Session, Settlement};
 use crate::client::stream::{self, Producer, STREAM_PORT};
 use crate::context::Context;
 use crate::options::Options;
@@ -55,7 +55,7 @@ async fn read(
     {
         let offset = amqp::count(&delivery, "x-stream-offset").ok_or(OperationError::MissingOffset)?;
         entries.push((offset, String::from_utf8_lossy(&delivery.data).into_owned()));
-        let _ = amqp::answer(&delivery, Answer::Ack).await;
+        let _ = amqp::settle(&delivery, Settlement::Ack).await;
     }
     session.cut();
     Ok(entries)

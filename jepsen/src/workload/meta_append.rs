@@ -118,7 +118,7 @@ mod tests {
         let asked = json!({"ops": [{"append": 5, "key": "a"}, {"read": null, "key": "b"}]});
         assert_eq!(described(&parts, None), asked);
         let found = [List::default(), List { values: vec![1, 2] }];
-        let answered = json!({"ops": [{"append": 5, "key": "a"}, {"read": [1, 2], "key": "b"}]});
-        assert_eq!(described(&parts, Some(&found)), answered);
+        let replied = json!({"ops": [{"append": 5, "key": "a"}, {"read": [1, 2], "key": "b"}]});
+        assert_eq!(described(&parts, Some(&found)), replied);
     }
 }

@@ -97,19 +97,19 @@ impl Publisher {
         while known {
             tokio::select! {
                 () = context.stop.cancelled() => break,
-                Some(answered) = open.next() => known &= answered,
+                Some(replied) = open.next() => known &= replied,
                 () = sleep_until(next), if open.len() < self.pipeline => {
                     let Step::Publish { queue, value } = script.next(&self.queues) else { break };
                     match self.send(context, scribe, session, queue, value).await {
-                        Some(answer) => open.push(answer),
+                        Some(reply) => open.push(reply),
                         None => known = false,
                     }
                     next = Instant::now() + context.pause(random);
                 }
             }
         }
-        while let Some(answered) = open.next().await {
-            known &= answered;
+        while let Some(replied) = open.next().await {
+            known &= replied;
         }
         known
     }
@@ -147,7 +147,7 @@ impl Publisher {
         for (counter, queue) in self.queues.iter().enumerate() {
             let value = format!("{}-{counter}", scribe.process);
             let known = match self.send(context, &scribe, &session, *queue, value).await {
-                Some(answer) => answer.await,
+                Some(reply) => reply.await,
                 None => false,
             };
             if !known {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Broken;
-use crate::client::amqp::{self, Answer, Outcome, Session, SessionError};
+use crate::client::amqp::{self, Outcome, Session, SessionError, Settlement};
 use crate::context::Context;
 use crate::history::{Actor, Kind, Record, Settle};
 use crate::host::NodeIndex;
@@ -199,19 +199,24 @@ impl Receiver {
     }
 
     /// It answers a message. That is written down before it is sent: what another consumer gets because of it comes later.
-    pub async fn answer(&self, scribe: &Scribe, delivery: &Delivery, answer: Answer) -> Result<(), SessionError> {
+    pub async fn settle(
+        &self,
+        scribe: &Scribe,
+        delivery: &Delivery,
+        settlement: Settlement,
+    ) -> Result<(), SessionError> {
         let mut told = self.of(&String::from_utf8_lossy(&delivery.data));
-        let f = match answer {
-            Answer::Ack => "ack",
-            Answer::Requeue => "nack",
-            Answer::Return => {
+        let f = match settlement {
+            Settlement::Ack => "ack",
+            Settlement::Requeue => "nack",
+            Settlement::Return => {
                 told["counted"] = json!(true);
                 "nack"
             }
-            Answer::Reject => "reject",
+            Settlement::Reject => "reject",
         };
         scribe.settled(f, told);
-        amqp::answer(delivery, answer).await
+        amqp::settle(delivery, settlement).await
     }
 
     /// From here on what it gets is not looked at any more. Written down before its queue hears of it.

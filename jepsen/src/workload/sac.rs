@@ -15,7 +15,7 @@ use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{Receiver, Scribe, set_number};
 use super::{Broken, OperationError, Workload, drain, queues};
-use crate::client::amqp::{Answer, Nack, Session};
+use crate::client::amqp::{Nack, Session, Settlement};
 use crate::context::Context;
 use crate::options::Options;
 
@@ -85,7 +85,7 @@ async fn rank(context: &Arc<Context>, publisher: &Publisher) -> Result<(), Opera
         taking.push(async move {
             while let Ok(Some(Ok(delivery))) = timeout_at(until, messages.next()).await {
                 receiver.got(&scribe, &delivery);
-                receiver.answer(&scribe, &delivery, Answer::Ack).await?;
+                receiver.settle(&scribe, &delivery, Settlement::Ack).await?;
             }
             receiver.ends(&scribe);
             session.close().await;

@@ -111,9 +111,9 @@ impl Session {
         let channel = self.open().await.ok_or_else(|| Failure::certain("not connected"))?;
         self.caller.invoke(f, &value);
         let failure = match timeout(LIMIT, call(channel)).await {
-            Ok(Ok(answer)) => {
+            Ok(Ok(reply)) => {
                 self.caller.ok(f, value);
-                return Ok(answer);
+                return Ok(reply);
             }
             Ok(Err(error)) => failure(&error),
             Err(_) => Failure::unknown("no answer"),

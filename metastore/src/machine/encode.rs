@@ -52,7 +52,7 @@ fn op_kind(op: &Op) -> wire::OpKind {
             pattern: Some(self::pattern(pattern)),
             ops: ops.iter().map(encode_each::op).collect(),
         }),
-        Op::Return(answered) => wire::OpKind::Return(match answered {
+        Op::Return(result_bytes) => wire::OpKind::Return(match result_bytes {
             Answered::Nothing => 1,
             Answered::Last => 2,
             Answered::All => 3,

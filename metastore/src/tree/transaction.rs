@@ -208,7 +208,7 @@ pub(crate) fn set_elements(payload: &Payload) -> Result<Vec<Vec<u8>>, prost::Dec
 
 /// Does the operations in order. On an error the caller drops the edit.
 pub(crate) fn run(edit: &mut Edit, ops: &[Op]) -> Result<Vec<OpResult>, MetaError> {
-    let mut work = Work { results: Vec::with_capacity(ops.len().min(MAX_OPS)), visited: 0, done: 0, answered: 0 };
+    let mut work = Work { results: Vec::with_capacity(ops.len().min(MAX_OPS)), visited: 0, done: 0, result_bytes: 0 };
     match work.run(edit, ops)? {
         Flow::On => {}
         Flow::Ended(Answered::All) => {}
@@ -228,7 +228,7 @@ struct Work {
     results: Vec<OpResult>,
     visited: usize,
     done: usize,
-    answered: usize,
+    result_bytes: usize,
 }
 
 impl Work {
@@ -242,7 +242,7 @@ impl Work {
                         ended @ Flow::Ended(_) => return Ok(ended),
                     }
                 }
-                Op::Return(answered) => return Ok(Flow::Ended(*answered)),
+                Op::Return(result_bytes) => return Ok(Flow::Ended(*result_bytes)),
                 Op::ForEach(pattern, each) => self.for_each(edit, pattern, each)?,
                 op => self.one(edit, op)?,
             };
@@ -349,14 +349,14 @@ impl Work {
         let mut nodes = Vec::new();
         tree.visit(pattern, &mut |at, node| {
             self.visited += 1;
-            self.answered += node.payload.as_ref().map_or(0, |payload| payload.bytes.len());
-            let fits = self.visited <= MAX_VISITED && self.answered <= MAX_ANSWERED;
+            self.result_bytes += node.payload.as_ref().map_or(0, |payload| payload.bytes.len());
+            let fits = self.visited <= MAX_VISITED && self.result_bytes <= MAX_ANSWERED;
             if fits {
                 nodes.push((Path::new(at.to_vec()), node.info()));
             }
             fits
         });
-        if self.visited > MAX_VISITED || self.answered > MAX_ANSWERED {
+        if self.visited > MAX_VISITED || self.result_bytes > MAX_ANSWERED {
             return Err(MetaError::TxnTooLarge);
         }
         Ok(OpResult::Nodes(nodes))

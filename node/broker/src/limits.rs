@@ -150,8 +150,8 @@ impl ConnectionLimits {
                 serde_json::from_slice::<Used>(&reply).ok()
             });
         }
-        while let Some(answer) = asking.join_next().await {
-            used = used.plus(answer.ok().flatten().unwrap_or_default());
+        while let Some(response) = asking.join_next().await {
+            used = used.plus(response.ok().flatten().unwrap_or_default());
         }
         used
     }

@@ -45,7 +45,7 @@ impl AmqpDispatch {
             (Opening::Amqp091, _) => return self.amqp091.spawn(socket),
             (Opening::Amqp10Sasl, Some(amqp10)) => return amqp10.spawn(socket),
             (Opening::Amqp10Sasl, None) => (HEADER_0_9_1, Mistake::OtherVersion),
-            (Opening::Refuse { answer, mistake }, _) => (answer, mistake),
+            (Opening::Refuse { answer: response, mistake }, _) => (response, mistake),
         };
         match mistake {
             Mistake::Tls => warn!(%peer, "a TLS client connected to the plain AMQP port"),

@@ -34,9 +34,9 @@ pub fn of(resource: &str, node: &str) -> String {
 /// Asks the node, prints what it knows, and fails where a check does.
 pub async fn run(call: &Call, question: Question) -> Exit {
     let value = match call.call(call.command.name, call.timeout).await {
-        Ok(answer) => match &answer.refusal {
+        Ok(reply) => match &reply.refusal {
             Some(refusal) => return call.refused(refusal),
-            None => answer.value,
+            None => reply.value,
         },
         Err(failure) => return call.failed(&failure),
     };

@@ -8,21 +8,21 @@ use crate::exit::Exit;
 
 /// Connects to each port.
 pub async fn check(call: &Call) -> Exit {
-    let answer = match call.call("status", call.timeout).await {
-        Ok(answer) => answer,
+    let reply = match call.call("status", call.timeout).await {
+        Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &answer.refusal {
+    if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
     let node = &call.target.node;
-    let obstacles = answer.value["connection_obstacles"].as_array().into_iter().flatten();
+    let obstacles = reply.value["connection_obstacles"].as_array().into_iter().flatten();
     let obstacles: Vec<&str> = obstacles.filter_map(Value::as_str).collect();
     if !obstacles.is_empty() {
         return fail(call, &format!("Clients cannot connect to node {node}: {}", obstacles.join("; ")), &[]);
     }
     let (mut reached, mut missed) = (Vec::new(), Vec::new());
-    for listener in answer.value["listeners"].as_array().into_iter().flatten() {
+    for listener in reply.value["listeners"].as_array().into_iter().flatten() {
         let Some(port) = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
         let host = match (call.text("address"), listener["interface"].as_str().unwrap_or_default()) {
             ("", "" | "[::]" | "0.0.0.0") => node.host(),

@@ -23,18 +23,18 @@ pub async fn export(call: &Call) -> Exit {
         complain!("Error:\n`{file}` is a directory");
         return Exit::Data;
     }
-    let answer = match call.call(call.command.name, call.timeout).await {
-        Ok(answer) => answer,
+    let reply = match call.call(call.command.name, call.timeout).await {
+        Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &answer.refusal {
+    if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
     if file == "-" {
-        print(&answer.text);
+        print(&reply.text);
         return Exit::Ok;
     }
-    if let Err(error) = store(Path::new(file), &answer.text) {
+    if let Err(error) = store(Path::new(file), &reply.text) {
         complain!("Error:\ncannot write `{file}`: {error}");
         return Exit::Data;
     }
@@ -85,17 +85,17 @@ pub async fn import(call: &Call) -> Exit {
         complain!("Error:\n`{what}` is not UTF-8 text");
         return Exit::Data;
     };
-    let answer = match call.call_with(call.command.name, call.timeout, [("document", Value::from(text))]).await {
-        Ok(answer) => answer,
+    let reply = match call.call_with(call.command.name, call.timeout, [("document", Value::from(text))]).await {
+        Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &answer.refusal {
+    if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
-    for notice in answer.value["notices"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    for notice in reply.value["notices"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         complain!("Warning: {notice}");
     }
-    done(call, answer.value)
+    done(call, reply.value)
 }
 
 /// Says that it was done, unless nobody wants to know.

@@ -28,25 +28,21 @@ pub async fn list(call: &Call) -> Exit {
         }
     }
     let named = [("of", if global { Value::Null } else { Value::from(one) })];
-    let answer = match call.call_with(call.command.name, call.timeout, named).await {
-        Ok(answer) => answer,
+    let reply = match call.call_with(call.command.name, call.timeout, named).await {
+        Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &answer.refusal {
+    if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
     if global {
         let formatter = call.globals.formatter.unwrap_or(Formatter::Table);
         let columns = [if of_users { "user" } else { "vhost" }, "limits"].map(str::to_owned);
-        let is_blank = answer.rows.is_empty() && formatter == Formatter::Table;
-        print(&if is_blank {
-            "\n".to_owned()
-        } else {
-            format::rows(formatter, &columns, &answer.rows, call.headers())
-        });
+        let is_blank = reply.rows.is_empty() && formatter == Formatter::Table;
+        print(&if is_blank { "\n".to_owned() } else { format::rows(formatter, &columns, &reply.rows, call.headers()) });
         return Exit::Ok;
     }
-    let limits = answer.rows.first().and_then(|row| row.get("limits")).and_then(Value::as_str);
+    let limits = reply.rows.first().and_then(|row| row.get("limits")).and_then(Value::as_str);
     match (limits, of_users || call.formatter().is_for_programs()) {
         (Some(limits), _) => print(&format!("{limits}\n")),
         (None, true) => print("{}\n"),

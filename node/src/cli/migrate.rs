@@ -13,7 +13,7 @@ use warren_migrate::TargetError::{self, Rejected, Unavailable};
 use warren_migrate::{Command, Console, Kind, Status, TargetOptions};
 
 use super::arguments::Globals;
-use super::target::{Answer, Failure, Target};
+use super::target::{Failure, NodeReply, Target};
 use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 
@@ -81,7 +81,7 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     /// Calls the node of `--to`, or `via`, which is `NODE` or `NODE,HOST:PORT`.
-    fn call(&self, via: Option<&str>, command: &str, args: &Value) -> Result<Answer, TargetError> {
+    fn call(&self, via: Option<&str>, command: &str, args: &Value) -> Result<NodeReply, TargetError> {
         let TargetOptions { to, address, data_dir, cookie_file, timeout, .. } = self.options;
         let (node, address) = match via.filter(|node| Some(*node) != to.as_deref()) {
             Some(via) => via.split_once(',').map_or((Some(via), None), |(node, address)| (Some(node), Some(address))),

@@ -39,7 +39,7 @@ use arguments::{Arguments, Globals};
 use commands::{Command, Kind};
 use error::{InputError, UsageError};
 use format::Formatter;
-use target::{Answer, Failure, Target};
+use target::{Failure, NodeReply, Target};
 pub use tool::Tool;
 
 /// Time for commands without a limit of their own.
@@ -239,12 +239,12 @@ impl Call {
         }
         block_on(async {
             match self.call(PLAN_FEATURE_FLAG, self.timeout.min(REHEARSAL)).await {
-                Ok(Answer { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
-                Ok(answer) => {
+                Ok(NodeReply { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
+                Ok(reply) => {
                     let formatter = self.globals.formatter.unwrap_or(Formatter::Table);
                     let columns = ["name", "node", "callbacks"].map(str::to_owned);
-                    print(&format::rows(formatter, &columns, &answer.rows, self.headers()));
-                    self.warn(&answer);
+                    print(&format::rows(formatter, &columns, &reply.rows, self.headers()));
+                    self.warn(&reply);
                 }
                 Err(failure) => {
                     self.failed(&failure);
@@ -256,12 +256,12 @@ impl Call {
 
     async fn ask(&self) -> Exit {
         match self.call(self.command.name, self.timeout).await {
-            Ok(answer) => self.show(answer),
+            Ok(reply) => self.show(reply),
             Err(failure) => self.failed(&failure),
         }
     }
 
-    async fn call(&self, command: &str, timeout: Duration) -> Result<Answer, Failure> {
+    async fn call(&self, command: &str, timeout: Duration) -> Result<NodeReply, Failure> {
         self.call_with(command, timeout, []).await
     }
 
@@ -271,7 +271,7 @@ impl Call {
         command: &str,
         timeout: Duration,
         more: [(&str, Value); N],
-    ) -> Result<Answer, Failure> {
+    ) -> Result<NodeReply, Failure> {
         let mut args = self.args.clone();
         args.extend(more.map(|(name, value)| (name.to_owned(), value)));
         let shows_progress = self.timeout >= LONG && !self.globals.quiet && !self.globals.silent;
@@ -282,7 +282,7 @@ impl Call {
     }
 
     /// A list of a virtual host, for commands that show several.
-    async fn list(&self, command: &str, vhost: &str, columns: &[String]) -> Result<Answer, Failure> {
+    async fn list(&self, command: &str, vhost: &str, columns: &[String]) -> Result<NodeReply, Failure> {
         let request = self.request(Map::new(), vhost, columns, self.timeout);
         self.target.call(command, &request, self.timeout).await
     }
@@ -298,56 +298,56 @@ impl Call {
     }
 
     /// Prints an answer.
-    fn show(&self, answer: Answer) -> Exit {
-        if let Some(refusal) = &answer.refusal
-            && answer.rows.is_empty()
+    fn show(&self, reply: NodeReply) -> Exit {
+        if let Some(refusal) = &reply.refusal
+            && reply.rows.is_empty()
         {
-            return self.refused_with(refusal, &answer.value);
+            return self.refused_with(refusal, &reply.value);
         }
         let formatter = self.formatter();
         let text = match self.command.kind {
             Kind::Listing { .. }
-                if answer.rows.is_empty()
+                if reply.rows.is_empty()
                     && formatter == Formatter::Table
                     && EMPTY_LINE.contains(&self.command.name) =>
             {
                 "\n".to_owned()
             }
-            Kind::Listing { .. } => format::rows(formatter, &self.columns, &answer.rows, self.headers()),
-            Kind::Grid(_) | Kind::Result(_) if formatter.is_json() && answer.value.get(DOCUMENT).is_some() => {
-                format::document(formatter, &answer.value[DOCUMENT])
+            Kind::Listing { .. } => format::rows(formatter, &self.columns, &reply.rows, self.headers()),
+            Kind::Grid(_) | Kind::Result(_) if formatter.is_json() && reply.value.get(DOCUMENT).is_some() => {
+                format::document(formatter, &reply.value[DOCUMENT])
             }
             Kind::Grid(columns) => {
                 let mut columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
                 if formatter.is_for_programs() {
                     // Programs get what has no room in the grid, too.
-                    let more = answer.rows.iter().flat_map(|row| row.keys()).filter(|key| !key.contains(' '));
+                    let more = reply.rows.iter().flat_map(|row| row.keys()).filter(|key| !key.contains(' '));
                     let more: BTreeSet<&String> = more.filter(|key| !columns.contains(key)).collect();
                     columns.extend(more.into_iter().cloned().collect::<Vec<_>>());
                 }
-                format::rows(formatter, &columns, &answer.rows, self.headers())
+                format::rows(formatter, &columns, &reply.rows, self.headers())
             }
             Kind::Lines => {
-                let lines = answer.rows.iter().filter_map(|row| row.get(LINE).and_then(Value::as_str));
+                let lines = reply.rows.iter().filter_map(|row| row.get(LINE).and_then(Value::as_str));
                 lines.flat_map(|line| [line, "\n"]).collect()
             }
-            Kind::Document if formatter.is_for_programs() => format::document(formatter, &answer.value),
+            Kind::Document if formatter.is_for_programs() => format::document(formatter, &reply.value),
             Kind::Document => {
                 let unit = document::unit(self.text("unit")).unwrap_or(("bytes", 1.0));
-                document::sections(self.command.name, &answer.value, &unit)
+                document::sections(self.command.name, &reply.value, &unit)
             }
-            Kind::Result(text) => format::text(formatter, &self.fill(text, &answer.value)),
+            Kind::Result(text) => format::text(formatter, &self.fill(text, &reply.value)),
             Kind::Done(_) if formatter.is_json() => {
                 format!("{}\n", json!({"result": "ok", "node": self.target.node.as_str()}))
             }
             Kind::Done(text) if !text.is_empty() && !self.globals.quiet && !self.globals.silent => {
-                format::text(formatter, &self.fill(text, &answer.value))
+                format::text(formatter, &self.fill(text, &reply.value))
             }
             _ => String::new(),
         };
         print(&text);
-        self.warn(&answer);
-        match &answer.refusal {
+        self.warn(&reply);
+        match &reply.refusal {
             // What programs read is the list alone.
             Some(refusal) => self.complain_of(refusal),
             None => Exit::Ok,
@@ -355,8 +355,8 @@ impl Call {
     }
 
     /// Prints what a command that succeeded has left undone, even with `--silent`.
-    fn warn(&self, answer: &Answer) {
-        if let (Kind::Done(_), Some(warnings)) = (&self.command.kind, answer.value["warnings"].as_array()) {
+    fn warn(&self, reply: &NodeReply) {
+        if let (Kind::Done(_), Some(warnings)) = (&self.command.kind, reply.value["warnings"].as_array()) {
             for warning in warnings.iter().filter_map(Value::as_str) {
                 complain!("Warning: {warning}");
             }
@@ -481,7 +481,7 @@ impl Call {
     }
 
     /// Fills in `{name}` from the arguments, the answer, and what all commands have.
-    fn fill(&self, template: &str, answer: &Value) -> String {
+    fn fill(&self, template: &str, reply: &Value) -> String {
         let mut out = String::with_capacity(template.len() + 32);
         let mut rest = template;
         while let Some((before, after)) = rest.split_once('{') {
@@ -495,7 +495,7 @@ impl Call {
                 "vhost_scope" => out.extend(["vhost ", self.globals.vhost.as_str()]),
                 "timeout" => out.push_str(&self.timeout.as_secs().to_string()),
                 "timeout_ms" => out.push_str(&self.timeout.as_millis().to_string()),
-                _ => match (self.args.get(name), answer.get(name)) {
+                _ => match (self.args.get(name), reply.get(name)) {
                     (Some(argument), _) => out.push_str(&format::cell("", argument)),
                     (None, Some(Value::String(text))) => out.push_str(text),
                     (None, Some(value)) => out.push_str(&format::cell("", value)),

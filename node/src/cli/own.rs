@@ -16,7 +16,7 @@ use warren_raft::log_store::StoreError;
 
 use super::commands::Own;
 use super::error::InputError;
-use super::target::{Answer, Failure};
+use super::target::{Failure, NodeReply};
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
@@ -79,7 +79,7 @@ async fn poll(call: &Call, command: &str, enough: impl Fn(&Value) -> bool) -> Re
             return Err(last);
         }
         match call.call(command, left.min(ATTEMPT)).await {
-            Ok(answer) if answer.refusal.is_none() && enough(&answer.value) => return Ok(()),
+            Ok(reply) if reply.refusal.is_none() && enough(&reply.value) => return Ok(()),
             Ok(_) => {}
             Err(failure) => last = Some(failure),
         }
@@ -90,9 +90,9 @@ async fn poll(call: &Call, command: &str, enough: impl Fn(&Value) -> bool) -> Re
 /// Fails where a deprecated feature is in use, and names those.
 async fn check_deprecated(call: &Call) -> Exit {
     let value = match call.call(call.command.name, call.timeout).await {
-        Ok(answer) => match &answer.refusal {
+        Ok(reply) => match &reply.refusal {
             Some(refusal) => return call.refused(refusal),
-            None => answer.value,
+            None => reply.value,
         },
         Err(failure) => return call.failed(&failure),
     };
@@ -161,7 +161,7 @@ async fn wait(call: &Call) -> Exit {
                 return Exit::Software;
             }
             Ok(_) => match call.call("is_running", left.min(ATTEMPT)).await {
-                Ok(answer) if answer.refusal.is_none() && answer.value["running"] == true => return Exit::Ok,
+                Ok(reply) if reply.refusal.is_none() && reply.value["running"] == true => return Exit::Ok,
                 Err(failure @ Failure::Authentication(_)) => return call.failed(&failure),
                 Ok(_) | Err(_) => "it is still booting".to_owned(),
             },
@@ -193,18 +193,18 @@ async fn follow_log(call: &Call) -> Exit {
         }
         let patience = Value::from(left.min(ATTEMPT).as_millis() as u64);
         let asked = [("from", from), (POLL_TIMEOUT, patience)];
-        let answer = match call.call_with(call.command.name, LOOK_AROUND, asked).await {
-            Ok(answer) => answer,
+        let reply = match call.call_with(call.command.name, LOOK_AROUND, asked).await {
+            Ok(reply) => reply,
             Err(failure) => return call.failed(&failure),
         };
-        if let Some(refusal) = &answer.refusal {
+        if let Some(refusal) = &reply.refusal {
             return call.refused(refusal);
         }
-        let text = answer.value["text"].as_str().unwrap_or_default();
+        let text = reply.value["text"].as_str().unwrap_or_default();
         if !text.lines().all(|line| heard(format_args!("{line}"))) {
             return Exit::Ok;
         }
-        from = answer.value["from"].clone();
+        from = reply.value["from"].clone();
     }
 }
 
@@ -215,7 +215,7 @@ async fn follow_events(call: &Call) -> Exit {
     let request = call.request(call.args.clone(), &call.globals.vhost, &[], super::FOREVER);
     let print = |text: &str| text.lines().all(|line| heard(format_args!("{line}")));
     match tokio::time::timeout(duration, call.target.follow(call.command.name, &request, super::FOREVER, print)).await {
-        Ok(Ok(Answer { refusal: Some(refusal), .. })) => call.refused(&refusal),
+        Ok(Ok(NodeReply { refusal: Some(refusal), .. })) => call.refused(&refusal),
         Ok(Err(failure)) => call.failed(&failure),
         Ok(Ok(_)) | Err(_) => Exit::Ok,
     }
@@ -225,37 +225,37 @@ async fn follow_events(call: &Call) -> Exit {
 pub async fn watch(call: &Call) -> Exit {
     let mut from = Value::Null;
     loop {
-        let answer = match call.call_with(call.command.name, LOOK_AROUND, [("from", from.clone())]).await {
-            Ok(answer) => answer,
+        let reply = match call.call_with(call.command.name, LOOK_AROUND, [("from", from.clone())]).await {
+            Ok(reply) => reply,
             Err(failure) => return call.failed(&failure),
         };
-        if let Some(refusal) = &answer.refusal {
+        if let Some(refusal) = &reply.refusal {
             return call.refused(refusal);
         }
-        let beginning = from.is_null().then(|| json!({"revision": answer.value["revision"]}));
-        let changes = answer.value["changes"].as_array().into_iter().flatten();
+        let beginning = from.is_null().then(|| json!({"revision": reply.value["revision"]}));
+        let changes = reply.value["changes"].as_array().into_iter().flatten();
         if !beginning.iter().chain(changes).all(|line| heard(format_args!("{line}"))) {
             return Exit::Ok;
         }
-        from = answer.value["revision"].clone();
+        from = reply.value["revision"].clone();
     }
 }
 
 /// Has the node's process begin anew, and waits until it is what its answer said that it will be.
 async fn again(call: &Call) -> Exit {
-    let answer = match call.call(call.command.name, call.timeout).await {
-        Ok(answer) => answer,
+    let reply = match call.call(call.command.name, call.timeout).await {
+        Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &answer.refusal {
+    if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
-    if let Some(text) = answer.value["text"].as_str() {
+    if let Some(text) = reply.value["text"].as_str() {
         super::print(&format::text(call.formatter(), text));
         return Exit::Ok;
     }
-    let (app, incarnation) = (&answer.value["app"], &answer.value["incarnation"]);
-    let pid = pid_of(&answer.value).filter(|_| call.target.is_local());
+    let (app, incarnation) = (&reply.value["app"], &reply.value["incarnation"]);
+    let pid = pid_of(&reply.value).filter(|_| call.target.is_local());
     let deadline = Instant::now() + call.timeout;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -263,9 +263,9 @@ async fn again(call: &Call) -> Exit {
             complain!("Error:\nnode {} did not restart within {} seconds", call.target.node, call.timeout.as_secs());
             return Exit::Timeout;
         }
-        if let Ok(answer) = call.call("is_running", left.min(ATTEMPT)).await {
-            let now = &answer.value;
-            let there = answer.refusal.is_none() && now["app"] == *app && now["incarnation"] == *incarnation;
+        if let Ok(reply) = call.call("is_running", left.min(ATTEMPT)).await {
+            let now = &reply.value;
+            let there = reply.refusal.is_none() && now["app"] == *app && now["incarnation"] == *incarnation;
             if there && (*app == "stopped" || now["running"] == true) {
                 if call.formatter().is_for_programs() {
                     say!("{}", json!({"result": "ok", "node": call.target.node.as_str()}));
@@ -290,8 +290,8 @@ async fn await_quorum_plus_one(call: &Call) -> Exit {
             break;
         }
         last = match call.call(call.command.name, left.min(LOOK_AROUND)).await {
-            Ok(Answer { refusal: Some(refusal), .. }) => Err(Some(refusal.message)),
-            Ok(answer) => match answer.value["waits_for"].as_array() {
+            Ok(NodeReply { refusal: Some(refusal), .. }) => Err(Some(refusal.message)),
+            Ok(reply) => match reply.value["waits_for"].as_array() {
                 Some(groups) if groups.is_empty() => return Exit::Ok,
                 groups => Ok(groups.cloned().unwrap_or_default()),
             },
@@ -319,7 +319,7 @@ async fn await_quorum_plus_one(call: &Call) -> Exit {
 
 async fn ping(call: &Call) -> Exit {
     match call.call("ping", call.timeout).await {
-        Ok(Answer { refusal: Some(refusal), .. }) => call.refused(&refusal),
+        Ok(NodeReply { refusal: Some(refusal), .. }) => call.refused(&refusal),
         Ok(_) => {
             if !call.globals.silent {
                 super::print(&format::text(call.formatter(), "Ping succeeded"));
@@ -344,11 +344,11 @@ async fn stop(call: &Call) -> Exit {
         None => None,
     };
     match call.call("stop", call.timeout.min(ATTEMPT)).await {
-        Ok(answer) => {
-            if let Some(refusal) = &answer.refusal {
+        Ok(reply) => {
+            if let Some(refusal) = &reply.refusal {
                 return call.refused(refusal);
             }
-            pid = pid.or_else(|| stopping_process(&answer.value));
+            pid = pid.or_else(|| stopping_process(&reply.value));
         }
         Err(Failure::Unreachable(_)) if pid.is_some_and(signal) => {}
         Err(Failure::Unreachable(_)) if call.flag("idempotent") => {
@@ -371,7 +371,7 @@ async fn shutdown(call: &Call) -> Exit {
         return Exit::Usage;
     }
     match call.call("stop", call.timeout.min(ATTEMPT)).await {
-        Ok(answer) => match (answer.refusal, pid_of(&answer.value)) {
+        Ok(reply) => match (reply.refusal, pid_of(&reply.value)) {
             (Some(refusal), _) => call.refused(&refusal),
             (None, Some(pid)) if wait => wait_for_end(pid, call.timeout).await,
             (None, _) => Exit::Ok,

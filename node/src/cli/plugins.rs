@@ -9,7 +9,7 @@ use warren_broker::plugins::Plugins;
 use warren_management::{Code, Error};
 use warren_metastore::projections::ResourcePattern;
 
-use super::target::{Answer, Failure};
+use super::target::{Failure, NodeReply};
 use super::{Call, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::plugins::{PluginSource, PluginStatus};
@@ -214,7 +214,7 @@ fn explicit(call: &Call, status: &PluginStatus) -> Outcome<BTreeSet<String>> {
     status.explicit.clone().map_err(|why| fail(call, Code::Invalid, why))
 }
 
-fn accepted(call: &Call, reply: Result<Answer, Failure>) -> Outcome<Value> {
+fn accepted(call: &Call, reply: Result<NodeReply, Failure>) -> Outcome<Value> {
     let reply = reply.map_err(|failure| call.failed(&failure))?;
     reply.refusal.map_or(Ok(reply.value), |refusal| Err(call.refused(&refusal)))
 }

@@ -30,12 +30,12 @@ const OF_VHOST: &[&str] = &[
 pub async fn report(call: &Call) -> Exit {
     for name in DOCUMENTS {
         match call.call(name, call.timeout).await {
-            Ok(answer) => match answer.refusal {
+            Ok(reply) => match reply.refusal {
                 None => {
                     let unit = document::unit("").unwrap_or(("bytes", 1.0));
                     section(
                         &format!("{name} of node {}", call.target.node),
-                        &document::sections(name, &answer.value, &unit),
+                        &document::sections(name, &reply.value, &unit),
                     );
                 }
                 // Every node has a status, so it is another one that answers.
@@ -50,7 +50,7 @@ pub async fn report(call: &Call) -> Exit {
         list(call, name, "").await;
     }
     let vhosts = match call.call("list_vhosts", call.timeout).await {
-        Ok(answer) => answer.rows,
+        Ok(reply) => reply.rows,
         Err(failure) => return call.failed(&failure),
     };
     for vhost in vhosts.iter().filter_map(|row: &Row| row.get("name").and_then(Value::as_str)) {
@@ -68,15 +68,15 @@ async fn list(call: &Call, name: &'static str, vhost: &str) {
     };
     let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
     let text = match call.list(name, vhost, &columns).await {
-        Ok(mut answer) => {
+        Ok(mut reply) => {
             // The values of parameters, as JSON text.
-            for value in answer.rows.iter_mut().filter_map(|row| row.get_mut("value")) {
+            for value in reply.rows.iter_mut().filter_map(|row| row.get_mut("value")) {
                 if let Value::String(text) = value {
                     *text = warren_client::redact(text);
                 }
             }
-            let rows = format::rows(Formatter::Table, &columns, &answer.rows, true);
-            match answer.refusal {
+            let rows = format::rows(Formatter::Table, &columns, &reply.rows, true);
+            match reply.refusal {
                 None => rows,
                 Some(refusal) => format!("{rows}Error: {}\n", refusal.message),
             }

@@ -34,7 +34,7 @@ pub struct Target {
 
 /// An answer.
 #[derive(Clone, Debug, Default)]
-pub struct Answer {
+pub struct NodeReply {
     /// What the command says.
     pub value: Value,
     /// The rows of a listing.
@@ -99,14 +99,14 @@ impl Target {
     }
 
     /// Asks the node.
-    pub async fn call(&self, command: &str, request: &Request, timeout: Duration) -> Result<Answer, Failure> {
+    pub async fn call(&self, command: &str, request: &Request, timeout: Duration) -> Result<NodeReply, Failure> {
         let mut text = String::new();
         let gather = |piece: &str| {
             text.push_str(piece);
             true
         };
-        let answer = self.follow(command, request, timeout, gather).await?;
-        Ok(Answer { text, ..answer })
+        let reply = self.follow(command, request, timeout, gather).await?;
+        Ok(NodeReply { text, ..reply })
     }
 
     /// Asks the node, and hands each piece of a long text to `take` as it comes, until that returns false.
@@ -116,7 +116,7 @@ impl Target {
         request: &Request,
         timeout: Duration,
         mut take: impl FnMut(&str) -> bool,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<NodeReply, Failure> {
         let (way, secret) = self.way();
         if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
             let why = format!(
@@ -130,12 +130,12 @@ impl Target {
             client_call(way, secret.as_bytes(), self.tls.clone(), &format!("{AREA}{command}"), payload, timeout)
                 .await
                 .map_err(Failure::from)?;
-        let mut answer = Answer::default();
+        let mut response = NodeReply::default();
         while let Some(reply) = replies.next().await {
             match reply {
                 Ok(bytes) => match serde_json::from_slice(&bytes) {
-                    Ok(Reply::Ok(value)) => answer.value = value,
-                    Ok(Reply::Rows(rows)) if answer.rows.len() + rows.len() <= MAX_ROWS => answer.rows.extend(rows),
+                    Ok(Reply::Ok(value)) => response.value = value,
+                    Ok(Reply::Rows(rows)) if response.rows.len() + rows.len() <= MAX_ROWS => response.rows.extend(rows),
                     Ok(Reply::Text(piece)) if take(&piece) => {}
                     Ok(Reply::Text(_)) => break,
                     Ok(Reply::Progress { done, total }) => complain!("{done} of {total} done"),
@@ -143,13 +143,13 @@ impl Target {
                     Err(error) => return Err(Failure::Unreachable(format!("malformed reply: {error}"))),
                 },
                 Err(CallError::Failed { code, message }) => {
-                    answer.refusal = Some(Error::new(Code::from_word(&code), message));
+                    response.refusal = Some(Error::new(Code::from_word(&code), message));
                     break;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -46,7 +46,7 @@ pub enum Mistake {
 impl Opening {
     /// Judges a client's first eight bytes.
     pub fn judge(header: &[u8; 8]) -> Self {
-        let (answer, mistake) = match *header {
+        let (reply, mistake) = match *header {
             HEADER_0_9_1 | [b'A', b'M', b'Q', b'P', 1, 1, 0, 9] => return Opening::Amqp091,
             HEADER_1_0_SASL => return Opening::Amqp10Sasl,
             [b'A', b'M', b'Q', b'P', _, 1, 0, 0] => (HEADER_1_0_SASL, Mistake::Amqp10WithoutSasl),
@@ -58,7 +58,7 @@ impl Opening {
             }
             _ => (HEADER_1_0_SASL, Mistake::Unknown),
         };
-        Opening::Refuse { answer, mistake }
+        Opening::Refuse { answer: reply, mistake }
     }
 }
 
@@ -84,10 +84,10 @@ impl Tuning {
 
     /// Checks a client's answer to this offer: no value below its minimum, none above the offer, where 0 (no limit)
     /// is above any limit. The heartbeat is the client's choice.
-    pub fn agree(&self, answer: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
-        limit("channel_max", answer.channel_max.into(), 1, self.channel_max.into())?;
-        limit("frame_max", answer.frame_max, SMALLEST_FRAME_MAX, self.frame_max)?;
-        Ok(Tuning { channel_max: answer.channel_max, frame_max: answer.frame_max, heartbeat: answer.heartbeat })
+    pub fn agree(&self, reply: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
+        limit("channel_max", reply.channel_max.into(), 1, self.channel_max.into())?;
+        limit("frame_max", reply.frame_max, SMALLEST_FRAME_MAX, self.frame_max)?;
+        Ok(Tuning { channel_max: reply.channel_max, frame_max: reply.frame_max, heartbeat: reply.heartbeat })
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn the_header_table_of_the_specification_holds() {
         let refused = |header: &[u8; 8]| match Opening::judge(header) {
-            Opening::Refuse { answer, mistake } => (answer, mistake),
+            Opening::Refuse { answer: reply, mistake } => (reply, mistake),
             other => panic!("{other:?}"),
         };
         assert_eq!(Opening::judge(b"AMQP\x00\x00\x09\x01"), Opening::Amqp091);

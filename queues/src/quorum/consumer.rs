@@ -90,7 +90,7 @@ impl Consumer {
     }
 
     /// What was taken from it of these ids is answered now.
-    pub fn timed_out_answered(&mut self, run: &Run) {
+    pub fn timed_out_settled(&mut self, run: &Run) {
         let end = run.start.saturating_add(run.count);
         while let Some(id) = self.timed_out.range(run.start..end).next().copied() {
             self.timed_out.remove(&id);

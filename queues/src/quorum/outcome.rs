@@ -13,7 +13,7 @@ use crate::msg_ids::MsgIds;
 
 impl Queue {
     pub(super) fn settle(&mut self, meta: &Meta, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Effects) -> Reply {
-        self.answered(meta, consumer, ids, DeadReason::Rejected, fx, |messages, message| {
+        self.settled(meta, consumer, ids, DeadReason::Rejected, fx, |messages, message| {
             messages.release(&message);
             None
         })
@@ -28,7 +28,7 @@ impl Queue {
         annotations: &[(bytes::Bytes, bytes::Bytes)],
         fx: &mut Effects,
     ) -> Reply {
-        self.answered(meta, consumer, ids, DeadReason::Rejected, fx, |messages, mut message| {
+        self.settled(meta, consumer, ids, DeadReason::Rejected, fx, |messages, mut message| {
             messages.not_held(&message);
             message.deadline = Default::default();
             message.count(failed);
@@ -46,7 +46,7 @@ impl Queue {
         annotations: &[(bytes::Bytes, bytes::Bytes)],
         fx: &mut Effects,
     ) -> Reply {
-        self.answered(meta, consumer, ids, DeadReason::DeliveryLimit, fx, |messages, mut message| {
+        self.settled(meta, consumer, ids, DeadReason::DeliveryLimit, fx, |messages, mut message| {
             message.annotate(annotations);
             messages.give_back(message, rule)
         })
@@ -64,7 +64,7 @@ impl Queue {
 
     /// Takes messages from a consumer in the order of the ids, and what follows for the consumer. What `each` answers has
     /// died.
-    fn answered(
+    fn settled(
         &mut self,
         meta: &Meta,
         consumer: &ConsumerRef,
@@ -81,7 +81,7 @@ impl Queue {
             consumer.held.take_run(run.start, run.count, |message| dead.extend(each(&mut self.messages, message)));
         }
         if !consumer.timed_out.is_empty() {
-            ids.runs().iter().for_each(|run| consumer.timed_out_answered(run));
+            ids.runs().iter().for_each(|run| consumer.timed_out_settled(run));
         }
         let (key, finished) = (consumer.seat.key, consumer.finished());
         if consumer.able() && !consumer.seat.in_service() && !broken(Defect::CreditNotRefilled) {

@@ -193,7 +193,7 @@ impl Consumer {
     /// Answers some of the messages in hand, one command for each kind of answer.
     fn work(&mut self, turn: &mut Turn<'_>) {
         let count = if turn.finishing { self.inbox.len() } else { self.random.index(self.inbox.len() + 1) };
-        let mut answers: [Vec<(ConsumerKey, u64)>; 4] = Default::default();
+        let mut settlements: [Vec<(ConsumerKey, u64)>; 4] = Default::default();
         for (key, message) in self.inbox.drain(..count) {
             let dice = self.random.below(1000);
             let kind = if turn.finishing || dice >= self.habits.returns + self.habits.discards {
@@ -204,14 +204,14 @@ impl Consumer {
                 2 + self.random.index(2)
             };
             if kind < 2 {
-                turn.judge.lock().seen(self.group, |book| book.answered(key, message.uid));
+                turn.judge.lock().seen(self.group, |book| book.settled(key, message.uid));
             }
-            answers[kind].push((key, message.msg_id));
+            settlements[kind].push((key, message.msg_id));
         }
-        for (kind, answered) in answers.into_iter().enumerate() {
-            let Some((key, _)) = answered.first().copied() else { continue };
+        for (kind, settled) in settlements.into_iter().enumerate() {
+            let Some((key, _)) = settled.first().copied() else { continue };
             let consumer = ConsumerRef::Key(key);
-            let ids: MsgIds = answered.iter().map(|(_, id)| *id).collect();
+            let ids: MsgIds = settled.iter().map(|(_, id)| *id).collect();
             self.command(match kind {
                 0 => Command::Settle { consumer, ids },
                 1 => Command::Discard { consumer, ids },

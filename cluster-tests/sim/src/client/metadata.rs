@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::{Next, Turn};
 use crate::judge::Finding;
-use crate::member::Answer;
+use crate::member::MetaResult;
 use crate::message::Ask;
 use crate::random::Random;
 
@@ -178,10 +178,10 @@ impl MetadataClient {
     }
 
     /// Its node applied one of its requests. True if that was the answer that it waits for.
-    pub fn answered(&mut self, seq: u64, answer: &Answer, tree: &Tree, turn: &mut Turn<'_>) -> bool {
+    pub fn replied(&mut self, seq: u64, response: &MetaResult, tree: &Tree, turn: &mut Turn<'_>) -> bool {
         let Some(open) = self.open.take_if(|open| open.seq == seq) else { return false };
-        let changed = answer.as_ref().is_ok_and(warren_metastore::machine::Reply::changed);
-        let refused = answer.is_err();
+        let changed = response.as_ref().is_ok_and(warren_metastore::machine::Reply::changed);
+        let refused = response.is_err();
         let right = match open.act {
             Act::CreateVhost => {
                 self.created = true;
@@ -190,7 +190,7 @@ impl MetadataClient {
             Act::Count => {
                 let before = (self.count > 0).then_some(self.count);
                 self.count += 1;
-                matches!(answer, Ok(reply) if reply.results == [OpResult::Counter { old: before }])
+                matches!(response, Ok(reply) if reply.results == [OpResult::Counter { old: before }])
             }
             Act::Declare(queue) => match self.queues.entry(queue) {
                 std::collections::btree_map::Entry::Occupied(_) => refused,
@@ -211,7 +211,7 @@ impl MetadataClient {
         self.caught_up = true;
         if !right {
             let vhost = self.vhost.clone();
-            turn.judge.lock().wrong(|| format!("metadata of {vhost}: {:?} was answered {answer:?}", open.act));
+            turn.judge.lock().wrong(|| format!("metadata of {vhost}: {:?} was answered {response:?}", open.act));
         }
         if let Err(what) = self.compare(tree) {
             turn.judge.lock().wrong(|| format!("metadata after {:?}: {what}", open.act));

@@ -13,7 +13,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::{Next, Turn};
 use crate::judge::RegisterBook;
-use crate::member::Answer;
+use crate::member::MetaResult;
 use crate::message::Ask;
 use crate::random::Random;
 
@@ -154,9 +154,9 @@ impl RegisterClient {
     }
 
     /// Its node applied one of its requests. True if that was the answer that it waits for.
-    pub fn answered(&mut self, seq: u64, answer: &Answer, turn: &mut Turn<'_>) -> bool {
+    pub fn replied(&mut self, seq: u64, response: &MetaResult, turn: &mut Turn<'_>) -> bool {
         let Some(mut open) = self.open.take_if(|open| open.seq == seq) else { return false };
-        let fits = match (&mut open.access, answer) {
+        let fits = match (&mut open.access, response) {
             (Access::Swap { done, .. }, Ok(_)) => done.replace(true).is_none(),
             (Access::Swap { done, .. }, Err(MetaError::Aborted { .. })) => done.replace(false).is_none(),
             (Access::All(parts), Ok(reply)) => fill(parts, &reply.results),
@@ -164,8 +164,8 @@ impl RegisterClient {
         };
         let mut judge = turn.judge.lock();
         match fits {
-            true => judge.registers().answered(open.epoch, open.called_us, turn.now_us, open.access),
-            false => judge.wrong(|| format!("registers: {:?} was answered {answer:?}", open.access)),
+            true => judge.registers().replied(open.epoch, open.called_us, turn.now_us, open.access),
+            false => judge.wrong(|| format!("registers: {:?} was answered {response:?}", open.access)),
         }
         true
     }
@@ -219,6 +219,6 @@ impl Reading {
 
     /// The node may answer from what it has applied.
     pub fn end(self, tree: &Tree, book: &mut RegisterBook, now_us: u64) {
-        book.answered(self.epoch, self.called_us, now_us, read_all(tree, self.epoch));
+        book.replied(self.epoch, self.called_us, now_us, read_all(tree, self.epoch));
     }
 }

@@ -40,7 +40,7 @@ pub struct QueueBook {
     enqueued: BTreeMap<u64, Vec<Reference>>,
     confirmed: BTreeSet<u64>,
     /// Settled or discarded by whoever held it.
-    answered: BTreeSet<u64>,
+    settled: BTreeSet<u64>,
     /// Left unconsumed.
     left: BTreeSet<u64>,
     /// Died, and must arrive in another queue.
@@ -97,7 +97,7 @@ impl QueueBook {
             takes_dead: plan.takes_dead,
             single_active: plan.config.single_active,
             dead_letters_to: plan.dead_letters_to,
-            total: TotalQueue::new(Until::Answered),
+            total: TotalQueue::new(Until::Settled),
             redelivery: Redelivery::new(),
             order: Order::new(),
             active: SingleActive::new(),
@@ -106,7 +106,7 @@ impl QueueBook {
             gone: BTreeSet::new(),
             enqueued: BTreeMap::new(),
             confirmed: BTreeSet::new(),
-            answered: BTreeSet::new(),
+            settled: BTreeSet::new(),
             left: BTreeSet::new(),
             owed: BTreeSet::new(),
             ledger: Ledger::default(),
@@ -256,8 +256,8 @@ impl QueueBook {
     }
 
     /// A consumer settles or discards a message.
-    pub fn answered(&mut self, key: ConsumerKey, uid: u64) -> Result<(), Finding> {
-        self.answered.insert(uid);
+    pub fn settled(&mut self, key: ConsumerKey, uid: u64) -> Result<(), Finding> {
+        self.settled.insert(uid);
         self.note(Event::Settle { value: value(uid), consumer: consumer(key), proven: false })
     }
 
@@ -320,7 +320,7 @@ impl QueueBook {
 
     /// Every message that died here and had to arrive in that queue was answered there, or has left it.
     pub fn check_dead_letters(&self, target: &QueueBook) -> Result<(), Finding> {
-        let lost = || self.owed.difference(&target.answered).filter(|uid| !target.left.contains(uid));
+        let lost = || self.owed.difference(&target.settled).filter(|uid| !target.left.contains(uid));
         match lost().next() {
             Some(first) => {
                 Err(Finding::new(format!("{} dead letters are lost, the first is {}", lost().count(), value(*first))))
@@ -340,7 +340,7 @@ impl QueueBook {
     }
 
     /// How many messages were answered.
-    pub fn answers(&self) -> u64 {
-        self.answered.len() as u64
+    pub fn settlements(&self) -> u64 {
+        self.settled.len() as u64
     }
 }

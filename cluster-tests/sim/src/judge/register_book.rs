@@ -29,13 +29,13 @@ impl RegisterBook {
     }
 
     /// A call was answered.
-    pub fn answered(&mut self, epoch: u32, called_us: u64, now_us: u64, access: Access) {
-        self.note(epoch, Timed { called: called_us, answered: Some(now_us), call: access });
+    pub fn replied(&mut self, epoch: u32, called_us: u64, now_us: u64, access: Access) {
+        self.note(epoch, Timed { called: called_us, replied: Some(now_us), call: access });
     }
 
     /// A call was given up.
     pub fn open(&mut self, epoch: u32, called_us: u64, access: Access) {
-        self.note(epoch, Timed { called: called_us, answered: None, call: access });
+        self.note(epoch, Timed { called: called_us, replied: None, call: access });
     }
 
     fn note(&mut self, epoch: u32, call: Timed<Access>) {

@@ -14,7 +14,7 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
 
 pub use queue::QueueMember;
-pub use tree::{Answer, TreeMember};
+pub use tree::{MetaResult, TreeMember};
 
 use crate::disk::SimDisk;
 use crate::judge::{Finding, SharedJudge};
@@ -33,7 +33,7 @@ pub enum Said {
     /// To a node's member of another queue's group.
     ToMember(NodeId, GroupId, Ask),
     /// To whoever waits on this node: a metadata command of this origin and number was applied, with this answer.
-    Answered {
+    Replied {
         /// The client.
         origin: u64,
         /// Its request.
@@ -41,7 +41,7 @@ pub enum Said {
         /// The log index.
         index: u64,
         /// The answer.
-        answer: Answer,
+        reply: MetaResult,
     },
 }
 

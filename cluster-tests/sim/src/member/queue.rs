@@ -296,7 +296,7 @@ impl QueueMember {
         }
     }
 
-    fn answer(&self, waiting: Awaited, reply: Reply, cx: &GroupCx<'_>) {
+    fn reply(&self, waiting: Awaited, reply: Reply, cx: &GroupCx<'_>) {
         let uid = match &reply {
             Reply::Got { message, .. } => match self.body(message, cx) {
                 Some(uid) => Some(uid),
@@ -422,7 +422,7 @@ impl StateMachine for QueueMember {
             if let Some(origin) = origin {
                 confirms.add(origin, &reply);
             } else if let Some(waiting) = awaited.next_if(|a| usize::from(a.position) == position) {
-                self.answer(waiting, reply, cx);
+                self.reply(waiting, reply, cx);
             }
         }
         for (session, first, last, outcome) in confirms.0 {

@@ -20,7 +20,7 @@ use crate::random::digest_many;
 const RECLAIMABLE_PER_COMMAND: u64 = 64;
 
 /// What a metadata command answered.
-pub type Answer = Result<Reply, MetaError>;
+pub type MetaResult = Result<Reply, MetaError>;
 
 /// The tree's machine on one node.
 pub struct TreeMember {
@@ -112,7 +112,7 @@ impl StateMachine for TreeMember {
             }
             if let Some(request) = outcome.request.filter(|_| entry.live) {
                 let (origin, seq, index) = (request.origin, request.seq, entry.index);
-                self.desk.out.lock().push(Said::Answered { origin, seq, index, answer: outcome.reply });
+                self.desk.out.lock().push(Said::Replied { origin, seq, index, reply: outcome.reply });
             }
         }
         self.compare(entry.index, first);

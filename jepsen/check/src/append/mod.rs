@@ -56,12 +56,12 @@ impl Txn<'_> {
 }
 
 fn parts<'a>(span: &Span<'a>) -> Vec<Part<'a>> {
-    let answered = span.is_ok();
-    let of = if answered { &span.last().value["ops"] } else { &span.asked.value["ops"] };
+    let replied = span.is_ok();
+    let of = if replied { &span.last().value["ops"] } else { &span.asked.value["ops"] };
     let numbers = |list: &Value| list.as_array().map(|list| list.iter().filter_map(Value::as_u64).collect());
     let part = |op: &'a Value| match op["append"].as_u64() {
         Some(value) => Part::Append { key: text(op, "key"), value },
-        None => Part::Read { key: text(op, "key"), found: if answered { numbers(&op["read"]) } else { None } },
+        None => Part::Read { key: text(op, "key"), found: if replied { numbers(&op["read"]) } else { None } },
     };
     of.as_array().into_iter().flatten().map(part).collect()
 }

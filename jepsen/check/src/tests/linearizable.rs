@@ -4,8 +4,8 @@ use crate::registers::{Access, Part, Registers};
 
 const STEPS: u64 = 1_000_000;
 
-fn timed(called: u64, answered: Option<u64>, call: Access) -> Timed<Access> {
-    Timed { called, answered, call }
+fn timed(called: u64, replied: Option<u64>, call: Access) -> Timed<Access> {
+    Timed { called, replied, call }
 }
 
 fn write(key: u32, value: u64) -> Access {
@@ -112,7 +112,7 @@ mod random {
             let mut registers: BTreeMap<u32, u64> = BTreeMap::new();
             let mut value = 0;
             let mut history = Vec::new();
-            for (n, (early, late, key, kind, answers)) in calls.into_iter().enumerate() {
+            for (n, (early, late, key, kind, replies)) in calls.into_iter().enumerate() {
                 let moment = 10 * (n as u64 + 2);
                 value += 1;
                 let now = registers.get(&key).copied();
@@ -122,17 +122,17 @@ mod random {
                         write(key, value)
                     }
                     1 => {
-                        let expected = if answers { now } else { Some(value + 1000) };
-                        if answers {
+                        let expected = if replies { now } else { Some(value + 1000) };
+                        if replies {
                             registers.insert(key, value);
                         }
-                        Access::Swap { key, expected, value, done: Some(answers) }
+                        Access::Swap { key, expected, value, done: Some(replies) }
                     }
                     _ => read(key, now),
                 };
                 // Writes whose answer got lost took place all the same.
-                let answered = (answers || kind != 0).then_some(moment + late);
-                history.push(timed(moment - early, answered, call));
+                let replied = (replies || kind != 0).then_some(moment + late);
+                history.push(timed(moment - early, replied, call));
             }
             history
         })
@@ -143,11 +143,11 @@ mod random {
         use crate::linearizable::Model;
         let open = |n: &usize| !done.contains(n);
         let rest: Vec<usize> = (0..history.len()).filter(open).collect();
-        if rest.iter().all(|n| history[*n].answered.is_none()) {
+        if rest.iter().all(|n| history[*n].replied.is_none()) {
             return true;
         }
         // Only what began before all answers of the rest may be next.
-        let first_end = rest.iter().filter_map(|n| history[*n].answered).min().unwrap_or(u64::MAX);
+        let first_end = rest.iter().filter_map(|n| history[*n].replied).min().unwrap_or(u64::MAX);
         for n in rest {
             if history[n].called > first_end {
                 continue;
@@ -179,7 +179,7 @@ mod random {
             {
                 *found = Some(found.unwrap_or(0) + by);
             }
-            prop_assume!(history.iter().any(|timed| timed.answered.is_some()));
+            prop_assume!(history.iter().any(|timed| timed.replied.is_some()));
             prop_assert_eq!(verdict(&history).is_valid(), naive(&history, &mut Vec::new(), BTreeMap::new()));
         }
     }

@@ -103,7 +103,7 @@ proptest! {
     #[test]
     fn every_checker_accepts_what_a_small_broker_does(steps in steps()) {
         let history = history(valid(&steps));
-        prop_assert!(total_queue::check(&history, Until::Answered).is_valid());
+        prop_assert!(total_queue::check(&history, Until::Settled).is_valid());
         prop_assert!(redelivery::check(&history).is_valid());
         prop_assert!(order::check(&history).is_valid());
         prop_assert!(single_active::check(&history).is_valid());
@@ -114,7 +114,7 @@ proptest! {
         let events = valid(&steps);
         let at = *which.get(&first_deliveries(&events));
         let (lost, _) = value_of(&events[at]).unwrap();
-        let verdict = total_queue::check(&history(without(&events, lost)), Until::Answered);
+        let verdict = total_queue::check(&history(without(&events, lost)), Until::Settled);
         let found = matches!(verdict.violation(), Some(Violation::Lost { value, count: 1, .. }) if value == lost);
         prop_assert!(found);
     }
@@ -132,7 +132,7 @@ proptest! {
         let mut events = valid(&steps);
         let at = *which.get(&first_deliveries(&events));
         events.insert(at, deliver(Value::new(9, 1), 1));
-        let found = total_queue::check(&history(events), Until::Answered).violation();
+        let found = total_queue::check(&history(events), Until::Settled).violation();
         prop_assert_eq!(found, Some(Violation::Unexpected(Value::new(9, 1))));
     }
 

@@ -73,12 +73,12 @@ fn lost_messages_are_counted_by_where_they_lie_and_examples_name_the_publish() {
 
 #[test]
 fn a_message_that_a_consumer_never_answered_is_lost_with_an_empty_queue() {
-    let unanswered = vec![(Kind::Ok, "dequeue", message(2))];
-    let begin = [enqueued(1), enqueued(2), consumed(1), unanswered].concat();
+    let pending = vec![(Kind::Ok, "dequeue", message(2))];
+    let begin = [enqueued(1), enqueued(2), consumed(1), pending].concat();
     assert_eq!(total([begin.clone(), drained()].concat()).count("abandoned"), 1);
     assert_eq!(total([begin, consumed(2), drained()].concat()).valid, Validity::Valid);
-    let without_answers = [enqueued(1), vec![(Kind::Ok, "dequeue", message(1))], drained()].concat();
-    assert_eq!(total(without_answers).valid, Validity::Valid);
+    let without_replies = [enqueued(1), vec![(Kind::Ok, "dequeue", message(1))], drained()].concat();
+    assert_eq!(total(without_replies).valid, Validity::Valid);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn when_all_is_well_the_consumer_with_the_highest_priority_is_served() {
 #[test]
 fn what_a_replaced_consumer_answers_is_delivered_again() {
     let judged = |parts: &[&[(u64, Kind, &'static str, Json)]]| {
-        single_active_rules::late_answers(&refs(&told_by(&parts.concat())))
+        single_active_rules::late_settlements(&refs(&told_by(&parts.concat())))
     };
     let first = [does(5, "dequeue", 1, 0), does(5, "dequeue", 2, 0)];
     // The queue gives the first message to another consumer: it has taken both back.

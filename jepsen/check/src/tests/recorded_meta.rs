@@ -168,10 +168,10 @@ fn a_classic_queue_goes_with_the_node_that_it_lives_on_and_no_other_queue_does()
     assert_eq!(judged(&there(1, "classic"), &[]).count("lost"), 2);
     assert_eq!(judged(&there(2, "quorum"), &[]).count("lost"), 2);
     // It may have been declared while the node left, or the cluster may not have heard that it is to leave.
-    let [asked, answered] = declare(2, "classic");
-    let during = [asked, gone[0].clone(), answered.clone(), gone[2].clone()];
-    let unanswered = [&declare(2, "classic")[..], &gone[..1]].concat();
-    for unclear in [&during[..], &unanswered] {
+    let [asked, replied] = declare(2, "classic");
+    let during = [asked, gone[0].clone(), replied.clone(), gone[2].clone()];
+    let pending = [&declare(2, "classic")[..], &gone[..1]].concat();
+    for unclear in [&during[..], &pending] {
         assert_eq!([&[][..], &["a"]].map(|names| judged(unclear, names).valid), [Validity::Valid; 2]);
     }
     // The node came back, empty.

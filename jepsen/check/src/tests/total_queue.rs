@@ -3,7 +3,7 @@ use crate::Verdict;
 use crate::total_queue::{Counts, Loss, TotalQueue, Until, Violation, check};
 
 fn judged(events: Vec<Event>) -> Verdict<Violation> {
-    check(&history(events), Until::Answered)
+    check(&history(events), Until::Settled)
 }
 
 #[test]
@@ -15,9 +15,9 @@ fn what_is_confirmed_and_settled_is_valid() {
 fn what_was_never_answered_to_the_publisher_may_come_or_not() {
     let events = [published(2), vec![publish(v(3)), publish(v(4))], consumed([1, 2, 3])].concat();
     assert_eq!(judged(events.clone()), Verdict::Valid);
-    let mut checker = TotalQueue::new(Until::Answered);
+    let mut checker = TotalQueue::new(Until::Settled);
     history(events).iter().for_each(|operation| checker.observe(operation));
-    let counts = Counts { attempts: 4, confirmed: 2, delivered: 3, answered: 3, recovered: 1, ..Counts::default() };
+    let counts = Counts { attempts: 4, confirmed: 2, delivered: 3, settled: 3, recovered: 1, ..Counts::default() };
     assert_eq!(checker.final_counts(), counts);
 }
 
@@ -92,7 +92,7 @@ fn a_history_that_shows_nothing_is_unknown() {
 
 #[test]
 fn memory_grows_with_what_is_open_and_not_with_the_history() {
-    let mut checker = TotalQueue::new(Until::Answered);
+    let mut checker = TotalQueue::new(Until::Settled);
     for n in 1..=100_000 {
         let events = [publish(v(n)), confirm(v(n)), deliver(v(n), 1), settle(v(n), 1)];
         history(events).iter().for_each(|operation| checker.observe(operation));

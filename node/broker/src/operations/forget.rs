@@ -111,20 +111,20 @@ impl NodeRemoval {
     }
 
     /// Whether the node's process answers, even where it is still starting, or gives signs of life.
-    async fn answers(&self, name: &str) -> bool {
+    async fn responds(&self, name: &str) -> bool {
         let node = NodeId::of_name(name);
         let address = match self.record_of(node) {
             Some(record) => Some(record.address.clone()),
             None => self.transport.peers().into_iter().find(|(known, ..)| *known == node).map(|(.., address)| address),
         };
-        let answered = match address {
+        let responded = match address {
             Some(address) => {
                 let told = formation::ask(&Peer { name: name.to_owned(), address }, &self.transport).await;
                 !matches!(told, Err(NoHello::Unknown | NoHello::AuthenticationFailed(_)))
             }
             None => false,
         };
-        answered || self.gives_signs_of_life(node).await
+        responded || self.gives_signs_of_life(node).await
     }
 
     /// Whether another node still gives signs of life to this one. The last ones of a process that has just ended count for
@@ -155,7 +155,7 @@ impl NodeRemoval {
         if !known {
             return Err(ForgetError::NotMember);
         }
-        if self.answers(name).await {
+        if self.responds(name).await {
             return Err(ForgetError::StillRunning(name.to_owned()));
         }
         Ok(())
@@ -168,7 +168,7 @@ impl NodeRemoval {
         let record = self.record_of(node);
         let deleted = self.delete_queues_alone_on(node).await?;
         // One that came back meanwhile keeps its place.
-        if self.answers(name).await {
+        if self.responds(name).await {
             return Err(ForgetError::StillRunning(name.to_owned()));
         }
         self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;

@@ -343,11 +343,11 @@ impl Replicas {
     async fn send_order(&self, leader: NodeId, group: GroupId, order: Order) -> Result<(), Refused> {
         let payload = serde_json::to_vec(&OrderFor { group: group.0, order }).map_err(|_| Refused::Again)?;
         let replies = self.transport.call(CallTarget::Node(leader), ORDER, Bytes::from(payload), ANSWER).await;
-        let answer = match replies {
+        let reply = match replies {
             Ok(replies) => replies.one().await.map(|_| ()),
             Err(error) => Err(error),
         };
-        answer.map_err(|error| match error {
+        reply.map_err(|error| match error {
             CallError::Failed { code, .. } => {
                 WORDS.iter().find(|(_, word)| *word == code).map_or(Refused::Again, |(refused, _)| *refused)
             }
@@ -500,7 +500,7 @@ impl Replicas {
         }
         // Cut off from the others, this node cannot know that they are lost, nor write down that they are.
         self.metadata.fence(ANSWER).await?;
-        if status.leader.is_some() || self.router.answering_leader(target, LEADERLESS).await.is_some() {
+        if status.leader.is_some() || self.router.responsive_leader(target, LEADERLESS).await.is_some() {
             return Err(MemberError::HasLeader);
         }
         self.queues.make_alone(target.group).await.map_err(|error| match error {

@@ -31,7 +31,7 @@ pub struct TestService {
     broker: Weak<Broker>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl TestService {
     /// For this node's broker, which it does not keep alive.
@@ -69,7 +69,7 @@ fn refused(why: MetaError) -> Status {
 
 #[async_trait]
 impl MetaKv for TestService {
-    async fn get(&self, request: Request<proto::GetRequest>) -> Answer<proto::GetReply> {
+    async fn get(&self, request: Request<proto::GetRequest>) -> RpcResult<proto::GetReply> {
         let request = request.into_inner();
         let path = register(&request.key)?;
         let broker = self.broker()?;
@@ -82,13 +82,13 @@ impl MetaKv for TestService {
         Ok(Response::new(proto::GetReply { value: found.value, version: found.version }))
     }
 
-    async fn put(&self, request: Request<proto::PutRequest>) -> Answer<proto::WriteReply> {
+    async fn put(&self, request: Request<proto::PutRequest>) -> RpcResult<proto::WriteReply> {
         let request = request.into_inner();
         let reply = self.write(registers::put(register(&request.key)?, request.value)).await?;
         Ok(Response::new(proto::WriteReply { done: true, version: registers::written(&reply)? }))
     }
 
-    async fn cas(&self, request: Request<proto::CasRequest>) -> Answer<proto::WriteReply> {
+    async fn cas(&self, request: Request<proto::CasRequest>) -> RpcResult<proto::WriteReply> {
         let request = request.into_inner();
         let swap = registers::swap(register(&request.key)?, request.expected_version, request.value);
         let (done, version) = match self.try_write(swap).await? {
@@ -100,24 +100,24 @@ impl MetaKv for TestService {
         Ok(Response::new(proto::WriteReply { done, version }))
     }
 
-    async fn delete(&self, request: Request<proto::DeleteRequest>) -> Answer<proto::WriteReply> {
+    async fn delete(&self, request: Request<proto::DeleteRequest>) -> RpcResult<proto::WriteReply> {
         self.write(registers::delete(register(&request.into_inner().key)?)).await?;
         Ok(Response::new(proto::WriteReply { done: true, version: 0 }))
     }
 
-    async fn txn(&self, request: Request<proto::TxnRequest>) -> Answer<proto::TxnReply> {
+    async fn txn(&self, request: Request<proto::TxnRequest>) -> RpcResult<proto::TxnReply> {
         let txn = Txn::new(request.into_inner().ops)?;
         let reply = self.write(txn.write()).await?;
         Ok(Response::new(proto::TxnReply { results: txn.results(&reply)? }))
     }
 
-    async fn add(&self, request: Request<proto::AddRequest>) -> Answer<proto::AddReply> {
+    async fn add(&self, request: Request<proto::AddRequest>) -> RpcResult<proto::AddReply> {
         let proto::AddRequest { key, delta } = request.into_inner();
         let reply = self.write(registers::add(registers::counter(&key)?, delta)).await?;
         Ok(Response::new(proto::AddReply { value: registers::counted(&reply, delta)? }))
     }
 
-    async fn fence(&self, _: Request<proto::FenceRequest>) -> Answer<proto::FenceReply> {
+    async fn fence(&self, _: Request<proto::FenceRequest>) -> RpcResult<proto::FenceReply> {
         let broker = self.broker()?;
         let fenced = broker.metadata().fence(LIMIT).await;
         fenced.map_err(|error| Status::deadline_exceeded(error.to_string()))?;
@@ -126,13 +126,13 @@ impl MetaKv for TestService {
         Ok(Response::new(proto::FenceReply { index }))
     }
 
-    async fn groups(&self, request: Request<proto::GroupsRequest>) -> Answer<proto::GroupsReply> {
+    async fn groups(&self, request: Request<proto::GroupsRequest>) -> RpcResult<proto::GroupsReply> {
         let broker = self.broker()?;
         let groups = in_time(groups::local(&broker, request.into_inner().digest)).await?;
         Ok(Response::new(proto::GroupsReply { groups }))
     }
 
-    async fn failpoint(&self, request: Request<proto::FailpointRequest>) -> Answer<proto::FailpointReply> {
+    async fn failpoint(&self, request: Request<proto::FailpointRequest>) -> RpcResult<proto::FailpointReply> {
         let proto::FailpointRequest { name, action } = request.into_inner();
         set_failpoint(&name, &action)?;
         tracing::warn!(name, action, "a failpoint was set");

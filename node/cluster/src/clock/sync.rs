@@ -97,7 +97,7 @@ impl ClusterClock {
         });
         calls.register(TIME, Callers::Nodes, Arc::downgrade(&clock), |clock, payload, replies| async move {
             match serde_json::from_slice(&payload) {
-                Ok(theirs) => reply_json(&clock.answer(theirs), &replies).await,
+                Ok(theirs) => reply_json(&clock.reply(theirs), &replies).await,
                 Err(error) => replies.fail("invalid", error.to_string()).await,
             }
         });
@@ -116,7 +116,7 @@ impl ClusterClock {
     }
 
     /// The caller is starting, and may complete a majority before this node asks again. So its time counts at once.
-    fn answer(&self, theirs: Time) -> Time {
+    fn reply(&self, theirs: Time) -> Time {
         let own = self.time();
         if theirs.cluster == own.cluster {
             let is_earlier = theirs.ms.saturating_add(COARSE_TOLERANCE_MS) < own.ms;
@@ -139,10 +139,10 @@ impl ClusterClock {
     /// Asks `peers` for their time, and follows it. Returns whether there is no need to ask them again.
     pub async fn compare(&self, peers: impl IntoIterator<Item = CallTarget>) -> bool {
         let mut calls: FuturesUnordered<_> = peers.into_iter().map(|peer| self.ask(peer)).collect();
-        let (mut answered, mut in_service) = (calls.is_empty(), Vec::new());
+        let (mut replied, mut in_service) = (calls.is_empty(), Vec::new());
         while let Some(reply) = calls.next().await {
             // A node of an older version refuses the call.
-            answered |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
+            replied |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
             match reply {
                 Ok(Some((time, offset_ms))) if time.provisional => self.bound_if_provisional(time.floor_ms, offset_ms),
                 Ok(Some((_, offset_ms))) => {
@@ -159,7 +159,7 @@ impl ClusterClock {
         let _setting = self.provisional.lock();
         in_service.push(cluster_offset_ms());
         median(in_service).into_iter().for_each(adjust);
-        answered
+        replied
     }
 
     /// A peer's time and its offset from local time, if it is of this cluster.

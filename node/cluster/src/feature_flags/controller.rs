@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::defect::{Defect, broken};
 use super::inventory::{Inventory, check_compatible, is_hard_of_plugin, merged};
-use super::member::{Answer, Ask, AskError, Behind, Lease, Member};
+use super::member::{Ask, AskError, AskReply, Behind, Lease, Member};
 use super::registry::{Properties, Stability};
 
 pub use plan::Planned;
@@ -47,7 +47,7 @@ pub trait Nodes: Send + Sync {
     /// Whether a node runs.
     fn is_running(&self, node: &str) -> bool;
     /// Asks a node, which may be this one.
-    fn ask(&self, node: &str, ask: Ask, time: Duration) -> BoxFuture<'static, Result<Answer, AskError>>;
+    fn ask(&self, node: &str, ask: Ask, time: Duration) -> BoxFuture<'static, Result<AskReply, AskError>>;
 }
 
 /// Why a flag was not enabled.
@@ -109,7 +109,7 @@ pub enum EnableError {
     },
     /// A node could not be asked.
     #[error("node {node} is unreachable: {why}")]
-    NoAnswer {
+    NoReply {
         /// The node.
         node: String,
         /// Why.
@@ -402,7 +402,7 @@ impl Controller {
                             AskError::Unreachable(_) => {
                                 EnableError::MissingNodes { nodes: vec![node], behind: Behind::default() }
                             }
-                            why => EnableError::NoAnswer { node, why },
+                            why => EnableError::NoReply { node, why },
                         });
                     }
                 }
@@ -443,8 +443,8 @@ impl Controller {
             tokio::time::sleep(RENEW).await;
             let asked = Instant::now();
             let renewals = turn.nodes.iter().map(|node| self.nodes.ask(node, Ask::Renew(turn.lease.clone()), RENEW));
-            for (node, answer) in turn.nodes.iter().zip(join_all(renewals).await) {
-                match answer {
+            for (node, reply) in turn.nodes.iter().zip(join_all(renewals).await) {
+                match reply {
                     Ok(_) => {
                         heard.insert(node, asked);
                     }
@@ -465,14 +465,14 @@ impl Controller {
     async fn inventories_of(&self, nodes: &[String]) -> Result<Vec<Inventory>, EnableError> {
         let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Inventory, ANSWER));
         let mut inventories = Vec::new();
-        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok(Answer::Inventory(inventory)) => inventories.push(*inventory),
+        for (node, reply) in nodes.iter().zip(join_all(asked).await) {
+            match reply {
+                Ok(AskReply::Inventory(inventory)) => inventories.push(*inventory),
                 Ok(_) => {
                     let why = AskError::Failed("unexpected reply".to_owned());
-                    return Err(EnableError::NoAnswer { node: node.clone(), why });
+                    return Err(EnableError::NoReply { node: node.clone(), why });
                 }
-                Err(why) => return Err(EnableError::NoAnswer { node: node.clone(), why }),
+                Err(why) => return Err(EnableError::NoReply { node: node.clone(), why }),
             }
         }
         Ok(inventories)
@@ -488,9 +488,9 @@ impl Controller {
         ask: impl Fn() -> Ask,
     ) -> Result<(), EnableError> {
         *self.progress.lock() = Some(Progress { flag: name.to_owned(), step, nodes: nodes.to_vec() });
-        let answers = join_all(nodes.iter().map(|node| self.nodes.ask(node, ask(), time))).await;
-        for (node, answer) in nodes.iter().zip(answers) {
-            if let Err(why) = answer {
+        let replies = join_all(nodes.iter().map(|node| self.nodes.ask(node, ask(), time))).await;
+        for (node, reply) in nodes.iter().zip(replies) {
+            if let Err(why) = reply {
                 return Err(EnableError::Node { name: name.to_owned(), step, node: node.clone(), why });
             }
         }
@@ -598,11 +598,11 @@ impl Controller {
 
     async fn check_unused(&self, nodes: &[String], name: &str) -> Result<(), EnableError> {
         let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Used(vec![name.to_owned()]), ANSWER));
-        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok(Answer::Used(used)) if !used.is_empty() => return Err(EnableError::InUse(used)),
+        for (node, reply) in nodes.iter().zip(join_all(asked).await) {
+            match reply {
+                Ok(AskReply::Used(used)) if !used.is_empty() => return Err(EnableError::InUse(used)),
                 Ok(_) => {}
-                Err(why) => return Err(EnableError::NoAnswer { node: node.clone(), why }),
+                Err(why) => return Err(EnableError::NoReply { node: node.clone(), why }),
             }
         }
         Ok(())
@@ -611,11 +611,11 @@ impl Controller {
     async fn behind(&self, nodes: &[String], version: u16) -> Result<Behind, EnableError> {
         let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Behind(version), ANSWER));
         let mut behind = Behind::default();
-        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok(Answer::Behind(more)) => behind.merge(more),
+        for (node, reply) in nodes.iter().zip(join_all(asked).await) {
+            match reply {
+                Ok(AskReply::Behind(more)) => behind.merge(more),
                 Ok(_) => {}
-                Err(why) => return Err(EnableError::NoAnswer { node: node.clone(), why }),
+                Err(why) => return Err(EnableError::NoReply { node: node.clone(), why }),
             }
         }
         Ok(behind)
@@ -683,9 +683,9 @@ impl Controller {
     }
 }
 
-fn inventory(answer: Result<Answer, AskError>) -> Option<Inventory> {
-    match answer {
-        Ok(Answer::Inventory(inventory)) => Some(*inventory),
+fn inventory(reply: Result<AskReply, AskError>) -> Option<Inventory> {
+    match reply {
+        Ok(AskReply::Inventory(inventory)) => Some(*inventory),
         _ => None,
     }
 }

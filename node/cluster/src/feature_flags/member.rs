@@ -68,7 +68,7 @@ pub enum Ask {
 /// What a node answers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum AskReply {
     /// It is done.
     Done,
     /// Its flags.
@@ -350,15 +350,15 @@ impl Member {
     }
 
     /// Does what a controller asks.
-    pub async fn answer(&self, ask: Ask) -> Result<Answer, AskError> {
+    pub async fn reply(&self, ask: Ask) -> Result<AskReply, AskError> {
         match ask {
-            Ask::Inventory => Ok(Answer::Inventory(Box::new(self.inventory()))),
+            Ask::Inventory => Ok(AskReply::Inventory(Box::new(self.inventory()))),
             Ask::Take(lease) => self.take(lease),
             Ask::Renew(lease) => {
                 let mut inner = self.inner.lock();
                 check(&inner, &lease)?;
                 inner.lease = Some((lease, Instant::now() + LEASE));
-                Ok(Answer::Done)
+                Ok(AskReply::Done)
             }
             Ask::Release(lease) => {
                 let mut inner = self.inner.lock();
@@ -366,7 +366,7 @@ impl Member {
                     inner.lease = None;
                     self.lease_changed.notify_waiters();
                 }
-                Ok(Answer::Done)
+                Ok(AskReply::Done)
             }
             Ask::Begin(lease, name) => {
                 let mut inner = self.inner.lock();
@@ -381,7 +381,7 @@ impl Member {
                         self.states.set(id, State::Changing);
                     }
                 }
-                Ok(Answer::Done)
+                Ok(AskReply::Done)
             }
             Ask::Run(lease, name, nodes) => self.run(lease, &name, nodes).await,
             Ask::Finish(lease, name, enabled) => self.finish(&lease, &name, enabled),
@@ -389,12 +389,14 @@ impl Member {
                 check(&self.inner.lock(), &lease)?;
                 self.post_enable(&name, nodes, enabled).await
             }
-            Ask::Used(features) => Ok(Answer::Used(self.used(&features))),
-            Ask::Behind(version) => Ok(Answer::Behind(self.host.get().map(|h| h.behind(version)).unwrap_or_default())),
+            Ask::Used(features) => Ok(AskReply::Used(self.used(&features))),
+            Ask::Behind(version) => {
+                Ok(AskReply::Behind(self.host.get().map(|h| h.behind(version)).unwrap_or_default()))
+            }
         }
     }
 
-    fn take(&self, lease: Lease) -> Result<Answer, AskError> {
+    fn take(&self, lease: Lease) -> Result<AskReply, AskError> {
         let mut inner = self.inner.lock();
         match held(&inner) {
             // Of one controller the newest turn counts: it may not have heard that an older one ended here.
@@ -404,15 +406,15 @@ impl Member {
             _ => inner.lease = Some((lease, Instant::now() + LEASE)),
         }
         self.lease_changed.notify_waiters();
-        Ok(Answer::Done)
+        Ok(AskReply::Done)
     }
 
-    async fn run(&self, lease: Lease, name: &str, nodes: Vec<String>) -> Result<Answer, AskError> {
+    async fn run(&self, lease: Lease, name: &str, nodes: Vec<String>) -> Result<AskReply, AskError> {
         check(&self.inner.lock(), &lease)?;
         let entry = self.registry().get(name).ok_or(AskError::Unknown)?;
         let once = self.coordinator_callback.get().filter(|(flag, _)| *flag == name && lease.owner == self.node());
         let Some(callback) = once.map(|(_, callback)| callback).or(entry.callback.as_ref()) else {
-            return Ok(Answer::Done);
+            return Ok(AskReply::Done);
         };
         let run = Run { node: self.description.node.clone(), flag: entry.properties.clone(), nodes };
         let running = AssertUnwindSafe(callback.enable(&run)).catch_unwind();
@@ -444,26 +446,26 @@ impl Member {
             Ok(()) => tracing::info!(feature_flag = name, "feature flag callback finished: enable"),
             Err(error) => tracing::error!(feature_flag = name, %error, "feature flag callback failed: enable"),
         }
-        outcome.map(|()| Answer::Done)
+        outcome.map(|()| AskReply::Done)
     }
 
-    async fn post_enable(&self, name: &str, nodes: Vec<String>, enabled: bool) -> Result<Answer, AskError> {
+    async fn post_enable(&self, name: &str, nodes: Vec<String>, enabled: bool) -> Result<AskReply, AskError> {
         let entry = self.registry().get(name).ok_or(AskError::Unknown)?;
-        let Some(callback) = &entry.callback else { return Ok(Answer::Done) };
+        let Some(callback) = &entry.callback else { return Ok(AskReply::Done) };
         let run = Run { node: self.description.node.clone(), flag: entry.properties.clone(), nodes };
         tracing::info!(feature_flag = name, enabled, "feature flag callback running: post_enable");
         let outcome = AssertUnwindSafe(callback.post_enable(&run, enabled)).catch_unwind().await;
         let error = match outcome {
-            Ok(Ok(())) => return Ok(Answer::Done),
+            Ok(Ok(())) => return Ok(AskReply::Done),
             Ok(Err(error)) => error,
             Err(_) => "the callback panicked".to_owned(),
         };
         // The flag is decided: nothing depends on it any more.
         tracing::warn!(feature_flag = name, %error, "feature flag callback failed: post_enable");
-        Ok(Answer::Done)
+        Ok(AskReply::Done)
     }
 
-    fn finish(&self, lease: &Lease, name: &str, enabled: bool) -> Result<Answer, AskError> {
+    fn finish(&self, lease: &Lease, name: &str, enabled: bool) -> Result<AskReply, AskError> {
         if enabled {
             warren_raft::failpoint!("ff.enable", Err(AskError::Failed("failpoint ff.enable".to_owned())));
         }
@@ -486,7 +488,7 @@ impl Member {
         } else if !enabled && (was == State::Changing || deprecated) {
             self.states.set(id, State::Disabled);
         }
-        Ok(Answer::Done)
+        Ok(AskReply::Done)
     }
 
     /// The file first, then memory; it is small and seldom written, so nobody is kept waiting for long. Where the file cannot be written, others may have the flag already: it is in force all

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::controller::{Controller, EnableError, Nodes, Planned};
 use super::defect::{Defect, break_rule};
 use super::file::{Enabled, FlagFile};
-use super::member::{Answer, Ask, AskError, Behind, Description, Host, Member};
+use super::member::{Ask, AskError, AskReply, Behind, Description, Host, Member};
 use super::registry::{Callback, Entry, Phase, Properties, Registry, RequireLevel, Run, Running, Stability};
 use super::states::State;
 
@@ -161,7 +161,7 @@ impl Nodes for View {
         self.world.upgrade().is_some_and(|world| node == self.me || world.inner.lock().reaches(self.me, node))
     }
 
-    fn ask(&self, node: &str, ask: Ask, _: Duration) -> BoxFuture<'static, Result<Answer, AskError>> {
+    fn ask(&self, node: &str, ask: Ask, _: Duration) -> BoxFuture<'static, Result<AskReply, AskError>> {
         let (world, me, node) = (self.world.clone(), self.me, known(node));
         Box::pin(async move {
             let world = world.upgrade().ok_or_else(|| AskError::Unreachable("the world is over".into()))?;
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    async fn deliver(self: &Arc<Self>, from: &'static str, to: &'static str, ask: Ask) -> Result<Answer, AskError> {
+    async fn deliver(self: &Arc<Self>, from: &'static str, to: &'static str, ask: Ask) -> Result<AskReply, AskError> {
         let fault = {
             let mut inner = self.inner.lock();
             // Whoever waits for its turn asks again and again.
@@ -320,16 +320,16 @@ impl World {
             sleep(SUSPICION).await;
             return Err(gone());
         };
-        let answering = member.answer(ask);
+        let replying = member.reply(ask);
         let lost = async {
             while from == to || self.inner.lock().reaches(from, to) {
                 sleep(Duration::from_millis(100)).await;
             }
             sleep(SUSPICION).await;
         };
-        let answer = tokio::select! {
+        let reply = tokio::select! {
             biased;
-            answer = answering => answer,
+            reply = replying => reply,
             () = lost => return Err(gone()),
         };
         self.look();
@@ -339,7 +339,7 @@ impl World {
             return Err(gone());
         }
         self.wait_while_stalled(from).await;
-        answer
+        reply
     }
 
     async fn wait_while_stalled(&self, node: &str) {

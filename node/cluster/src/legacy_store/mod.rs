@@ -35,7 +35,7 @@ pub use disk::{exists, force_boot};
 pub use progress::MigrationStatus;
 pub use service::{LegacyContext, LegacyService};
 
-use crate::metadata::gate::Answer;
+use crate::metadata::gate::MetaResult;
 use messages::{Call, Header, Request, Response};
 
 /// What a node does when it cannot reach a majority (`cluster_partition_handling`).
@@ -93,7 +93,7 @@ trait Environment: Send + Sync {
     /// Bytes that may be written before the disk alarm is raised.
     fn spare_disk(&self) -> u64;
     /// Shows a batch to the broker and returns the replies to its commands.
-    fn publish(&self, committed: Committed, digest: u64) -> Vec<Answer>;
+    fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
     /// Shows freshly loaded tables to the broker, and admits clients.
     fn resume(&self, replica: &Replica);
     /// Disconnects and refuses clients.

@@ -6,7 +6,7 @@ use warren_metastore::legacy::{Batch, Row};
 
 use super::messages::{Call, Commit, Header, Request, Response};
 use super::{LegacyStore, State};
-use crate::metadata::gate::Answer;
+use crate::metadata::gate::MetaResult;
 
 impl LegacyStore {
     /// `None` refuses the request.
@@ -40,7 +40,7 @@ impl LegacyStore {
 
     /// The second phase of a round. Returns the new header and the replies to the last batch; `None` if the round has
     /// lost the lock.
-    pub(super) async fn commit(self: &Arc<Self>, commit: Commit) -> Option<(Header, Vec<Answer>)> {
+    pub(super) async fn commit(self: &Arc<Self>, commit: Commit) -> Option<(Header, Vec<MetaResult>)> {
         let holder = self.lock.take(commit.round)?;
         let Some(view) = commit.view else { return Some(Default::default()) };
         self.with_state(move |store, state| {
@@ -61,7 +61,7 @@ impl LegacyStore {
     }
 
     /// Applies, syncs and publishes batches. Returns the replies to the last; `None` if one is out of order.
-    pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<Answer>> {
+    pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<MetaResult>> {
         let count = batches.len();
         let mut applied: Vec<_> = batches.into_iter().map_while(|batch| state.replica.apply(batch)).collect();
         let complete = applied.len() == count;

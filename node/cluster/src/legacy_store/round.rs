@@ -13,7 +13,7 @@ use warren_metastore::legacy::Batch;
 use super::lock::ActiveRound;
 use super::messages::{Call, Commit, Header, Response, View};
 use super::{Health, LegacyStore, PartitionHandling};
-use crate::metadata::gate::Answer;
+use crate::metadata::gate::MetaResult;
 
 /// Bounds the retries under an asymmetric partition, where the view changes with every round.
 const MAX_RELOCKS: usize = 3;
@@ -34,7 +34,7 @@ pub(super) struct Round<'s> {
 pub(super) struct RoundResult {
     /// The nodes that committed, with their new headers.
     pub headers: BTreeMap<String, Header>,
-    pub replies: Vec<Answer>,
+    pub replies: Vec<MetaResult>,
     pub health: Health,
 }
 

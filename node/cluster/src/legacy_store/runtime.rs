@@ -24,7 +24,7 @@ use super::messages::{Header, Request, Response};
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
 use crate::metadata::Metadata;
-use crate::metadata::gate::Answer;
+use crate::metadata::gate::MetaResult;
 
 /// The peer call that carries a [`Request`].
 pub(super) const METHOD: &str = "metadata.legacy";
@@ -118,7 +118,7 @@ impl Environment for NodeEnvironment {
         free.saturating_sub(self.alarms.figures().disk_limit)
     }
 
-    fn publish(&self, committed: Committed, digest: u64) -> Vec<Answer> {
+    fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
         self.metadata.publish_legacy(committed, digest)
     }
 

@@ -238,8 +238,8 @@ async fn ask_all(others: &[&Peer], transport: &Transport) -> Vec<Hello> {
         asking.spawn(async move { ask(&peer, &transport).await });
     }
     let mut hellos = Vec::new();
-    while let Some(answer) = asking.join_next().await {
-        if let Ok(Ok(hello)) = answer {
+    while let Some(reply) = asking.join_next().await {
+        if let Ok(Ok(hello)) = reply {
             hellos.push(hello);
         }
     }
@@ -320,11 +320,11 @@ pub(super) async fn join(
     let mut reason = "no member of the cluster is reachable".to_owned();
     for peer in others {
         let target = CallTarget::Address(peer.address.clone());
-        let answer = async {
+        let reply = async {
             let replies = transport.call(target, JOIN, Bytes::from(payload.clone()), JOIN_TIMEOUT).await?;
             replies.one().await
         };
-        match answer.await {
+        match reply.await {
             Ok(_) => return Ok(()),
             Err(CallError::Failed { code, .. }) if code == REMOVED => return Err(NotTaken::Removed),
             Err(error) => reason = format!("{}: {error}", peer.name),

@@ -86,8 +86,8 @@ impl LocalMember {
             asking.spawn(async move { ask(&peer, payload, &transport).await });
         }
         let (mut removed, mut belongs) = (false, false);
-        while let Some(answer) = asking.join_next().await {
-            let Ok(Ok(Some(standing))) = answer else { continue };
+        while let Some(reply) = asking.join_next().await {
+            let Ok(Ok(Some(standing))) = reply else { continue };
             removed |= !standing.belongs;
             if standing.belongs {
                 belongs = true;

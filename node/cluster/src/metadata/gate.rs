@@ -12,7 +12,7 @@ use warren_metastore::machine::{MAX_COMMAND, Machine, Reply, Write};
 use warren_metastore::migration::{Attempt, Command};
 use warren_metastore::tree::{Changes, MetaError};
 
-pub use super::pending::Answer;
+pub use super::pending::MetaResult;
 use super::publish::Absent;
 use super::{Metadata, Shared, WriteError};
 
@@ -31,12 +31,12 @@ pub(super) struct Gate {
 pub(crate) struct LegacyWrite {
     /// `None` only waits until this node has all earlier writes.
     pub command: Option<Bytes>,
-    pub reply: oneshot::Sender<Answer>,
+    pub reply: oneshot::Sender<MetaResult>,
 }
 
 impl LegacyWrite {
     /// Queues a write and waits for its reply. `None` if the store dropped it.
-    pub async fn submit(queue: &mpsc::Sender<LegacyWrite>, command: Option<Bytes>) -> Option<Answer> {
+    pub async fn submit(queue: &mpsc::Sender<LegacyWrite>, command: Option<Bytes>) -> Option<MetaResult> {
         let (reply, replied) = oneshot::channel();
         queue.send(LegacyWrite { command, reply }).await.ok()?;
         replied.await.ok()
@@ -93,7 +93,7 @@ impl Metadata {
     }
 
     /// Publishes a batch of the legacy store and returns its replies; none after the switch.
-    pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) -> Vec<Answer> {
+    pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
         let (mut shown, mut replies) = (self.shared.gate.shown.lock(), Vec::new());
         if self.is_legacy() {
             *shown = Some(digest);

@@ -79,7 +79,7 @@ struct Shared {
     projections: Projections,
     pending: Mutex<Pending>,
     /// Answered writes whose replies the machine still remembers, and may forget.
-    answered: Mutex<Vec<RequestId>>,
+    replied: Mutex<Vec<RequestId>>,
     /// Newest time in the group's log, in ms since 1970. It never goes back, and is ahead of all clocks once a leader's was.
     log_ms: AtomicU64,
     /// Since when this node knows of no leader of the group.
@@ -131,7 +131,7 @@ impl Shared {
     }
 
     /// Answers what was held back until others had applied it.
-    fn answer_shown(&self) {
+    fn reply_to_visible(&self) {
         if self.pending.lock().holds_back() {
             let shown = self.shown();
             self.pending.lock().shown(shown);
@@ -142,7 +142,7 @@ impl Shared {
     fn applied_by(&self, node: NodeId, index: u64) {
         if let Some(visibility) = self.visibility.get() {
             visibility.told(node, index, &self.others());
-            self.answer_shown();
+            self.reply_to_visible();
         }
     }
 
@@ -157,7 +157,7 @@ impl Shared {
     pub(crate) fn applied_by_others(&self, leader: NodeId, index: u64) {
         if let Some(visibility) = self.visibility.get() {
             visibility.all_told(leader, index);
-            self.answer_shown();
+            self.reply_to_visible();
         }
     }
 }
@@ -172,7 +172,7 @@ impl Metadata {
                 origin,
                 projections: Projections::new(),
                 pending: Mutex::default(),
-                answered: Mutex::default(),
+                replied: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
                 observers: RwLock::default(),
@@ -363,13 +363,13 @@ impl Metadata {
 
     /// A write was answered, and cannot come again. Where the leader does not hear of it, its reply is kept until the deadline.
     fn acknowledge(&self, id: RequestId) {
-        let mut answered = self.shared.answered.lock();
-        answered.push(id);
-        if answered.len() < ACKED_AT_ONCE {
+        let mut replied = self.shared.replied.lock();
+        replied.push(id);
+        if replied.len() < ACKED_AT_ONCE {
             return;
         }
-        let all = std::mem::take(&mut *answered);
-        drop(answered);
+        let all = std::mem::take(&mut *replied);
+        drop(replied);
         if let Some(leader) = self.leader() {
             let mut command = Vec::new();
             encode_dedup_ack(&all, &mut command);

@@ -14,7 +14,7 @@ use crate::events::{INTERNAL_USER, acting_user};
 const PRUNE_AT: usize = 1024;
 
 /// What a write is answered with.
-pub type Answer = Result<Reply, MetaError>;
+pub type MetaResult = Result<Reply, MetaError>;
 
 /// See the module's head.
 #[derive(Default)]
@@ -25,9 +25,9 @@ pub(super) struct Pending {
 }
 
 struct Writing {
-    answer: oneshot::Sender<Answer>,
+    reply: oneshot::Sender<MetaResult>,
     /// Its answer, which is held back until other nodes have applied it too.
-    done: Option<Answer>,
+    done: Option<MetaResult>,
     /// It is answered as soon as it is done.
     hurries: bool,
     user: Option<Arc<str>>,
@@ -35,14 +35,14 @@ struct Writing {
 
 impl Pending {
     /// A write that is about to be sent; where its answer will come.
-    pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<Answer> {
+    pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<MetaResult> {
         if self.writes.len() >= PRUNE_AT {
             // A caller that drops its write does not end it.
-            self.writes.retain(|_, writing| !writing.answer.is_closed());
+            self.writes.retain(|_, writing| !writing.reply.is_closed());
         }
-        let (answer, answered) = oneshot::channel();
-        self.writes.insert(seq, Writing { answer, done: None, hurries: false, user: acting_user() });
-        answered
+        let (reply, replied) = oneshot::channel();
+        self.writes.insert(seq, Writing { reply, done: None, hurries: false, user: acting_user() });
+        replied
     }
 
     /// Who asked for a write; `None` once it has timed out.
@@ -56,14 +56,14 @@ impl Pending {
     }
 
     /// A write was applied, at this index; others have applied what comes before `shown`, and that.
-    pub fn done(&mut self, seq: u64, answer: Answer, index: u64, shown: u64) {
+    pub fn done(&mut self, seq: u64, reply: MetaResult, index: u64, shown: u64) {
         let Some(writing) = self.writes.get_mut(&seq) else { return };
-        if answer.is_ok() && !writing.hurries && index > shown {
-            writing.done = Some(answer);
+        if reply.is_ok() && !writing.hurries && index > shown {
+            writing.done = Some(reply);
             self.held_back.push_back((index, seq));
         } else if let Some(writing) = self.writes.remove(&seq) {
             // Who waited may have given up.
-            let _ = writing.answer.send(answer);
+            let _ = writing.reply.send(reply);
         }
     }
 
@@ -75,14 +75,14 @@ impl Pending {
     /// Others have applied the log up to `index`.
     pub fn shown(&mut self, index: u64) {
         while let Some((_, seq)) = self.held_back.pop_front_if(|(held, _)| *held <= index) {
-            if let Some(Writing { answer, done: Some(done), .. }) = self.writes.remove(&seq) {
-                let _ = answer.send(done);
+            if let Some(Writing { reply, done: Some(done), .. }) = self.writes.remove(&seq) {
+                let _ = reply.send(done);
             }
         }
     }
 
     /// From now on a write does not wait for others; its answer, if it is done.
-    pub fn hurry(&mut self, seq: u64) -> Option<Answer> {
+    pub fn hurry(&mut self, seq: u64) -> Option<MetaResult> {
         let writing = self.writes.get_mut(&seq)?;
         writing.hurries = true;
         writing.done.take()
@@ -104,7 +104,7 @@ impl Pending {
 mod tests {
     use super::*;
 
-    fn reply() -> Answer {
+    fn reply() -> MetaResult {
         Ok(Reply::default())
     }
 
@@ -116,13 +116,13 @@ mod tests {
         pending.done(2, reply(), 11, 10);
         pending.done(3, Err(MetaError::Expired), 12, 10);
         pending.done(4, reply(), 13, 10);
-        let mut answered = |n: usize| all[n - 1].try_recv().is_ok();
-        assert!(answered(1) && !answered(2) && !answered(4));
-        assert!(answered(3), "a refusal concerns nobody else");
+        let mut replied = |n: usize| all[n - 1].try_recv().is_ok();
+        assert!(replied(1) && !replied(2) && !replied(4));
+        assert!(replied(3), "a refusal concerns nobody else");
         pending.shown(12);
-        assert!(answered(2) && !answered(4) && pending.holds_back());
+        assert!(replied(2) && !replied(4) && pending.holds_back());
         pending.shown(13);
-        assert!(answered(4) && !pending.holds_back() && !pending.waits());
+        assert!(replied(4) && !pending.holds_back() && !pending.waits());
     }
 
     #[test]

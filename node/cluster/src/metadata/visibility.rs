@@ -160,11 +160,11 @@ async fn ask(node: NodeId, transport: Transport, applied: Arc<watch::Sender<u64>
             Ok(index) => *index,
             Err(_) => return,
         };
-        let answer = async {
+        let reply = async {
             let question = Bytes::copy_from_slice(&index.to_be_bytes());
             transport.call(CallTarget::Node(node), APPLIED, question, 2 * PATIENCE).await?.one().await
         };
-        let told = answer.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
+        let told = reply.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
         match told {
             Some(told) => {
                 raise(&applied, told);

@@ -270,9 +270,9 @@ impl Task<'_> {
             let deleted =
                 resolved.failures.iter().filter(|failure| resolved.acks.binary_search(&failure.token).is_ok());
             self.shared.dropped(self.source.group, DropCause::Refused, resolved.nacks.len() + deleted.count());
-            let answered = resolved.acks.iter().chain(&resolved.nacks).filter_map(|token| self.held.remove(token));
-            let answered: Vec<u64> = answered.collect();
-            self.release(&answered);
+            let replied = resolved.acks.iter().chain(&resolved.nacks).filter_map(|token| self.held.remove(token));
+            let replied: Vec<u64> = replied.collect();
+            self.release(&replied);
         }
     }
 

@@ -137,29 +137,30 @@ impl QueueRouter {
         request: QueueRequest,
     ) -> Result<(NodeId, QueueReply), BrokerError> {
         let deadline = tokio::time::Instant::now() + QUEUE_TIMEOUT;
-        let mut answer;
+        let mut response;
         loop {
-            answer = self
+            response = self
                 .ask_queue(from, target, QUEUE_TIMEOUT, |correlation| QueueItem::Command {
                     correlation,
                     request: request.clone(),
                 })
                 .await?;
-            if answer.event.needs_bodies() {
+            if response.event.needs_bodies() {
                 let (entries, group) = (self.entry_reader(), target.group);
                 let loading = warren_env::blocking::spawn(move || {
-                    answer.event.load(group, &entries);
-                    answer
+                    response.event.load(group, &entries);
+                    response
                 });
-                answer = loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
+                response =
+                    loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
             }
             // Another member leads in a moment, and answers the same.
-            if !answer.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
+            if !response.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
                 break;
             }
             tokio::time::sleep(MAX_BACKOFF).await;
         }
-        match answer.event {
+        match response.event {
             QueueEvent::Replied { reply, .. } => match reply {
                 QueueReply::Unsupported => {
                     Err(Failure::OutdatedMember { queue: target.name.to_string(), vhost: target.vhost.to_string() }
@@ -170,7 +171,7 @@ impl QueueRouter {
                 {
                     Err(crate::error::no_queue(&target.vhost, &target.name))
                 }
-                reply => Ok((answer.leader, reply)),
+                reply => Ok((response.leader, reply)),
             },
             other => Err(Failure::UnexpectedReply { from: "queue", reply: format!("{other:?}") }.into()),
         }
@@ -179,20 +180,20 @@ impl QueueRouter {
     /// A queue's stats from its leader.
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         let from = self.anonymous();
-        let answer =
+        let reply =
             self.ask_queue(from, target, timeout, |correlation| QueueItem::Stat { correlation, renew: false }).await?;
-        match answer.event {
+        match reply.event {
             QueueEvent::Stats { stats, .. } => Ok(*stats),
             other => Err(Failure::UnexpectedReply { from: "queue", reply: format!("{other:?}") }.into()),
         }
     }
 
     /// The leader that answers for a queue.
-    pub async fn answering_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
-        let answer = self
+    pub async fn responsive_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
+        let reply = self
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew: false })
             .await;
-        answer.ok().map(|answer| answer.leader)
+        reply.ok().map(|reply| reply.leader)
     }
 
     pub(super) async fn ask_queue(
@@ -211,16 +212,16 @@ impl QueueRouter {
                 return Err(crate::error::no_queue(&target.vhost, &target.name));
             }
             if let Some(leader) = hint.take().or_else(|| self.find_leader(target, &mut member)) {
-                let (correlation, answer) = self.sessions.call();
+                let (correlation, reply) = self.sessions.call();
                 let item = item(correlation);
                 let attempt_timeout = if item.is_idempotent() { ATTEMPT_TIMEOUT } else { timeout };
                 self.links.to_queue(leader, ToQueue { group: target.group, from, items: vec![item] });
                 let until = (tokio::time::Instant::now() + attempt_timeout).min(deadline);
-                match tokio::time::timeout_at(until, answer).await {
+                match tokio::time::timeout_at(until, reply).await {
                     Ok(Ok(ToSession { event: QueueEvent::NotLeader { leader: other, busy, .. }, .. })) => {
                         hint = other.filter(|node| !busy && *node != leader);
                     }
-                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Ok(reply)) => return Ok(reply),
                     Ok(Err(_)) | Err(_) => {}
                 }
             } else if !Capabilities::of(target.kind).replicated {
@@ -251,7 +252,7 @@ impl QueueRouter {
     /// The leader of a queue that this node knows, or else the one that answers in time.
     pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         match self.locator.known_leader(target) {
-            None => self.answering_leader(target, timeout).await,
+            None => self.responsive_leader(target, timeout).await,
             known => known,
         }
     }

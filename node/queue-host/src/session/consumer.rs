@@ -47,7 +47,7 @@ pub(super) struct SessionConsumer {
     /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
     pub reports_sent: bool,
     /// Deliveries that the client has not answered. A cancelled consumer is forgotten once there are none.
-    pub unanswered: usize,
+    pub unsettled: usize,
     /// The next message id that is expected.
     pub next_msg_id: u64,
     /// A gap was seen: only an answer to `Redeliver` is taken.

@@ -59,7 +59,7 @@ impl Session {
         taken.sort_by_key(|delivery| delivery.consumer);
         for run in taken.chunk_by(|a, b| a.consumer == b.consumer) {
             let Some(consumer) = self.consumers.get_mut(run[0].consumer as usize) else { continue };
-            consumer.unanswered -= run.len();
+            consumer.unsettled -= run.len();
             let (key, ids) = (consumer.handle.key, run.iter().map(|delivery| delivery.msg_id).collect());
             let modification = Box::new(modification.clone());
             self.command_in_order(run[0].group, QueueRequest::Modify { key, ids, modification });

@@ -175,7 +175,7 @@ impl Session {
                 settled = true;
                 self.unacked.deliver(None)
             } else {
-                consumer.unanswered += 1;
+                consumer.unsettled += 1;
                 if consumer.shares_window {
                     self.window.taken();
                 }

@@ -102,7 +102,7 @@ impl Session {
     /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of
     /// queues.
     fn forget_gone(&mut self, group: GroupId) {
-        if self.consumers.iter().any(|(_, consumer)| consumer.group == group && consumer.unanswered > 0) {
+        if self.consumers.iter().any(|(_, consumer)| consumer.group == group && consumer.unsettled > 0) {
             return;
         }
         self.consumers.retain(|_, consumer| consumer.group != group);

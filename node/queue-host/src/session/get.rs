@@ -71,7 +71,7 @@ impl Session {
                 no_ack: false,
                 presettled: false,
                 reports_sent: false,
-                unanswered: 1,
+                unsettled: 1,
                 next_msg_id: message.msg_id + 1,
                 resync: None,
                 cancelling: false,

@@ -55,9 +55,9 @@ pub(super) fn settle_one(
     settlement: Settlement,
 ) {
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
-    consumer.unanswered -= 1;
+    consumer.unsettled -= 1;
     if consumer.shares_window {
-        window.answered();
+        window.settled();
     }
     let acknowledged = !consumer.presettled && settlement == Settlement::Ack;
     if let Some(feed) = &consumer.feed {
@@ -74,7 +74,7 @@ pub(super) fn settle_one(
             dirty.push(delivery.group);
         }
     }
-    if consumer.cancelled && consumer.unanswered == 0 {
+    if consumer.cancelled && consumer.unsettled == 0 {
         consumers.remove(delivery.consumer as usize);
     }
 }

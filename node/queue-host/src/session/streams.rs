@@ -67,8 +67,8 @@ impl Session {
         let (Some(feed), tag) = (&mut consumer.feed, consumer.tag.clone()) else { return };
         match feed.reports.try_recv() {
             Ok(Report::Attached) => out.push(Output::Credit { tag, event: CreditEvent::Attached }),
-            Ok(Report::State { grant: answered, available }) => feed.demand.send_modify(|demand| {
-                if let Some((_, grant)) = demand.grant.as_mut().filter(|(latest, _)| *latest == answered) {
+            Ok(Report::State { grant: reported, available }) => feed.demand.send_modify(|demand| {
+                if let Some((_, grant)) = demand.grant.as_mut().filter(|(latest, _)| *latest == reported) {
                     grant.echo = false;
                     out.push(Output::Credit {
                         tag,

@@ -111,7 +111,7 @@ impl Session {
             no_ack: spec.no_ack && !credited,
             presettled: spec.no_ack,
             reports_sent,
-            unanswered: 0,
+            unsettled: 0,
             next_msg_id: 0,
             resync: None,
             cancelling: false,
@@ -158,7 +158,7 @@ impl Session {
     fn retire(&mut self, number: u32) {
         let consumer = &mut self.consumers[number as usize];
         consumer.cancelled = true;
-        if consumer.unanswered == 0 {
+        if consumer.unsettled == 0 {
             self.consumers.remove(number as usize);
         }
     }
@@ -186,7 +186,7 @@ impl Session {
         let new = SessionConsumer {
             tag: old.tag.clone(),
             handle: old.handle.clone(),
-            unanswered: 0,
+            unsettled: 0,
             resync: None,
             attach: old.attach.take(),
             credit: old.credit.take(),

@@ -47,7 +47,7 @@ impl SharedWindow {
     }
 
     /// And was.
-    pub fn answered(&mut self) {
+    pub fn settled(&mut self) {
         self.held = self.held.saturating_sub(1);
     }
 
@@ -81,9 +81,9 @@ mod tests {
         window.wait(1);
         window.wait(3);
         window.set_limit(2);
-        (0..4).for_each(|_| window.answered());
+        (0..4).for_each(|_| window.settled());
         assert!(window.is_full(), "a lower limit counts what is held");
-        window.answered();
+        window.settled();
         assert_eq!((window.room(), window.next_waiting(), window.next_waiting()), (1, Some(3), Some(1)));
         assert_eq!(window.next_waiting(), None);
     }

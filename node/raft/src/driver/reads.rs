@@ -86,7 +86,7 @@ impl<M: StateMachine> Group<M> {
 
     /// All reads that wait go out as one request, where somebody can answer it.
     pub fn ask_reads(&mut self) {
-        if self.reads.waiting.is_empty() || !self.reads_are_answerable() {
+        if self.reads.waiting.is_empty() || !self.can_serve_reads() {
             return;
         }
         let reads = std::mem::take(&mut self.reads.waiting);
@@ -95,7 +95,7 @@ impl<M: StateMachine> Group<M> {
         self.reads.asked.push_back(Asked { keys: vec![key], at, reads });
     }
 
-    fn reads_are_answerable(&self) -> bool {
+    fn can_serve_reads(&self) -> bool {
         let raft = &self.raw.raft;
         if self.is_raft_leader() { raft.commit_to_current_term() } else { raft.leader_id != raft::INVALID_ID }
     }
@@ -143,7 +143,7 @@ impl<M: StateMachine> Group<M> {
         }
         reads.asked.retain(|asked| !asked.reads.is_empty());
         reads.confirmed.retain(|(_, reads)| !reads.is_empty());
-        if self.reads_are_answerable() {
+        if self.can_serve_reads() {
             for at in 0..self.reads.asked.len() {
                 if self.reads.asked[at].at + shared.config.read_retry_ticks <= shared.tick {
                     let key = self.ask_read();

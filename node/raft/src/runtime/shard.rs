@@ -306,7 +306,7 @@ impl<M: StateMachine> Core<M> {
                     self.driver.step(from, message);
                 }
             }
-            Mail::Create(spec, answer) => {
+            Mail::Create(spec, reply) => {
                 let group = spec.group;
                 let created = self.driver.create_group(*spec);
                 if created.is_ok()
@@ -314,44 +314,44 @@ impl<M: StateMachine> Core<M> {
                 {
                     self.registry.insert(&status, self.number);
                 }
-                let _ = answer.send(created);
+                let _ = reply.send(created);
             }
-            Mail::Remove(group, answer) => {
+            Mail::Remove(group, reply) => {
                 let removed = self.driver.remove_group(group);
                 self.registry.remove(group);
-                let _ = answer.send(removed);
+                let _ = reply.send(removed);
             }
             Mail::Close(group) => {
                 self.driver.close_group(group);
                 self.registry.remove(group);
             }
-            Mail::Read(group, answer) => {
+            Mail::Read(group, reply) => {
                 let ctx = self.waiting.number();
-                self.waiting.reads.insert(ctx, answer);
+                self.waiting.reads.insert(ctx, reply);
                 self.driver.read_index(group, ctx);
             }
-            Mail::Change(group, change, answer) => {
+            Mail::Change(group, change, reply) => {
                 let token = self.waiting.number();
-                self.waiting.changes.insert(token, answer);
+                self.waiting.changes.insert(token, reply);
                 self.driver.change_members(group, token, change);
             }
-            Mail::Transfer(group, to, answer) => {
-                let _ = answer.send(self.driver.transfer_leader(group, to));
+            Mail::Transfer(group, to, reply) => {
+                let _ = reply.send(self.driver.transfer_leader(group, to));
             }
-            Mail::Members(group, answer) => {
-                let _ = answer.send(self.driver.members(group));
+            Mail::Members(group, reply) => {
+                let _ = reply.send(self.driver.members(group));
             }
             Mail::Snapshot(group) => self.driver.force_snapshot(group),
-            Mail::Figures(answer) => {
-                let _ = answer.send((self.driver.figures(), self.driver.counters()));
+            Mail::Figures(reply) => {
+                let _ = reply.send((self.driver.figures(), self.driver.counters()));
             }
             Mail::Inspect(inspection) => inspection(&self.driver),
-            Mail::Digest(group, answer) => {
-                let _ = answer.send(self.driver.digest(group));
+            Mail::Digest(group, reply) => {
+                let _ = reply.send(self.driver.digest(group));
             }
-            Mail::Alone(group, answer) => {
+            Mail::Alone(group, reply) => {
                 // The asker may have gone away.
-                let _ = answer.send(self.driver.make_alone(group));
+                let _ = reply.send(self.driver.make_alone(group));
             }
             Mail::Campaign(group) => self.driver.campaign(group),
             Mail::Abstain(abstains) => self.driver.set_abstains(abstains),
@@ -439,13 +439,13 @@ impl<M: StateMachine> Core<M> {
         for event in out.events.drain(..) {
             match event {
                 Event::Read { ctx, index, .. } => {
-                    if let Some(answer) = self.waiting.reads.remove(&ctx) {
-                        let _ = answer.send(index);
+                    if let Some(reply) = self.waiting.reads.remove(&ctx) {
+                        let _ = reply.send(index);
                     }
                 }
                 Event::Changed { token, outcome, .. } => {
-                    if let Some(answer) = self.waiting.changes.remove(&token) {
-                        let _ = answer.send(outcome);
+                    if let Some(reply) = self.waiting.changes.remove(&token) {
+                        let _ = reply.send(outcome);
                     }
                 }
                 other => (self.hooks.on_event)(other),

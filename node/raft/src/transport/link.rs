@@ -47,7 +47,7 @@ pub(crate) struct Link {
     /// Sequence of the last beat heard from the peer.
     pub heard: AtomicU64,
     /// Signs that the peer hears this node, on the control lane that is open.
-    answers: Mutex<Answers>,
+    replies: Mutex<ReplyTracker>,
     /// `None` while no control lane is open.
     route: watch::Sender<Option<Route>>,
     /// Ends the tasks.
@@ -57,7 +57,7 @@ pub(crate) struct Link {
 }
 
 #[derive(Default)]
-struct Answers {
+struct ReplyTracker {
     /// The last beat of this node that the peer says it heard.
     echo: u64,
     /// When it last answered in any way; `None` while no control lane is open.
@@ -74,7 +74,7 @@ impl Link {
             poke: Arc::new(Notify::new()),
             silences: watch::Sender::new(0),
             heard: AtomicU64::new(0),
-            answers: Mutex::default(),
+            replies: Mutex::default(),
             route: watch::Sender::new(None),
             stop,
             calls: tokio::sync::Mutex::new(None),
@@ -125,24 +125,24 @@ impl Link {
     /// A beat came from the peer, on a lane of its own.
     pub(crate) fn beaten(&self, beat: &Beat) {
         self.heard.store(beat.sequence, Ordering::Relaxed);
-        let mut answers = self.answers.lock();
-        if answers.echo != beat.heard {
-            answers.echo = beat.heard;
-            answers.at = answers.at.map(|_| Instant::now());
+        let mut replies = self.replies.lock();
+        if replies.echo != beat.heard {
+            replies.echo = beat.heard;
+            replies.at = replies.at.map(|_| Instant::now());
         }
     }
 
-    fn answered(&self) {
-        self.answers.lock().at = Some(Instant::now());
+    fn replied(&self) {
+        self.replies.lock().at = Some(Instant::now());
     }
 
     /// The peer may hear nothing of us while we hear it: its beats say nothing of this direction, its answers do. Without
     /// any for too long, the lanes are given up. `stalled`: how long this process did not look.
-    pub(crate) fn judge_answers(&self, now: Instant, limit: Duration, stalled: Duration) {
-        let mut answers = self.answers.lock();
-        answers.at = answers.at.map(|at| (at + stalled).min(now));
-        if answers.at.is_some_and(|at| now.saturating_duration_since(at) > limit) {
-            answers.at = None;
+    pub(crate) fn check_replies(&self, now: Instant, limit: Duration, stalled: Duration) {
+        let mut replies = self.replies.lock();
+        replies.at = replies.at.map(|at| (at + stalled).min(now));
+        if replies.at.is_some_and(|at| now.saturating_duration_since(at) > limit) {
+            replies.at = None;
             info!(peer = %self.name, "peer not responding, reconnecting");
             self.silences.send_modify(|n| *n += 1);
         }
@@ -208,7 +208,7 @@ impl Keeper {
                 _ = silences.changed() => Ok(None),
             };
             if self.lane == Lane::Control && self.link.route.send_replace(None).is_some() {
-                self.link.answers.lock().at = None;
+                self.link.replies.lock().at = None;
                 // It took the same route. Calls in progress keep it.
                 *self.link.calls.lock().await = None;
             }
@@ -259,15 +259,15 @@ impl Keeper {
             (!relayed && response.metadata().contains_key(relay::HEADER)).then(|| dialed.client.clone());
         self.link.route.send_replace(Some(Route { relays, opened_at: Instant::now(), relay_service }));
         let mut acks = response.into_inner();
-        let answers = async {
-            self.link.answered();
+        let replies = async {
+            self.link.replied();
             while acks.message().await.map_err(unreachable)?.is_some() {
-                self.link.answered();
+                self.link.replied();
             }
             Ok(None)
         };
         tokio::select! {
-            ended = answers => ended,
+            ended = replies => ended,
             direct = self.probe_direct(), if relayed => Ok(Some(direct)),
         }
     }

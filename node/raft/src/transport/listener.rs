@@ -130,7 +130,7 @@ impl Service<http::Request<tonic::body::Body>> for Gate {
         #[cfg(feature = "test-service")]
         if super::tested::is_for(&request) {
             let inner = self.inner.clone();
-            return Box::pin(async move { Ok(super::tested::answer(inner, request).await) });
+            return Box::pin(async move { Ok(super::tested::reply(inner, request).await) });
         }
         match request.extensions().get::<Connection>() {
             Some(connection) if !connection.is_stranger() => self.open.call(request),
@@ -287,7 +287,7 @@ impl PeerService {
             inlet.received.fetch_add(frame.encoded_len() as u64, Ordering::Relaxed);
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.noted(peer.node, life, beat);
-                if !self.inner.answers_by_beat(peer.node, beat) && beat.sequence % ANSWER_EVERY == 0 {
+                if !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % ANSWER_EVERY == 0 {
                     // An answer that still waits to be sent says as much.
                     let _ = acks.try_send(Ok(LaneAck {}));
                 }
@@ -396,12 +396,12 @@ impl Peer for PeerService {
         let stop = self.inner.stop.clone();
         self.inner.main.spawn(async move {
             let _permit = permit;
-            let answering = async {
+            let replying = async {
                 handler.call(IncomingCall { caller, method, payload }, replies.clone()).await;
                 replies.finish().await;
             };
             tokio::select! {
-                () = answering => {}
+                () = replying => {}
                 () = replies.closed() => {}
                 () = stop.cancelled() => {}
             }
@@ -427,7 +427,7 @@ impl Inner {
     }
 
     /// Notes a peer's beat. Answers whether the beats to the peer will tell it so.
-    fn answers_by_beat(&self, node: NodeId, beat: &Beat) -> bool {
+    fn replies_by_beat(&self, node: NodeId, beat: &Beat) -> bool {
         self.pulse.notify_one();
         self.links.read().get(&node).is_some_and(|link| {
             link.beaten(beat);

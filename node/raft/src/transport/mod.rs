@@ -202,7 +202,7 @@ pub(crate) struct Inner {
     throttles: [std::sync::OnceLock<Throttle>; 4],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     #[cfg(feature = "test-service")]
-    tested: std::sync::OnceLock<tested::Answering>,
+    tested: std::sync::OnceLock<tested::TestHandler>,
     calls: Arc<Semaphore>,
     tickets: relay::Tickets,
     events: broadcast::Sender<PeerEvent>,
@@ -560,7 +560,7 @@ impl Inner {
             let notice = self.notice.load(Ordering::Relaxed);
             for link in self.links.read().values() {
                 link.beat(sequence, notice);
-                link.judge_answers(now, self.suspicion.max, stalled);
+                link.check_replies(now, self.suspicion.max, stalled);
             }
             let detectors: Vec<_> = self.detectors.lock().iter().map(|(n, d)| (*n, d.clone())).collect();
             for (node, detector) in detectors {

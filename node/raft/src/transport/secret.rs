@@ -80,18 +80,18 @@ mod tests {
 
     fn parties() -> (Hello, Nonce) {
         let hello = Hello { nonce: Bytes::from_static(&[1; 32]), name: "a@h".into(), ..Default::default() };
-        let answer = Nonce { nonce: Bytes::from_static(&[2; 32]), name: "b@h".into(), ..Default::default() };
-        (hello, answer)
+        let reply = Nonce { nonce: Bytes::from_static(&[2; 32]), name: "b@h".into(), ..Default::default() };
+        (hello, reply)
     }
 
     #[test]
     fn a_proof_holds_for_its_secret_side_and_challenge_only() {
-        let (hello, answer) = parties();
-        let proof = prove(b"secret", Side::Dialer, &hello, &answer);
-        assert!(verify(b"secret", Side::Dialer, &hello, &answer, &proof));
-        assert!(!verify(b"Secret", Side::Dialer, &hello, &answer, &proof));
-        assert!(!verify(b"secret", Side::Listener, &hello, &answer, &proof));
-        let other = Nonce { nonce: Bytes::from_static(&[3; 32]), ..answer };
+        let (hello, reply) = parties();
+        let proof = prove(b"secret", Side::Dialer, &hello, &reply);
+        assert!(verify(b"secret", Side::Dialer, &hello, &reply, &proof));
+        assert!(!verify(b"Secret", Side::Dialer, &hello, &reply, &proof));
+        assert!(!verify(b"secret", Side::Listener, &hello, &reply, &proof));
+        let other = Nonce { nonce: Bytes::from_static(&[3; 32]), ..reply };
         assert!(!verify(b"secret", Side::Dialer, &hello, &other, &proof));
         assert!(!verify(b"secret", Side::Dialer, &hello, &other, b""));
     }

@@ -26,16 +26,16 @@ const PATH: &str = "/warren.test.v1.MetaKv/";
 const SECRET: &str = "warren-secret";
 
 type Response = http::Response<Body>;
-type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
+type ReplyFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// Answers requests to the service.
-pub(super) type Answering = Box<dyn Fn(http::Request<Body>) -> Answer + Send + Sync>;
+pub(super) type TestHandler = Box<dyn Fn(http::Request<Body>) -> ReplyFuture + Send + Sync>;
 
 impl Transport {
     /// Sets who answers the consistency tests. The first call counts.
     pub fn on_test<T: MetaKv>(&self, service: Arc<T>) {
         let server = MetaKvServer::from_arc(service);
-        let answering = move |request| -> Answer {
+        let replying = move |request| -> ReplyFuture {
             let mut server = server.clone();
             Box::pin(async move {
                 match server.call(request).await {
@@ -44,7 +44,7 @@ impl Transport {
                 }
             })
         };
-        let _ = self.inner.tested.set(Box::new(answering));
+        let _ = self.inner.tested.set(Box::new(replying));
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) fn is_for(request: &http::Request<Body>) -> bool {
 }
 
 /// Answers a request to the tests' service. The work is done where calls are answered.
-pub(super) async fn answer(inner: Arc<Inner>, request: http::Request<Body>) -> Response {
+pub(super) async fn reply(inner: Arc<Inner>, request: http::Request<Body>) -> Response {
     if !knows_secret(&inner, &request) {
         return Status::unauthenticated("the header `warren-secret` does not hold the cluster's secret").into_http();
     }
@@ -66,13 +66,13 @@ pub(super) async fn answer(inner: Arc<Inner>, request: http::Request<Body>) -> R
         }
     }
     let main = inner.main.clone();
-    let answered = main.spawn(async move {
+    let replied = main.spawn(async move {
         match inner.tested.get() {
-            Some(answering) => answering(request).await,
+            Some(replying) => replying(request).await,
             None => Status::unavailable("the node is starting").into_http(),
         }
     });
-    answered.await.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
+    replied.await.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
 }
 
 fn knows_secret(inner: &Inner, request: &http::Request<Body>) -> bool {

@@ -19,25 +19,25 @@ pub struct Cache {
     ttl: Duration,
     max_bytes: usize,
     bytes: usize,
-    answers: HashMap<Key, String>,
+    replies: HashMap<Key, String>,
     /// Oldest first, which is the order of expiry.
     inserted: VecDeque<(Instant, Key)>,
 }
 
 impl Cache {
     pub fn new(ttl: Duration, max_bytes: usize) -> Self {
-        Cache { ttl, max_bytes, bytes: 0, answers: HashMap::new(), inserted: VecDeque::new() }
+        Cache { ttl, max_bytes, bytes: 0, replies: HashMap::new(), inserted: VecDeque::new() }
     }
 
     pub fn get(&mut self, key: &Key, now: Instant) -> Option<String> {
         self.evict(now);
-        self.answers.get(key).cloned()
+        self.replies.get(key).cloned()
     }
 
-    pub fn insert(&mut self, key: Key, answer: &str, now: Instant) {
+    pub fn insert(&mut self, key: Key, reply: &str, now: Instant) {
         if self.get(&key, now).is_none() {
-            self.bytes += ENTRY_OVERHEAD + answer.len();
-            self.answers.insert(key, answer.to_owned());
+            self.bytes += ENTRY_OVERHEAD + reply.len();
+            self.replies.insert(key, reply.to_owned());
             self.inserted.push_back((now, key));
             self.evict(now);
         }
@@ -52,7 +52,7 @@ impl Cache {
             && (self.bytes > self.max_bytes || now.duration_since(at) >= self.ttl)
         {
             self.inserted.pop_front();
-            self.bytes -= self.answers.remove(&key).map_or(0, |answer| ENTRY_OVERHEAD + answer.len());
+            self.bytes -= self.replies.remove(&key).map_or(0, |reply| ENTRY_OVERHEAD + reply.len());
         }
     }
 }

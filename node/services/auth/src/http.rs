@@ -19,7 +19,7 @@ const NODE_CACHE_BYTES: usize = 16 << 20;
 const SESSION_CACHE_BYTES: usize = 32 << 10;
 const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 /// Bytes of an answer: a word, and tags or a reason.
-const MAX_ANSWER: usize = 4096;
+const MAX_RESPONSE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Default)]
 enum Method {
@@ -114,14 +114,14 @@ impl HttpBackend {
         if let Some(password) = password {
             form.extend(["&password="].into_iter().chain(form_urlencoded::byte_serialize(password)));
         }
-        let answer = match self.cached("user_path", &form) {
-            Some(answer) => answer,
+        let reply = match self.cached("user_path", &form) {
+            Some(reply) => reply,
             None => self.logins.run(move || backend.ask("user_path", &form)).await?,
         };
-        if !starts_with_word(&answer, "allow") {
-            return Err(AuthError::Denied(answer));
+        if !starts_with_word(&reply, "allow") {
+            return Err(AuthError::Denied(reply));
         }
-        Ok(answer.split_whitespace().skip(1).map(str::to_lowercase).collect())
+        Ok(reply.split_whitespace().skip(1).map(str::to_lowercase).collect())
     }
 
     /// Forgets the answers that connections share.
@@ -139,18 +139,18 @@ impl HttpBackend {
     fn ask(&self, path: &str, form: &str) -> Result<String, AuthError> {
         let unset = || AuthError::Unavailable { url: format!("auth_http.{path}"), reason: "it is not set".to_owned() };
         let url = self.paths.get(path).ok_or_else(unset)?;
-        let answer = blocking::wait(|| match self.method {
+        let reply = blocking::wait(|| match self.method {
             Method::Post => self.fetcher.fetch(url, Some(form)),
             Method::Get => self.fetcher.fetch(&with_query(url, form), None),
         })?;
-        let allowed = starts_with_word(&answer, "allow");
-        if answer.len() > MAX_ANSWER || !(allowed || starts_with_word(&answer, "deny")) {
+        let allowed = starts_with_word(&reply, "allow");
+        if reply.len() > MAX_RESPONSE_BYTES || !(allowed || starts_with_word(&reply, "deny")) {
             return Err(unavailable(url, "the body is neither allow nor deny"));
         }
         if let Some((_, cache)) = self.cache.as_ref().filter(|(caching, _)| allowed || caching.refusals) {
-            cache.lock().insert(cache::key(path, form), &answer, Instant::now());
+            cache.lock().insert(cache::key(path, form), &reply, Instant::now());
         }
-        Ok(answer)
+        Ok(reply)
     }
 }
 
@@ -175,10 +175,10 @@ impl HttpSession {
         if self.allowed.lock().get(&key, Instant::now()).is_some() {
             return true;
         }
-        let answer = self.backend.cached(path, &form).map_or_else(|| self.backend.ask(path, &form), Ok);
-        let allowed = answer
+        let reply = self.backend.cached(path, &form).map_or_else(|| self.backend.ask(path, &form), Ok);
+        let allowed = reply
             .inspect_err(|error| tracing::warn!(user = self.user, %error, "authorisation backend failed"))
-            .is_ok_and(|answer| starts_with_word(&answer, "allow"));
+            .is_ok_and(|reply| starts_with_word(&reply, "allow"));
         if allowed {
             self.allowed.lock().insert(key, "", Instant::now());
         }
@@ -219,6 +219,6 @@ fn with_query(url: &Url, form: &str) -> Url {
     extended
 }
 
-fn starts_with_word(answer: &str, word: &str) -> bool {
-    answer.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(word))
+fn starts_with_word(reply: &str, word: &str) -> bool {
+    reply.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(word))
 }

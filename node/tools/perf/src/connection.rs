@@ -124,12 +124,12 @@ impl Connection {
         &mut self,
         method: impl Into<Method>,
         channel: u16,
-        answer: impl Fn(Method) -> Option<T>,
+        reply: impl Fn(Method) -> Option<T>,
     ) -> io::Result<T> {
         method.into().write_frame(channel, &mut self.out);
         self.send().await?;
         let received = timeout(ANSWER, self.receive()).await??;
-        answer(received).ok_or_else(unexpected)
+        reply(received).ok_or_else(unexpected)
     }
 
     async fn send(&mut self) -> io::Result<()> {

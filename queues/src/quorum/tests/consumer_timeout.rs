@@ -56,14 +56,14 @@ fn deliveries_go_on_when_every_message_that_was_taken_away_is_answered() {
         let key = m.attach(&consumer(1, "c"), 2);
         pass(&mut m, 1000);
         assert_eq!(released(&m), [(key, vec![0, 1], false)]);
-        let answer = |ids: MsgIds| match outcome {
+        let reply = |ids: MsgIds| match outcome {
             0 => Command::Settle { consumer: key.into(), ids },
             1 => Command::Return { consumer: key.into(), ids, failed: true },
             _ => Command::Discard { consumer: key.into(), ids },
         };
-        m.apply(answer(1.into()));
+        m.apply(reply(1.into()));
         assert_eq!(m.delivered(), []);
-        m.apply(answer(0.into()));
+        m.apply(reply(0.into()));
         let delivered: Vec<_> = m.delivered().iter().map(|(_, d)| (d.msg_id, d.acquired_count)).collect();
         assert_eq!(delivered, [(2, 1), (3, 1)], "a late answer is the end of the pause and nothing else");
     }

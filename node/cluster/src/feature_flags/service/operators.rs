@@ -9,7 +9,7 @@ use super::FeatureFlags;
 use crate::feature_flags::catalogue;
 use crate::feature_flags::controller::{EnableError, Nodes, Planned, lacking};
 use crate::feature_flags::inventory::Inventory;
-use crate::feature_flags::member::{Answer, Ask, AskError};
+use crate::feature_flags::member::{Ask, AskError, AskReply};
 use crate::feature_flags::registry::{FlagId, Properties};
 use crate::feature_flags::states::State;
 use crate::metadata::Metadata;
@@ -41,8 +41,8 @@ impl FeatureFlags {
         let nodes = self.cluster.members().into_iter().filter(|node| *node != me && self.cluster.is_running(node));
         let asked: Vec<_> = nodes.map(|node| self.cluster.ask(&node, Ask::Inventory, OTHERS)).collect();
         let mut all = vec![self.inventory()];
-        all.extend(join_all(asked).await.into_iter().filter_map(|answer| match answer {
-            Ok(Answer::Inventory(inventory)) => Some(*inventory),
+        all.extend(join_all(asked).await.into_iter().filter_map(|reply| match reply {
+            Ok(AskReply::Inventory(inventory)) => Some(*inventory),
             _ => None,
         }));
         all
@@ -107,7 +107,7 @@ async fn on_its_own<T: Send + 'static>(
         Ok(outcome) => outcome,
         Err(error) => {
             let why = AskError::Failed(error.to_string());
-            Err(EnableError::NoAnswer { node: "this one".to_owned(), why })
+            Err(EnableError::NoReply { node: "this one".to_owned(), why })
         }
     }
 }

@@ -14,7 +14,7 @@ use super::FeatureFlags;
 use crate::feature_flags::card::Card;
 use crate::feature_flags::controller::Nodes;
 use crate::feature_flags::inventory::{Incompatible, Inventory, check_compatible};
-use crate::feature_flags::member::{Answer, Ask, AskError, Member};
+use crate::feature_flags::member::{Ask, AskError, AskReply, Member};
 use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls};
 
@@ -34,21 +34,21 @@ impl FeatureFlags {
     /// Registers the calls by which other nodes read and change this node's flags.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(ASK, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.answer_ask(&payload, &replies).await;
+            flags.reply_to_ask(&payload, &replies).await;
         });
         calls.register(JOIN_TURN, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.answer_join(&payload, &replies).await;
+            flags.reply_to_join(&payload, &replies).await;
         });
     }
 
     /// Answers a controller.
-    async fn answer_ask(&self, payload: &[u8], replies: &Replies) {
+    async fn reply_to_ask(&self, payload: &[u8], replies: &Replies) {
         let ask: Ask = match serde_json::from_slice(payload) {
             Ok(ask) => ask,
             Err(error) => return replies.fail("unreadable", error.to_string()).await,
         };
-        match self.member.answer(ask).await {
-            Ok(answer) => match serde_json::to_vec(&answer) {
+        match self.member.reply(ask).await {
+            Ok(reply) => match serde_json::to_vec(&reply) {
                 Ok(bytes) => drop(replies.send(bytes).await),
                 Err(error) => replies.fail("internal", error.to_string()).await,
             },
@@ -69,7 +69,7 @@ impl FeatureFlags {
     }
 
     /// Holds the turn for a node that joins, until it has joined or gives up.
-    async fn answer_join(&self, payload: &[u8], replies: &Replies) {
+    async fn reply_to_join(&self, payload: &[u8], replies: &Replies) {
         let guest: Inventory = match serde_json::from_slice(payload) {
             Ok(guest) => guest,
             Err(error) => return replies.fail("unreadable", error.to_string()).await,
@@ -165,10 +165,10 @@ impl Nodes for Cluster {
         node == self.member.node() || self.transport.get().is_some_and(|t| t.is_up(NodeId::of_name(node)))
     }
 
-    fn ask(&self, node: &str, ask: Ask, time: Duration) -> BoxFuture<'static, Result<Answer, AskError>> {
+    fn ask(&self, node: &str, ask: Ask, time: Duration) -> BoxFuture<'static, Result<AskReply, AskError>> {
         if node == self.member.node() {
             let member = Arc::clone(&self.member);
-            return Box::pin(async move { member.answer(ask).await });
+            return Box::pin(async move { member.reply(ask).await });
         }
         let (id, transport) = (NodeId::of_name(node), self.transport.get().cloned());
         Box::pin(async move {

@@ -26,7 +26,7 @@ use warren_proto::ids::MachineVersion;
 use super::lock::WriteLock;
 use super::messages::{Header, Request, Response, View};
 use super::{Environment, LegacyStore, PartitionHandling, State};
-use crate::metadata::gate::{Answer, LegacyWrite};
+use crate::metadata::gate::{LegacyWrite, MetaResult};
 
 struct World {
     names: Vec<String>,
@@ -248,7 +248,7 @@ impl Environment for SimEnvironment {
         if self.world.disks.lock()[&self.name].full { 0 } else { u64::MAX }
     }
 
-    fn publish(&self, committed: Committed, _: u64) -> Vec<Answer> {
+    fn publish(&self, committed: Committed, _: u64) -> Vec<MetaResult> {
         *self.tree.lock() = committed.commands.last().map(|(.., tree)| tree.clone());
         committed.commands.into_iter().map(|(_, outcome, _)| outcome.reply).collect()
     }

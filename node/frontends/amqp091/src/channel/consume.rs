@@ -10,7 +10,7 @@ use warren_proto::amqp091::{
     ShortStr,
 };
 
-use super::{Answer, Channel, Context};
+use super::{Channel, Context, MethodReply};
 use crate::errors::from_broker;
 
 /// Arguments that only streams take.
@@ -21,7 +21,11 @@ const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
 impl Channel {
     /// Runs `basic.consume`.
-    pub(super) async fn consume(&mut self, consume: BasicConsume, context: &Context) -> Result<Answer, ProtocolError> {
+    pub(super) async fn consume(
+        &mut self,
+        consume: BasicConsume,
+        context: &Context,
+    ) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&consume.queue)?;
         if let Some(limit) = context.settings.consumer_max_per_channel
             && self.session.consumer_count() >= limit as usize
@@ -38,8 +42,8 @@ impl Channel {
             return Err(ProtocolError::new(ReplyCode::NotAllowed, text));
         }
         let started = match consume.nowait {
-            true => Answer::Silence,
-            false => Answer::Method(BasicConsumeOk { consumer_tag: tag.clone() }.into()),
+            true => MethodReply::Silence,
+            false => MethodReply::Method(BasicConsumeOk { consumer_tag: tag.clone() }.into()),
         };
         if &*queue == REPLY_TO {
             self.consume_replies(tag, consume.no_ack, &context.caller.vhost)?;
@@ -86,12 +90,12 @@ impl Channel {
     }
 
     /// Runs `basic.get`.
-    pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<Answer, ProtocolError> {
+    pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&get.queue)?;
         let target = context.broker.topology().queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
         match self.session.get(&target, get.no_ack).await.map_err(from_broker)? {
-            Some((delivered, ready)) => Ok(Answer::Message(delivered, ready)),
-            None => Ok(Answer::Method(BasicGetEmpty::default().into())),
+            Some((delivered, ready)) => Ok(MethodReply::Message(delivered, ready)),
+            None => Ok(MethodReply::Method(BasicGetEmpty::default().into())),
         }
     }
 }

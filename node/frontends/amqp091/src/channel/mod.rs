@@ -61,7 +61,7 @@ pub enum Step {
 }
 
 /// What a slow method is answered with.
-pub enum Answer {
+pub enum MethodReply {
     /// Nothing: the client asked for no answer.
     Silence,
     /// A method.
@@ -214,8 +214,8 @@ impl Channel {
             | Method::TxRollback(_)
             | Method::ChannelFlow(_)
             | Method::AccessRequest(_) => {
-                if let Some(answer) = self.basic(method, context)? {
-                    self.reply(answer, context, egress);
+                if let Some(reply) = self.basic(method, context)? {
+                    self.reply(reply, context, egress);
                 }
                 Ok(Step::Done)
             }
@@ -251,10 +251,10 @@ impl Channel {
     }
 
     /// Runs a method that waits for the metadata or for a queue.
-    pub async fn carry_out(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
+    pub async fn carry_out(&mut self, method: Method, context: &Context) -> Result<MethodReply, ProtocolError> {
         let ids = method.ids();
-        let (departure, given_up) = (&context.departure, Ok(Answer::Silence));
-        let answer = match method {
+        let (departure, given_up) = (&context.departure, Ok(MethodReply::Silence));
+        let reply = match method {
             Method::ChannelOpen(_) => admit(context).await,
             Method::BasicConsume(consume) => {
                 departure.at_least_briefly(self.consume(consume, context)).await.unwrap_or(given_up)
@@ -266,7 +266,7 @@ impl Channel {
             Method::BasicGet(get) => departure.unless_overdue(self.get(get, context)).await.unwrap_or(given_up),
             method => self.topology(method, context).await,
         };
-        answer.map_err(|e| e.in_method(ids))
+        reply.map_err(|e| e.in_method(ids))
     }
 
     /// Sends the queues what the batch gave them, and writes the confirms that it brought.
@@ -324,8 +324,8 @@ impl Channel {
 }
 
 /// Opens a channel of a user whose number of channels is limited.
-async fn admit(context: &Context) -> Result<Answer, ProtocolError> {
+async fn admit(context: &Context) -> Result<MethodReply, ProtocolError> {
     let admitted = context.broker.admit_channel(&context.caller.user.name).await;
     admitted.map_err(|error| from_broker(error).on_connection())?;
-    Ok(Answer::Method(ChannelOpenOk::default().into()))
+    Ok(MethodReply::Method(ChannelOpenOk::default().into()))
 }

@@ -6,7 +6,7 @@ use warren_broker::{PublishOptions, QueuedMessage, Traits};
 use warren_proto::amqp091::{ExchangeDeclare, ExchangeDeclareOk, Original, PropertiesRef, ProtocolError, ReplyCode};
 use warren_proto::message::Message;
 
-use super::{Answer, Channel};
+use super::{Channel, MethodReply};
 use crate::errors::from_broker;
 
 impl Channel {
@@ -33,8 +33,8 @@ impl Channel {
     }
 
     /// Answers a passive declare of the exchange of puts.
-    pub(super) fn offer_puts(&self, declare: &ExchangeDeclare) -> Result<Answer, ProtocolError> {
+    pub(super) fn offer_puts(&self, declare: &ExchangeDeclare) -> Result<MethodReply, ProtocolError> {
         self.publisher.check_put().map_err(from_broker)?;
-        Ok(if declare.nowait { Answer::Silence } else { Answer::Method(ExchangeDeclareOk::default().into()) })
+        Ok(if declare.nowait { MethodReply::Silence } else { MethodReply::Method(ExchangeDeclareOk::default().into()) })
     }
 }

@@ -12,11 +12,11 @@ use warren_proto::amqp091::{
     ShortStr,
 };
 
-use super::{Answer, Channel, Context};
+use super::{Channel, Context, MethodReply};
 use crate::errors::from_broker;
 
-fn answer(nowait: bool, method: impl Into<Method>) -> Answer {
-    if nowait { Answer::Silence } else { Answer::Method(method.into()) }
+fn reply(nowait: bool, method: impl Into<Method>) -> MethodReply {
+    if nowait { MethodReply::Silence } else { MethodReply::Method(method.into()) }
 }
 
 fn count(messages: u64) -> u32 {
@@ -25,7 +25,7 @@ fn count(messages: u64) -> u32 {
 
 impl Channel {
     /// Runs a method of the exchange or queue class.
-    pub(super) async fn topology(&mut self, method: Method, context: &Context) -> Result<Answer, ProtocolError> {
+    pub(super) async fn topology(&mut self, method: Method, context: &Context) -> Result<MethodReply, ProtocolError> {
         match method {
             Method::ExchangeDeclare(declare) if declare.passive && &*declare.exchange == PUT_EXCHANGE => {
                 self.offer_puts(&declare)
@@ -54,7 +54,7 @@ impl Channel {
         self.last_queue.clone().ok_or_else(|| ProtocolError::new(ReplyCode::NotFound, "no previously declared queue"))
     }
 
-    async fn queue_declare(&mut self, declare: QueueDeclare, context: &Context) -> Result<Answer, ProtocolError> {
+    async fn queue_declare(&mut self, declare: QueueDeclare, context: &Context) -> Result<MethodReply, ProtocolError> {
         let name = declare.queue;
         if name.starts_with(REPLY_TO) {
             return declare_reply_queue(name, declare.nowait, context).await;
@@ -76,10 +76,10 @@ impl Channel {
             message_count: count(declared.messages),
             consumer_count: count(declared.consumers),
         };
-        Ok(answer(declare.nowait, ok))
+        Ok(reply(declare.nowait, ok))
     }
 
-    async fn queue_bind(&mut self, bind: QueueBind, context: &Context) -> Result<Answer, ProtocolError> {
+    async fn queue_bind(&mut self, bind: QueueBind, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&bind.queue)?;
         // Neither queue nor key: the key is the queue's name.
         let key = match bind.queue.is_empty() && bind.routing_key.is_empty() {
@@ -88,10 +88,10 @@ impl Channel {
         };
         let spec = binding(&bind.exchange, DestinationKind::Queue, &queue, key, bind.arguments);
         context.broker.topology().bind(&context.caller, spec).await.map_err(from_broker)?;
-        Ok(answer(bind.nowait, QueueBindOk::default()))
+        Ok(reply(bind.nowait, QueueBindOk::default()))
     }
 
-    async fn queue_unbind(&mut self, unbind: QueueUnbind, context: &Context) -> Result<Answer, ProtocolError> {
+    async fn queue_unbind(&mut self, unbind: QueueUnbind, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&unbind.queue)?;
         let key = match unbind.queue.is_empty() && unbind.routing_key.is_empty() {
             true => &queue,
@@ -99,16 +99,16 @@ impl Channel {
         };
         let spec = binding(&unbind.exchange, DestinationKind::Queue, &queue, key, unbind.arguments);
         found(context.broker.topology().unbind(&context.caller, spec).await)?;
-        Ok(Answer::Method(QueueUnbindOk::default().into()))
+        Ok(MethodReply::Method(QueueUnbindOk::default().into()))
     }
 
-    async fn queue_purge(&mut self, purge: QueuePurge, context: &Context) -> Result<Answer, ProtocolError> {
+    async fn queue_purge(&mut self, purge: QueuePurge, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&purge.queue)?;
         let purged = context.broker.topology().queue_purge(&context.caller, &queue).await.map_err(from_broker)?;
-        Ok(answer(purge.nowait, QueuePurgeOk { message_count: count(purged) }))
+        Ok(reply(purge.nowait, QueuePurgeOk { message_count: count(purged) }))
     }
 
-    async fn queue_delete(&mut self, delete: QueueDelete, context: &Context) -> Result<Answer, ProtocolError> {
+    async fn queue_delete(&mut self, delete: QueueDelete, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&delete.queue)?;
         let Context { broker, caller, .. } = context;
         let deleted = match broker.topology().queue_delete(caller, &queue, delete.if_unused, delete.if_empty).await {
@@ -116,7 +116,7 @@ impl Channel {
             Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, &queue).is_none() => 0,
             outcome => outcome.map_err(from_broker)?,
         };
-        Ok(answer(delete.nowait, QueueDeleteOk { message_count: count(deleted) }))
+        Ok(reply(delete.nowait, QueueDeleteOk { message_count: count(deleted) }))
     }
 }
 
@@ -138,7 +138,7 @@ async fn declare_queue(mut spec: QueueSpec, context: &Context) -> Result<QueueDe
 
 /// Declaring a name of direct replies creates nothing: it tells whether somebody is there. Clients ask for the
 /// pseudo-queue itself to learn whether the server has it.
-async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<Answer, ProtocolError> {
+async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) -> Result<MethodReply, ProtocolError> {
     let alive = match context.broker.reply_addresses().reply_address(&context.caller.vhost, name.as_bytes()) {
         Some(address) => context.broker.reply_addresses().has_requester(&address).await,
         None => &*name == REPLY_TO,
@@ -146,10 +146,10 @@ async fn declare_reply_queue(name: ShortStr, nowait: bool, context: &Context) ->
     if !alive {
         return Err(from_broker(no_queue(&context.caller.vhost, &name)));
     }
-    Ok(answer(nowait, QueueDeclareOk { queue: name, message_count: 0, consumer_count: 1 }))
+    Ok(reply(nowait, QueueDeclareOk { queue: name, message_count: 0, consumer_count: 1 }))
 }
 
-async fn exchange_declare(declare: ExchangeDeclare, context: &Context) -> Result<Answer, ProtocolError> {
+async fn exchange_declare(declare: ExchangeDeclare, context: &Context) -> Result<MethodReply, ProtocolError> {
     let spec = ExchangeSpec {
         name: declare.exchange.to_string(),
         kind: declare.kind.to_string(),
@@ -160,27 +160,27 @@ async fn exchange_declare(declare: ExchangeDeclare, context: &Context) -> Result
         arguments: declare.arguments,
     };
     context.broker.topology().exchange_declare(&context.caller, spec).await.map_err(from_broker)?;
-    Ok(answer(declare.nowait, ExchangeDeclareOk::default()))
+    Ok(reply(declare.nowait, ExchangeDeclareOk::default()))
 }
 
-async fn exchange_delete(delete: ExchangeDelete, context: &Context) -> Result<Answer, ProtocolError> {
+async fn exchange_delete(delete: ExchangeDelete, context: &Context) -> Result<MethodReply, ProtocolError> {
     let deleted = context.broker.topology().exchange_delete(&context.caller, &delete.exchange, delete.if_unused).await;
     deleted.map_err(from_broker)?;
-    Ok(answer(delete.nowait, ExchangeDeleteOk::default()))
+    Ok(reply(delete.nowait, ExchangeDeleteOk::default()))
 }
 
-async fn exchange_bind(bind: ExchangeBind, context: &Context) -> Result<Answer, ProtocolError> {
+async fn exchange_bind(bind: ExchangeBind, context: &Context) -> Result<MethodReply, ProtocolError> {
     let kind = DestinationKind::Exchange;
     let spec = binding(&bind.source, kind, &bind.destination, &bind.routing_key, bind.arguments);
     context.broker.topology().bind(&context.caller, spec).await.map_err(from_broker)?;
-    Ok(answer(bind.nowait, ExchangeBindOk::default()))
+    Ok(reply(bind.nowait, ExchangeBindOk::default()))
 }
 
-async fn exchange_unbind(unbind: ExchangeUnbind, context: &Context) -> Result<Answer, ProtocolError> {
+async fn exchange_unbind(unbind: ExchangeUnbind, context: &Context) -> Result<MethodReply, ProtocolError> {
     let kind = DestinationKind::Exchange;
     let spec = binding(&unbind.source, kind, &unbind.destination, &unbind.routing_key, unbind.arguments);
     found(context.broker.topology().unbind(&context.caller, spec).await)?;
-    Ok(answer(unbind.nowait, ExchangeUnbindOk::default()))
+    Ok(reply(unbind.nowait, ExchangeUnbindOk::default()))
 }
 
 /// Unbinding what is not there is fine.

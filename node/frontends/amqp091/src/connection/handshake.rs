@@ -139,8 +139,8 @@ async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -
     Ok(Opened { user, vhost, mechanism, tuning, client, admission })
 }
 
-fn agree(settings: &Settings, answer: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
-    settings.tuning.agree(answer)
+fn agree(settings: &Settings, reply: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
+    settings.tuning.agree(reply)
 }
 
 /// The next method on channel 0; everything else is out of turn before the connection is open.

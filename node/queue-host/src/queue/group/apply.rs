@@ -62,7 +62,7 @@ impl QuorumMachine {
             if let Some(origin) = origin {
                 confirms.add(origin, &reply);
             } else if let Some(waiting) = awaited.next_if(|a| usize::from(a.position) == position) {
-                self.answer(waiting, reply, &mut bodies, cx);
+                self.reply(waiting, reply, &mut bodies, cx);
             }
         }
         if speaks {
@@ -92,7 +92,7 @@ impl QuorumMachine {
         }
     }
 
-    fn answer(&mut self, awaited: Awaited, reply: Reply, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
+    fn reply(&mut self, awaited: Awaited, reply: Reply, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
         if awaited.awaits == Awaits::Stats && reply == Reply::Ok {
             let stats = QueueEvent::Stats { correlation: awaited.correlation, stats: Box::new(self.stats()) };
             return self.say(awaited.session, cx, stats);

@@ -123,13 +123,13 @@ fn a_read_wakes_the_group_from_any_member() {
         c.run_until(10_000, |c| c.asleep() == [true; 3]);
         c.driver(node).read_index(GROUP, ctx);
         c.poll(node);
-        let answered = |c: &Cluster| {
+        let replied = |c: &Cluster| {
             c.nodes[node]
                 .events
                 .iter()
                 .any(|e| matches!(e, crate::driver::Event::Read { ctx: of, index: Some(_), .. } if *of == ctx))
         };
-        c.run_until(400, answered);
+        c.run_until(400, replied);
     }
 }
 

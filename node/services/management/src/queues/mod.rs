@@ -128,7 +128,7 @@ pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [Queue
         queues.iter_mut().filter_map(|queue| Some((remote(queue)?, queue))).unzip();
     let leaders = concurrently(CONCURRENT_QUEUES, targets, &Progress::default(), |target| {
         let broker = Arc::clone(broker);
-        async move { Some((broker.router().answering_leader(&target, timeout).await?, target.group)) }
+        async move { Some((broker.router().responsive_leader(&target, timeout).await?, target.group)) }
     })
     .await;
     for (queue, found) in queues.into_iter().zip(leaders) {

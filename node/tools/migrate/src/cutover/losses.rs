@@ -25,7 +25,7 @@ impl Cutover<'_, '_> {
     pub(super) fn look(&mut self, exact: bool) -> Result<()> {
         let links = self.forwarded()?;
         let (targets, sources) = (by_name(&self.target.api)?, by_name(&self.source.api)?);
-        let (mut backlogs, mut unanswered, mut is_refused) = (Vec::new(), BTreeSet::new(), false);
+        let (mut backlogs, mut unconfirmed, mut is_refused) = (Vec::new(), BTreeSet::new(), false);
         for (name, queue) in &sources {
             let ready = match (!is_refused).then(|| self.source.amqp.depth(name)) {
                 Some(Ok(ready)) => ready,
@@ -43,7 +43,7 @@ impl Cutover<'_, '_> {
                     backlogs.push(Count { queue: name.clone(), ready, target_depth, target_published, forwarded });
                 }
                 None => {
-                    unanswered.insert(name);
+                    unconfirmed.insert(name);
                 }
             }
         }
@@ -52,7 +52,7 @@ impl Cutover<'_, '_> {
             // Not by the target's queue, to which clients publish too. A link counts from zero after its node's restart.
             let forwarded = links.get(&self.counterpart(&before.queue)).copied().unwrap_or(0);
             let arrived = forwarded.checked_sub(before.forwarded).unwrap_or(forwarded);
-            if unanswered.contains(&before.queue) {
+            if unconfirmed.contains(&before.queue) {
                 self.state.backlogs.push(before);
             } else if !sources.contains_key(&before.queue) && arrived < before.ready {
                 self.lose(format!(

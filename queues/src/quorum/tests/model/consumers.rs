@@ -194,7 +194,7 @@ impl Model {
     }
 
     /// Takes what the ids name, in their order.
-    pub(super) fn answered(&mut self, consumer: &ConsumerRef, ids: &MsgIds) -> Vec<Msg> {
+    pub(super) fn settled(&mut self, consumer: &ConsumerRef, ids: &MsgIds) -> Vec<Msg> {
         let Some(c) = self.find(consumer) else { return Vec::new() };
         let mut taken = Vec::new();
         for id in listed(ids) {

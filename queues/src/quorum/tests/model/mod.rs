@@ -209,25 +209,25 @@ impl Model {
                 self.dequeue(reference, consumer, *settled, *default_timeout_ms)
             }
             Command::Settle { consumer, ids } => {
-                self.answered(consumer, ids);
+                self.settled(consumer, ids);
                 Reply::Ok
             }
             Command::Return { consumer, ids, failed } => {
                 // Version 1 counts a reject with requeue as a nack.
                 let failed = *failed && self.mv2();
-                for msg in self.answered(consumer, ids) {
+                for msg in self.settled(consumer, ids) {
                     self.give_back(msg, failed, None);
                 }
                 Reply::Ok
             }
             Command::Discard { consumer, ids } => {
-                for msg in self.answered(consumer, ids) {
+                for msg in self.settled(consumer, ids) {
                     self.reject(msg, true);
                 }
                 Reply::Ok
             }
             Command::Modify(modify) => {
-                for mut msg in self.answered(&modify.consumer, &modify.ids) {
+                for mut msg in self.settled(&modify.consumer, &modify.ids) {
                     msg.annotations.extend(modify.annotations.iter().cloned());
                     match modify.undeliverable_here {
                         true => self.reject(msg, modify.failed),

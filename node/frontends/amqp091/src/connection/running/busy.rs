@@ -17,7 +17,7 @@ use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
-use crate::channel::{Answer, Channel, TEARDOWN_TIMEOUT};
+use crate::channel::{Channel, MethodReply, TEARDOWN_TIMEOUT};
 
 /// Bytes of frames that may wait for a connection's busy channels: once they do, the next frame for one of them ends the reading.
 /// And as many of message bodies: then deliveries are dropped, to be asked for again by their channel.
@@ -36,7 +36,7 @@ pub struct Done {
 
 enum Outcome {
     /// The channel is back.
-    Back { channel: Box<Channel>, answer: Result<Answer, ProtocolError> },
+    Back { channel: Box<Channel>, reply: Result<MethodReply, ProtocolError> },
     /// Its session has ended: since the client closed the channel, or because of an error.
     Ended { error: Option<ProtocolError>, in_time: bool },
 }
@@ -148,12 +148,12 @@ impl Running {
 
         let context = Arc::clone(&self.context);
         self.operations.push(Box::pin(async move {
-            let answer = tokio::select! {
+            let reply = tokio::select! {
                 biased;
-                answer = channel.carry_out(method, &context) => answer,
-                _ = aborted => Ok(Answer::Silence),
+                reply = channel.carry_out(method, &context) => reply,
+                _ = aborted => Ok(MethodReply::Silence),
             };
-            Done { number, outcome: Outcome::Back { channel, answer } }
+            Done { number, outcome: Outcome::Back { channel, reply } }
         }));
         Ok(())
     }
@@ -182,12 +182,12 @@ impl Running {
     pub(super) fn done(&mut self, Done { number, outcome }: Done) -> Result<(), End> {
         let Some(Slot::Busy(mut busy)) = self.channels.remove(&number) else { return Ok(()) };
         match outcome {
-            Outcome::Back { channel, answer } => {
+            Outcome::Back { channel, reply } => {
                 self.channels.insert(number, Slot::Open(channel));
                 self.active = true;
                 self.touched.push(number);
-                match answer {
-                    Ok(answer) => self.answer(number, answer),
+                match reply {
+                    Ok(reply) => self.reply(number, reply),
                     Err(error) => {
                         // Publishes that were answered meanwhile are not to be given up.
                         self.catch_up(number, &mut busy);
@@ -213,12 +213,12 @@ impl Running {
         Ok(())
     }
 
-    fn answer(&mut self, number: u16, answer: Answer) {
+    fn reply(&mut self, number: u16, reply: MethodReply) {
         let egress = &mut self.link.transport.output;
-        match answer {
-            Answer::Silence => {}
-            Answer::Method(method) => method.write_frame(number, egress.buffer()),
-            Answer::Message(delivered, ready) => {
+        match reply {
+            MethodReply::Silence => {}
+            MethodReply::Method(method) => method.write_frame(number, egress.buffer()),
+            MethodReply::Message(delivered, ready) => {
                 if let Some(Slot::Open(channel)) = self.channels.get(&number) {
                     channel.write_got(&delivered, ready, &self.context, egress);
                 }
