@@ -38,7 +38,7 @@ pub struct Habits {
     /// Given back.
     pub requeue: f64,
     /// Given back, and counted.
-    pub give_back: f64,
+    pub returns: f64,
     /// Rejected.
     pub reject: f64,
     /// Put aside and acknowledged later, or never if the client ends before.
@@ -58,7 +58,7 @@ impl Habits {
         }
         let others = [
             (self.requeue, Settlement::Requeue),
-            (self.give_back, Settlement::Return),
+            (self.returns, Settlement::Return),
             (self.reject, Settlement::Reject),
         ];
         Some(others.into_iter().find(|(share, _)| falls(*share)).map_or(Settlement::Ack, |(_, settlement)| settlement))

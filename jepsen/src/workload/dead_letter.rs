@@ -51,7 +51,7 @@ impl DeadLetter {
             workload: name,
             queues: vec![SOURCE],
             prefetch: 10,
-            habits: Habits { requeue: 0.1, give_back: 0.4, reject: 0.2, keep: 0.1 },
+            habits: Habits { requeue: 0.1, returns: 0.4, reject: 0.2, keep: 0.1 },
             thinks: THINKS,
             lasts: 1_000..6_000,
             endings: vec![Ending::Cut, Ending::Ignore, Ending::Cancel, Ending::Close],

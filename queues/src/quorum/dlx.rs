@@ -141,7 +141,7 @@ impl Dlx {
 
 impl Queue {
     /// A message that is in no container any more has died.
-    pub(super) fn bury(&mut self, reason: DeadReason, message: Message, fx: &mut Effects) {
+    pub(super) fn dead_letter(&mut self, reason: DeadReason, message: Message, fx: &mut Effects) {
         if self.config.at_least_once() {
             push_kept(fx, reason);
             self.dlx.push(reason, message);
@@ -154,11 +154,11 @@ impl Queue {
         }
     }
 
-    pub(super) fn bury_all(&mut self, reason: DeadReason, mut messages: Vec<Message>, fx: &mut Effects) {
+    pub(super) fn dead_letter_all(&mut self, reason: DeadReason, mut messages: Vec<Message>, fx: &mut Effects) {
         if broken(Defect::DeathsReversed) {
             messages.reverse();
         }
-        messages.into_iter().for_each(|message| self.bury(reason, message, fx));
+        messages.into_iter().for_each(|message| self.dead_letter(reason, message, fx));
     }
 
     pub(super) fn dlx_attach(&mut self, session: SessionRef, prefetch: u32) -> Reply {

@@ -47,7 +47,7 @@ impl Queue {
                 break;
             };
             *budget -= 1;
-            self.bury(DeadReason::MaxLen, message, fx);
+            self.dead_letter(DeadReason::MaxLen, message, fx);
             self.expire(meta, budget, fx);
         }
         let rejects = self.config.overflow == Overflow::RejectPublish;

@@ -37,7 +37,7 @@ impl Queue {
         })
     }
 
-    pub(super) fn give_back(
+    pub(super) fn requeue(
         &mut self,
         meta: &Meta,
         consumer: &ConsumerRef,
@@ -48,7 +48,7 @@ impl Queue {
     ) -> Reply {
         self.settled(meta, consumer, ids, DeadReason::DeliveryLimit, fx, |messages, mut message| {
             message.annotate(annotations);
-            messages.give_back(message, rule)
+            messages.requeue(message, rule)
         })
     }
 
@@ -59,7 +59,7 @@ impl Queue {
         }
         let deliver_at = deliver_at_ms.filter(|_| meta.version >= MV2);
         let rule = ReturnRule { deliver_at, ..self.return_rule(meta, *failed) };
-        self.give_back(meta, consumer, ids, &rule, annotations, fx)
+        self.requeue(meta, consumer, ids, &rule, annotations, fx)
     }
 
     /// Takes messages from a consumer in the order of the ids, and what follows for the consumer. What `each` answers has
@@ -89,7 +89,7 @@ impl Queue {
         } else if finished {
             self.remove_consumer(meta, key, fx);
         }
-        self.bury_all(reason, dead, fx);
+        self.dead_letter_all(reason, dead, fx);
         Reply::Ok
     }
 
@@ -99,8 +99,8 @@ impl Queue {
             return;
         };
         let mut dead = Vec::new();
-        consumer.held.take_all(|message| dead.extend(self.messages.give_back(message, rule)));
-        self.bury_all(DeadReason::DeliveryLimit, dead, fx);
+        consumer.held.take_all(|message| dead.extend(self.messages.requeue(message, rule)));
+        self.dead_letter_all(DeadReason::DeliveryLimit, dead, fx);
         self.consumers.reschedule(key);
     }
 }

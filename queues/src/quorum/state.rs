@@ -136,7 +136,7 @@ impl Queue {
                 self.messages.reclaimed(OUTCOME_BYTES);
                 // Version 1 counts a rejected message as merely returned.
                 let rule = self.return_rule(meta, failed && meta.version >= MV2);
-                self.give_back(meta, &consumer, &ids, &rule, &[], fx)
+                self.requeue(meta, &consumer, &ids, &rule, &[], fx)
             }
             Command::Discard { consumer, ids } => {
                 self.messages.reclaimed(OUTCOME_BYTES);

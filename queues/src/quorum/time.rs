@@ -35,7 +35,7 @@ impl Queue {
         let message = self.messages.take_due(until)?;
         if message.expiry.is_past(meta.ts_ms) && *budget > 0 {
             *budget -= 1;
-            self.bury(DeadReason::Expired, message, fx);
+            self.dead_letter(DeadReason::Expired, message, fx);
             return Some(false);
         }
         self.messages.back(message);
@@ -47,7 +47,7 @@ impl Queue {
             && let Some(message) = self.messages.take_expired(meta.ts_ms)
         {
             *budget -= 1;
-            self.bury(DeadReason::Expired, message, fx);
+            self.dead_letter(DeadReason::Expired, message, fx);
         }
     }
 
@@ -98,9 +98,7 @@ impl Queue {
         let Some(consumer) = self.consumers.get_mut(key) else { return };
         let mut dead = Vec::new();
         for run in ids.runs() {
-            consumer
-                .held
-                .take_run(run.start, run.count, |message| dead.extend(self.messages.give_back(message, &rule)));
+            consumer.held.take_run(run.start, run.count, |message| dead.extend(self.messages.requeue(message, &rule)));
         }
         if consumer.attached() {
             consumer.timed_out.extend(ids.runs().iter().flat_map(|run| run.start..run.start + run.count));
@@ -109,7 +107,7 @@ impl Queue {
         let (session, tag) = (consumer.seat.id.session, consumer.seat.id.tag.clone());
         let dequeue = consumer.kind == Kind::Dequeue;
         fx.push(Effect::Released { session, tag, key, ids, dequeue });
-        self.bury_all(DeadReason::DeliveryLimit, dead, fx);
+        self.dead_letter_all(DeadReason::DeliveryLimit, dead, fx);
         if waits {
             self.set_waiting(key, fx);
         }

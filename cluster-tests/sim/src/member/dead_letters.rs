@@ -175,7 +175,7 @@ impl QueueMember {
     }
 
     /// Messages died, and are published where the configuration says: once, and gone if that fails.
-    pub(super) fn bury(&self, messages: &[Delivered], cx: &GroupCx<'_>) {
+    pub(super) fn dead_letter(&self, messages: &[Delivered], cx: &GroupCx<'_>) {
         let Some(target) = self.dead_letters_to else { return };
         let bodies = messages.iter().filter_map(|message| self.body(message, cx));
         let bodies: Vec<Bytes> = bodies.map(|uid| Bytes::copy_from_slice(&uid.to_le_bytes())).collect();

@@ -151,7 +151,7 @@ impl QueueMember {
                 Effect::Timer { key, at_ms: None } => {
                     self.timers.remove(&key);
                 }
-                Effect::DeadLetter { messages, .. } => self.bury(&messages, cx),
+                Effect::DeadLetter { messages, .. } => self.dead_letter(&messages, cx),
                 Effect::DlxWorker(wanted) => self.employ(wanted, cx),
                 Effect::DlxDeliver { session, messages } => self.employ_with(session, messages, cx),
                 Effect::QueueStatus { session, reject } => self.say(session, QueueEvent::Status { reject }),

@@ -43,7 +43,7 @@ fn settle(value: Value, consumer: u64) -> Event {
     Event::Settle { value, consumer: c(consumer), proven: false }
 }
 
-fn give_back(value: Value, consumer: u64) -> Event {
+fn requeue(value: Value, consumer: u64) -> Event {
     Event::Return { value, consumer: c(consumer) }
 }
 

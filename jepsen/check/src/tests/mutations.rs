@@ -61,7 +61,7 @@ fn valid(steps: &[Step]) -> Vec<Event> {
             }
             Step::Return => {
                 let Some((value, acquired)) = held.pop_back() else { continue };
-                events.push(give_back(value, consumer));
+                events.push(requeue(value, consumer));
                 ready.push_front((value, acquired + 1));
             }
             Step::ChangeConsumer => {

@@ -8,7 +8,7 @@ fn judged(events: Vec<Event>) -> Verdict<Violation> {
 
 #[test]
 fn later_deliveries_that_say_so_are_valid() {
-    let again = vec![give_back(v(1), 1), redeliver(v(1), 2, 1), give_back(v(1), 2), redeliver(v(1), 1, 2)];
+    let again = vec![requeue(v(1), 1), redeliver(v(1), 2, 1), requeue(v(1), 2), redeliver(v(1), 1, 2)];
     assert_eq!(judged([published(2), vec![deliver(v(1), 1)], again, consumed([2])].concat()), Verdict::Valid);
 }
 

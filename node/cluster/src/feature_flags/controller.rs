@@ -193,7 +193,7 @@ struct Turn<'c> {
 
 impl Turn<'_> {
     /// Nobody waits for it: a controller's next lease counts also where this one has not ended yet.
-    fn give_back(&mut self) {
+    fn release(&mut self) {
         let ask = |node: String| self.others.ask(&node, Ask::Release(self.lease.clone()), ANSWER);
         let asked: Vec<_> = std::mem::take(&mut self.nodes).into_iter().map(ask).collect();
         if let Ok(runtime) = Handle::try_current() {
@@ -204,7 +204,7 @@ impl Turn<'_> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
     }
 }
 
@@ -409,7 +409,7 @@ impl Controller {
             }
             let Some(owner) = busy else { return Ok(turn) };
             tracing::debug!(owner, "waiting for the feature flag lease");
-            turn.give_back();
+            turn.release();
             tokio::time::sleep(TURN_PAUSE).await;
         }
     }

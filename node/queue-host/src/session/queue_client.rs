@@ -315,7 +315,7 @@ impl QueueClient {
     }
 
     /// Gives back whatever a consumer holds from a message on.
-    pub fn give_back_from(&mut self, consumer: &ConsumerHandle, msg_id: u64) {
+    pub fn requeue_from(&mut self, consumer: &ConsumerHandle, msg_id: u64) {
         let mut ids = MsgIds::default();
         ids.push_run(Run { start: msg_id, count: u64::MAX - msg_id });
         let settlement = Settlement::Requeue { failed: false };

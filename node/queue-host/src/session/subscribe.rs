@@ -147,7 +147,7 @@ impl Session {
         let Some(number) = self.by_tag.remove(tag) else { return };
         let consumer = &self.consumers[number as usize];
         if let Some(client) = self.clients.get_mut(&consumer.group).filter(|client| !client.gone) {
-            client.give_back_from(&consumer.handle, consumer.next_msg_id);
+            client.requeue_from(&consumer.handle, consumer.next_msg_id);
             self.mark_dirty(consumer.group);
         }
         self.retire(number);

@@ -187,7 +187,7 @@ impl Batch<'_> {
 
     /// Notes that alive entries of a run are dead. In the open segment their keys go, so that they die in the memtable:
     /// each key there was written once, which is what makes a single delete legal. A closed segment only loses count.
-    pub fn bury(&mut self, group: GroupId, run: &Run, dead: impl IntoIterator<Item = RangeInclusive<u64>>) {
+    pub fn mark_dead(&mut self, group: GroupId, run: &Run, dead: impl IntoIterator<Item = RangeInclusive<u64>>) {
         let open = run.segment == self.writer.open;
         let mut count = 0;
         for range in dead {
@@ -208,7 +208,7 @@ impl Batch<'_> {
 
     /// A run is not part of the log any more, alive entries or not.
     fn drop_run(&mut self, group: GroupId, run: &Run, alive: Vec<RangeInclusive<u64>>) {
-        self.bury(group, run, alive);
+        self.mark_dead(group, run, alive);
         self.note_row(run.segment, group);
     }
 
@@ -287,7 +287,7 @@ impl Batch<'_> {
         let dead = ranges::difference(old.alive_within(1, meta.index), &meta.live);
         for run in &old.runs {
             let part: Vec<_> = ranges::within(&dead, run.first, run.last).collect();
-            self.bury(group, run, part);
+            self.mark_dead(group, run, part);
         }
         let live = ranges::difference(
             meta.live.iter().cloned(),
@@ -329,7 +329,7 @@ impl Batch<'_> {
             let keep: &[RangeInclusive<u64>] = if fits { &meta.live } else { &[] };
             let dead = ranges::difference([run.first..=run.last], keep);
             let gone = dead == [run.first..=run.last];
-            self.bury(group, run, dead);
+            self.mark_dead(group, run, dead);
             self.note_row(run.segment, group);
             if !gone {
                 runs.push(*run);

@@ -414,7 +414,7 @@ fn copy_run(
     for entry in &entries {
         batch.put_entry(store, group, entry, run.staged);
     }
-    batch.bury(group, &run, index.alive_within(run.first, done));
+    batch.mark_dead(group, &run, index.alive_within(run.first, done));
     batch.note_row(segment, group);
     let open = batch.writer.open;
     batch.writer.open_groups.insert(group);

@@ -19,7 +19,7 @@ fn what_is_given_back_returns_to_its_original_position() {
     h.publish(["1", "2", "3", "4", "5"]);
     let key = h.attach(&consumer(1, "c"), 4);
     h.apply(cancel(&consumer(1, "c")));
-    h.give_back(key, [3, 1], false);
+    h.requeue(key, [3, 1], false);
     h.attach(&consumer(2, "d"), 9);
     assert_eq!(h.names(), ["2", "4", "5"]);
     let flags: Vec<_> = h.delivered().iter().map(|(_, d)| d.redelivered).collect();
@@ -31,8 +31,8 @@ fn failed_deliveries_are_counted_and_mere_returns_are_not() {
     let mut h = Home::default();
     h.publish(["1"]);
     let key = h.attach(&consumer(1, "c"), 1);
-    h.give_back(key, [0], false);
-    h.give_back(key, [1], true);
+    h.requeue(key, [0], false);
+    h.requeue(key, [1], true);
     h.apply(down(1));
     h.attach(&consumer(2, "d"), 1);
     let message = &h.delivered()[0].1;

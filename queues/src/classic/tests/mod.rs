@@ -61,7 +61,7 @@ impl Home {
         self.fx.iter().any(|effect| *effect == Effect::LastConsumerGone)
     }
 
-    pub fn give_back(&mut self, key: ConsumerKey, ids: impl IntoIterator<Item = u64>, failed: bool) {
+    pub fn requeue(&mut self, key: ConsumerKey, ids: impl IntoIterator<Item = u64>, failed: bool) {
         self.apply(Command::Return { consumer: key.into(), ids: MsgIds::from_iter(ids), failed });
     }
 }

@@ -30,7 +30,7 @@ fn a_purge_drops_what_is_ready_and_not_what_is_held() {
     let key = h.attach(&consumer(1, "c"), 1);
     assert_eq!(h.apply(Command::Purge), Reply::Purged { count: 2 });
     h.publish(["4"]);
-    h.give_back(key, [0], false);
+    h.requeue(key, [0], false);
     assert_eq!(h.names(), ["1"]);
     let o = h.queue.overview();
     assert_eq!((o.messages, o.ready, o.unacked, o.bytes), (2, 1, 1, 2));

@@ -262,7 +262,7 @@ impl Messages {
     }
 
     /// A held message comes back. It is answered, and nowhere, if it has come back too often.
-    pub fn give_back(&mut self, mut message: Message, rule: &ReturnRule) -> Option<Message> {
+    pub fn requeue(&mut self, mut message: Message, rule: &ReturnRule) -> Option<Message> {
         self.not_held(&message);
         message.deadline = When::NEVER;
         message.count(rule.failed);

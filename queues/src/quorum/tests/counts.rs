@@ -2,7 +2,7 @@ use super::*;
 
 fn reject_once(m: &mut Member) -> Delivered {
     let (key, message) = m.get("g");
-    m.give_back(key, [0], true);
+    m.requeue(key, [0], true);
     message
 }
 
@@ -23,7 +23,7 @@ fn a_nacked_message_is_delivered_fifty_times_without_a_failure() {
     m.publish(1);
     for _ in 0..50 {
         let (key, _) = m.get("g");
-        m.give_back(key, [0], false);
+        m.requeue(key, [0], false);
     }
     let (_, message) = m.get("g");
     assert_eq!((message.acquired_count, message.delivery_count), (50, 0));
@@ -36,10 +36,10 @@ fn version_1_counts_every_return_against_the_limit() {
     for _ in 0..20 {
         let (key, message) = m.get("g");
         assert_eq!(message.delivery_count, 0);
-        m.give_back(key, [0], true);
+        m.requeue(key, [0], true);
     }
     let (key, _) = m.get("g");
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert!(m.effects().contains(&Effect::Dropped { reason: DeadReason::DeliveryLimit, count: 1 }));
     assert_eq!(m.queue.overview().messages, 0);
 }

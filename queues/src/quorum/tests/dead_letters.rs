@@ -58,7 +58,7 @@ fn a_limit_of_three_means_four_deliveries_and_then_one_dead_letter() {
     for _ in 0..4 {
         assert_eq!(died(&m), []);
         let (key, _) = m.get("g");
-        m.give_back(key, [0], true);
+        m.requeue(key, [0], true);
     }
     assert_eq!(died(&m), [(DeadReason::DeliveryLimit, 2)]);
 }
@@ -70,7 +70,7 @@ fn the_outcomes_of_amqp_1_0_count_as_they_should() {
     m.publish(1);
     let key = m.attach(&consumer(1, "c"), 1);
     let counts = |m: &Member| m.delivered().first().map(|(_, d)| (d.acquired_count, d.delivery_count));
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert_eq!(counts(&m), Some((1, 0)));
     let modify = |id: u64, failed, undeliverable_here, value: &'static [u8]| {
         Command::Modify(Box::new(Modify {

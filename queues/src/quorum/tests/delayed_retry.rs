@@ -46,11 +46,11 @@ fn the_kind_of_return_decides() {
         let mut m = queue(on, 10, 10);
         m.publish(1);
         let (key, _) = m.get("g");
-        m.give_back(key, [0], false);
+        m.requeue(key, [0], false);
         assert_eq!(m.queue.overview().delayed, nacked, "{on:?}");
         m.apply(Command::DelayedRetryNow { count: None });
         let (key, _) = m.get("g");
-        m.give_back(key, [0], true);
+        m.requeue(key, [0], true);
         assert_eq!(m.queue.overview().delayed, failed, "{on:?}");
     }
 }
@@ -91,7 +91,7 @@ fn messages_that_are_due_follow_those_that_were_returned_before() {
     m.apply(modify(key, 0.into(), false, Some(m.ts_ms + 20)));
     m.apply(modify(key, MsgIds::from_iter([3, 1]), false, Some(m.ts_ms + 10)));
     m.apply(Command::Cancel { consumer: key.into() });
-    m.give_back(key, [2], false);
+    m.requeue(key, [2], false);
     m.ts_ms += 20;
     m.attach(&consumer(2, "d"), 9);
     assert_eq!(m.delivered_indexes(), [4, 3, 5, 2]);
@@ -104,7 +104,7 @@ fn delayed_messages_can_be_made_ready_at_once() {
     let key = m.attach(&consumer(1, "c"), 3);
     for id in [2, 0, 1] {
         m.ts_ms += 1;
-        m.give_back(key, [id], false);
+        m.requeue(key, [id], false);
     }
     assert_eq!(m.apply(Command::DelayedRetryNow { count: Some(2) }), Reply::Retried { count: 2 });
     assert_eq!(m.delivered_indexes(), [4, 2]);
@@ -122,7 +122,7 @@ fn a_delayed_message_that_has_expired_dies_when_its_time_comes() {
     }));
     m.publish(1);
     let (key, _) = m.get("g");
-    m.give_back(key, [0], true);
+    m.requeue(key, [0], true);
     m.ts_ms += 60;
     m.apply(Command::Continue);
     assert_eq!((died(&m), m.queue.overview().delayed), (vec![], 1));
@@ -157,7 +157,7 @@ fn the_delivery_limit_is_looked_at_before_a_delay() {
     m.apply(Command::UpdateConfig(Config { delivery_limit: Some(0), ..m.queue.config().clone() }));
     m.publish(1);
     let (key, _) = m.get("g");
-    m.give_back(key, [0], true);
+    m.requeue(key, [0], true);
     assert_eq!(m.queue.overview().messages, 0);
 }
 
@@ -166,7 +166,7 @@ fn a_purge_takes_delayed_messages_too() {
     let mut m = queue(RetryOn::All, 100, 100);
     m.publish(2);
     let (key, _) = m.get("g");
-    m.give_back(key, [0], true);
+    m.requeue(key, [0], true);
     assert_eq!(m.apply(Command::Purge), Reply::Purged { count: 2 });
     assert_eq!((m.queue.overview().messages, m.queue.live()), (0, vec![]));
 }

@@ -170,7 +170,7 @@ fn a_multiple_nack_comes_back_in_order_before_new_messages() {
     let mut m = Member::new(MV2);
     m.publish(12);
     let key = m.attach(&consumer(1, "c"), 10);
-    m.give_back(key, 0..5, false);
+    m.requeue(key, 0..5, false);
     assert_eq!(m.delivered_indexes(), [2, 3, 4, 5, 6]);
     assert_eq!(m.delivered().iter().map(|d| d.1.msg_id).collect::<Vec<_>>(), [10, 11, 12, 13, 14]);
     assert!(m.delivered().iter().all(|d| d.1.redelivered()));
@@ -181,7 +181,7 @@ fn returns_keep_the_order_in_which_the_client_named_them() {
     let mut m = Member::new(MV2);
     m.publish(4);
     let key = m.attach(&consumer(1, "c"), 4);
-    m.give_back(key, [2, 0, 3], false);
+    m.requeue(key, [2, 0, 3], false);
     assert_eq!(m.delivered_indexes(), [4, 2, 5]);
 }
 
@@ -196,7 +196,7 @@ fn requeued_messages_go_round_after_a_lost_connection() {
     for _ in 0..6 {
         let (key, message) = m.get("g");
         got.push(message.reference.index() - 1);
-        m.give_back(key, [0], false);
+        m.requeue(key, [0], false);
     }
     assert_eq!(got, [1, 2, 3, 4, 5, 1]);
 }
@@ -207,7 +207,7 @@ fn a_consumer_with_prefetch_one_sees_what_it_requeues() {
     m.publish(3);
     let key = m.attach(&consumer(1, "c"), 1);
     for id in 0..3 {
-        m.give_back(key, [id], false);
+        m.requeue(key, [id], false);
         assert_eq!(m.delivered_indexes(), [2]);
     }
 }

@@ -90,7 +90,7 @@ fn a_returned_message_keeps_its_time() {
     let (key, _) = m.get("g");
     m.ts_ms += 100;
     assert_eq!(m.queue.overview().unacked, 1);
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert_eq!(died(&m), [(DeadReason::Expired, 2)]);
 }
 
@@ -111,7 +111,7 @@ fn returned_messages_expire_before_those_of_the_lanes() {
     publish_for(&mut m, Some(10), Some(9));
     let (key, _) = m.get("g");
     publish_for(&mut m, Some(10), Some(31));
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     pass(&mut m, 50);
     assert_eq!(died(&m).iter().map(|(_, index)| *index).collect::<Vec<_>>(), [3, 4 + 1, 2]);
 }

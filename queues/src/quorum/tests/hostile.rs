@@ -295,7 +295,7 @@ fn times_without_end_do_not_come() {
     m.apply(down(session(1, 1), SessionLoss::NoConnection));
     m.apply(Command::Timeout(TimerKey::ConsumerDisconnected(key)));
     assert_eq!(m.queue.overview().unacked, 1);
-    m.give_back(key, [0], true);
+    m.requeue(key, [0], true);
     assert_eq!(m.queue.delayed_until(), Some((u64::MAX, u64::MAX)));
     assert_eq!(m.queue.expires_at(), Some(u64::MAX));
     let state = m.queue.encode_state();

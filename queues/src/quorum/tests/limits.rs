@@ -43,7 +43,7 @@ fn what_would_be_delivered_next_is_dropped_first() {
         m.apply(Command::Enqueue(enqueue));
     }
     let (key, _) = m.get("g");
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     m.apply(Command::UpdateConfig(Config {
         max_length: Some(0),
         dead_letter: dead_letter(false),
@@ -68,9 +68,9 @@ fn delayed_messages_are_dropped_where_nothing_is_ready() {
     let mut m = queue(Config { delayed_retry: Some(retry), dead_letter: dead_letter(false), ..Config::default() });
     m.publish(2);
     let key = m.attach(&consumer(1, "c"), 2);
-    m.give_back(key, [1], false);
+    m.requeue(key, [1], false);
     m.ts_ms += 1;
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert_eq!(m.queue.overview().delayed, 2);
     m.apply(Command::UpdateConfig(Config { max_length: Some(1), ..m.queue.config().clone() }));
     assert_eq!(died(&m), [(DeadReason::MaxLen, 3)]);

@@ -105,7 +105,7 @@ impl Member {
         assert_eq!(self.apply(Command::Settle { consumer: key.into(), ids: MsgIds::from_iter(ids) }), Reply::Ok);
     }
 
-    pub fn give_back(&mut self, key: ConsumerKey, ids: impl IntoIterator<Item = u64>, failed: bool) {
+    pub fn requeue(&mut self, key: ConsumerKey, ids: impl IntoIterator<Item = u64>, failed: bool) {
         let command = Command::Return { consumer: key.into(), ids: MsgIds::from_iter(ids), failed };
         assert_eq!(self.apply(command), Reply::Ok);
     }

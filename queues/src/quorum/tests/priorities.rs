@@ -63,6 +63,6 @@ fn returned_messages_come_before_any_priority() {
     let low = publish_at(&mut m, Some(0));
     let (key, _) = m.get("g");
     let high = publish_at(&mut m, Some(31));
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert_eq!(consumed(&mut m, &[low, high]), [0, 1]);
 }

@@ -59,7 +59,7 @@ fn a_purge_drops_what_is_ready_and_not_what_is_held() {
     m.publish(3);
     let (key, _) = m.get("g");
     m.get("h");
-    m.give_back(key, [0], false);
+    m.requeue(key, [0], false);
     assert_eq!(m.apply(Command::Purge), Reply::Purged { count: 2 });
     assert_eq!(m.effects(), [Effect::ForceSnapshot]);
     assert_eq!(m.queue.overview().messages, 1);

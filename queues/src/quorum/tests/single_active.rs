@@ -70,7 +70,7 @@ fn a_higher_priority_gets_what_the_active_one_gives_back() {
         m.publish(1);
         let a = m.attach_at(&consumer(1, "a"), 5, 1);
         let b = m.attach_at(&consumer(1, "b"), 5, 3);
-        m.give_back(a, [0], failed);
+        m.requeue(a, [0], failed);
         assert_eq!((m.delivered_indexes(), receivers(&m)), (vec![2], vec![b]));
     }
 }

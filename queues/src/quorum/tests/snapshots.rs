@@ -6,7 +6,7 @@ fn what_is_live_is_what_lies_in_the_queue() {
     m.publish(6);
     let key = m.attach(&consumer(1, "c"), 4);
     m.settle(key, [1]);
-    m.give_back(key, [2], false);
+    m.requeue(key, [2], false);
     // Indexes 2..=7 are the messages; 3 is settled.
     assert_eq!(m.queue.live(), [2..=2, 4..=7]);
     m.apply(Command::Purge);

@@ -209,7 +209,7 @@ impl Model {
     fn return_all(&mut self, key: ConsumerKey, failed: bool) -> usize {
         let held = std::mem::take(&mut self.by_key(key).held);
         let count = held.len();
-        held.into_iter().for_each(|held| self.give_back(held.msg, failed, None));
+        held.into_iter().for_each(|held| self.requeue(held.msg, failed, None));
         count
     }
 
@@ -280,7 +280,7 @@ impl Model {
                 }
             }
             self.out.released.push((c.key, ids, c.get));
-            overdue.into_iter().for_each(|held| self.give_back(held.msg, false, None));
+            overdue.into_iter().for_each(|held| self.requeue(held.msg, false, None));
         }
     }
 

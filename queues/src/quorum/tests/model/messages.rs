@@ -74,7 +74,7 @@ impl Model {
     fn wake(&mut self, at: usize) -> bool {
         let (_, msg) = self.delayed.remove(at);
         if self.expired(&msg) {
-            self.bury(DeadReason::Expired, msg);
+            self.dead_letter(DeadReason::Expired, msg);
             return false;
         }
         self.returns.push(msg);
@@ -96,14 +96,14 @@ impl Model {
     pub(super) fn expire(&mut self) {
         while self.returns.first().is_some_and(|msg| self.expired(msg)) {
             let msg = self.returns.remove(0);
-            self.bury(DeadReason::Expired, msg);
+            self.dead_letter(DeadReason::Expired, msg);
         }
         for lane in (0..32).rev() {
             while let Some(at) = self.ready.iter().position(|(priority, _)| *priority == lane)
                 && self.expired(&self.ready[at].1)
             {
                 let (_, msg) = self.ready.remove(at);
-                self.bury(DeadReason::Expired, msg);
+                self.dead_letter(DeadReason::Expired, msg);
             }
         }
     }
@@ -115,12 +115,12 @@ impl Model {
         heads.filter_map(|msg| msg.expiry).chain(self.delayed.iter().map(|(at, _)| *at)).min()
     }
 
-    pub(super) fn give_back(&mut self, mut msg: Msg, failed: bool, deliver_at: Option<u64>) {
+    pub(super) fn requeue(&mut self, mut msg: Msg, failed: bool, deliver_at: Option<u64>) {
         msg.acquired += 1;
         msg.failed += u32::from(failed);
         let count = if self.mv2() { msg.failed } else { msg.acquired };
         if self.config.delivery_limit.is_some_and(|limit| count > limit) {
-            return self.bury(DeadReason::DeliveryLimit, msg);
+            return self.dead_letter(DeadReason::DeliveryLimit, msg);
         }
         let ready_at = match (deliver_at, &self.config.delayed_retry) {
             (Some(at), _) => at,
@@ -145,10 +145,10 @@ impl Model {
     pub(super) fn reject(&mut self, mut msg: Msg, failed: bool) {
         msg.acquired += 1;
         msg.failed += u32::from(failed);
-        self.bury(DeadReason::Rejected, msg);
+        self.dead_letter(DeadReason::Rejected, msg);
     }
 
-    pub(super) fn bury(&mut self, reason: DeadReason, msg: Msg) {
+    pub(super) fn dead_letter(&mut self, reason: DeadReason, msg: Msg) {
         let fate = match &self.config.dead_letter {
             None => Fate::Dropped,
             Some(_) if self.config.at_least_once() => {
@@ -249,7 +249,7 @@ impl Model {
                     None => break,
                 },
             };
-            self.bury(DeadReason::MaxLen, msg);
+            self.dead_letter(DeadReason::MaxLen, msg);
             self.expire();
         }
         let blocked = match (rejects, self.within(10), self.within(8)) {

@@ -216,7 +216,7 @@ impl Model {
                 // Version 1 counts a reject with requeue as a nack.
                 let failed = *failed && self.mv2();
                 for msg in self.settled(consumer, ids) {
-                    self.give_back(msg, failed, None);
+                    self.requeue(msg, failed, None);
                 }
                 Reply::Ok
             }
@@ -231,7 +231,7 @@ impl Model {
                     msg.annotations.extend(modify.annotations.iter().cloned());
                     match modify.undeliverable_here {
                         true => self.reject(msg, modify.failed),
-                        false => self.give_back(msg, modify.failed, modify.deliver_at_ms.filter(|_| self.mv2())),
+                        false => self.requeue(msg, modify.failed, modify.deliver_at_ms.filter(|_| self.mv2())),
                     }
                 }
                 Reply::Ok
