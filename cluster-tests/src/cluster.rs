@@ -74,7 +74,7 @@ impl Setup {
 
     /// Lays out `count` nodes and starts none.
     pub fn lay_out(self, count: usize) -> Cluster {
-        let folder =
+        let directory =
             tempfile::Builder::new().prefix("warren-cluster-").tempdir().expect("a temporary folder can be made");
         let ports = Claim::new();
         let http_ports = self.http.then(Claim::new);
@@ -86,8 +86,8 @@ impl Setup {
             let _ = writeln!(peers, "cluster_formation.classic_config.nodes.{number} = {name}:{port}");
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
-        let library = self.faulty_disks.then(|| disk::compile_preload("faults/disk.c", folder.path()));
-        let secret = format!("secret-of-{}", folder.path().display());
+        let library = self.faulty_disks.then(|| disk::compile_preload("faults/disk.c", directory.path()));
+        let secret = format!("secret-of-{}", directory.path().display());
         let nodes: Vec<Node> = names
             .into_iter()
             .enumerate()
@@ -102,7 +102,7 @@ impl Setup {
                     format!("management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http}\n{configuration}");
                 // Tests write on one node and read on another, which a busy machine delays beyond the default.
                 let configuration = format!("metadata_store.visibility_wait = 1000\n{configuration}");
-                let home = folder.path().join(format!("w{}", index + 1));
+                let home = directory.path().join(format!("w{}", index + 1));
                 let mut node = Node::lay_out(name, (amqp, peer), home, &configuration, &secret, &binary)
                     .expect("a node's folder can be laid out");
                 if let Some(library) = &library {
@@ -113,11 +113,11 @@ impl Setup {
             .collect();
         let mount = |node: &Node| {
             let megabytes = self.own_disks?;
-            let image = folder.path().join(format!("{}.img", node.name()));
+            let image = directory.path().join(format!("{}.img", node.name()));
             Some(LoopDisk::mount(&image, megabytes, node.data_dir()))
         };
         let disks = nodes.iter().filter_map(mount).collect();
-        Cluster { nodes, disks, folder: Some(folder), _ports: ports, http_ports }
+        Cluster { nodes, disks, directory: Some(directory), _ports: ports, http_ports }
     }
 
     /// Lays out `count` nodes, and one more that they do not know: it joins them when it starts.
@@ -145,7 +145,7 @@ impl Setup {
 pub struct Cluster {
     nodes: Vec<Node>,
     disks: Vec<LoopDisk>,
-    folder: Option<TempDir>,
+    directory: Option<TempDir>,
     _ports: Claim,
     http_ports: Option<Claim>,
 }
@@ -239,8 +239,8 @@ impl Cluster {
     }
 
     /// The folder that holds the nodes' folders, for a test's own files.
-    pub fn folder(&self) -> PathBuf {
-        self.folder.as_ref().map(|folder| folder.path().to_owned()).unwrap_or_default()
+    pub fn directory(&self) -> PathBuf {
+        self.directory.as_ref().map(|directory| directory.path().to_owned()).unwrap_or_default()
     }
 
     /// Waits until the queue has a leader; the index of its node.
@@ -294,8 +294,8 @@ impl Drop for Cluster {
             }
         }
         self.disks.clear();
-        if failed && let Some(folder) = self.folder.take() {
-            eprintln!("the cluster's files are kept in {}", folder.keep().display());
+        if failed && let Some(directory) = self.directory.take() {
+            eprintln!("the cluster's files are kept in {}", directory.keep().display());
         }
     }
 }

@@ -79,14 +79,14 @@ pub(crate) struct LoopDisk {
 
 impl LoopDisk {
     /// Makes a file system of that size in the file `image` and mounts it on the folder, which it creates.
-    pub fn mount(image: &Path, megabytes: u64, folder: PathBuf) -> LoopDisk {
+    pub fn mount(image: &Path, megabytes: u64, directory: PathBuf) -> LoopDisk {
         let file = fs::File::create(image).expect("a file can be made");
         file.set_len(megabytes << 20).expect("a sparse file can be made");
-        fs::create_dir_all(&folder).expect("a folder can be made");
+        fs::create_dir_all(&directory).expect("a folder can be made");
         // No blocks are kept back for root: what is full is full.
         must(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-        must(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&folder));
-        LoopDisk { mounted_on: folder, frozen: false }
+        must(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&directory));
+        LoopDisk { mounted_on: directory, frozen: false }
     }
 
     /// Writes wait from now on, until [`thaw`](Self::thaw).
@@ -150,10 +150,10 @@ fn must(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Compiles a library for `LD_PRELOAD` into `folder`. The path of its source is relative to this crate.
-pub fn compile_preload(source: &str, folder: &Path) -> PathBuf {
+/// Compiles a library for `LD_PRELOAD` into `directory`. The path of its source is relative to this crate.
+pub fn compile_preload(source: &str, directory: &Path) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
-    let library = folder.join(source.file_name().unwrap_or_default()).with_extension("so");
+    let library = directory.join(source.file_name().unwrap_or_default()).with_extension("so");
     let output = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
         .arg(&library)

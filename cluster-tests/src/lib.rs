@@ -28,7 +28,7 @@ pub use load::Load;
 pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
 pub use ports::Claim;
-pub use program::{Program, Running, Verdict, clients_folder};
+pub use program::{Program, Running, Verdict, clients_directory};
 
 use std::time::{Duration, Instant};
 

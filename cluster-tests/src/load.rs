@@ -20,8 +20,8 @@ impl Load {
 
     /// The same, with clients on the nodes of these AMQP ports only, separated by commas.
     pub fn start_on(cluster: &Cluster, queue: &str, ports: &str) -> Load {
-        let history = cluster.folder().join(format!("{queue}.jsonl"));
-        let stop_file = cluster.folder().join(format!("{queue}.stop"));
+        let history = cluster.directory().join(format!("{queue}.jsonl"));
+        let stop_file = cluster.directory().join(format!("{queue}.stop"));
         let program = Program::python("load.py")
             .arg("--ports", ports)
             .arg("--history", history.display())

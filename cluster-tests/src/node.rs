@@ -29,7 +29,7 @@ pub struct Node {
     name: String,
     amqp_port: u16,
     peer_port: u16,
-    folder: PathBuf,
+    directory: PathBuf,
     secret: String,
     binary: PathBuf,
     process: Option<Child>,
@@ -43,18 +43,18 @@ impl Node {
     pub(crate) fn lay_out(
         name: String,
         (amqp_port, peer_port): (u16, u16),
-        folder: PathBuf,
+        directory: PathBuf,
         configuration: &str,
         secret: &str,
         binary: &Path,
     ) -> io::Result<Node> {
-        fs::create_dir_all(folder.join("home"))?;
-        fs::write(folder.join("warren.conf"), configuration)?;
+        fs::create_dir_all(directory.join("home"))?;
+        fs::write(directory.join("warren.conf"), configuration)?;
         Ok(Node {
             name,
             amqp_port,
             peer_port,
-            folder,
+            directory,
             secret: secret.to_owned(),
             binary: binary.to_owned(),
             process: None,
@@ -96,7 +96,7 @@ impl Node {
 
     /// Puts the data folder on a disk that the test can break.
     pub(crate) fn put_on_faulty_disk(&mut self, library: &Path) {
-        self.disk = Some(FaultyDisk::new(library, self.data_dir(), self.folder.join("disk-fault")));
+        self.disk = Some(FaultyDisk::new(library, self.data_dir(), self.directory.join("disk-fault")));
     }
 
     /// Sets a variable of the server's environment: it counts from the next start on.
@@ -136,7 +136,7 @@ impl Node {
 
     /// The folder that `--data-dir` names.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.join("data")
+        self.directory.join("data")
     }
 
     /// The folder of one of the node's databases: `queues` or `metadata`.
@@ -153,7 +153,7 @@ impl Node {
 
     /// The file that takes what the process prints.
     pub fn log_path(&self) -> PathBuf {
-        self.folder.join("warren.log")
+        self.directory.join("warren.log")
     }
 
     /// What the node has printed so far, in all its lives.
@@ -171,11 +171,11 @@ impl Node {
             }
         }
         command
-            .env("HOME", self.folder.join("home"))
+            .env("HOME", self.directory.join("home"))
             .env("WARREN_ERLANG_COOKIE", &self.secret)
             .env("WARREN_DATA_DIR", self.data_dir())
             .env("NO_COLOR", "1")
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .stdin(Stdio::null());
         command
     }
@@ -186,7 +186,7 @@ impl Node {
         command
             .arg("server")
             .arg("--config")
-            .arg(self.folder.join("warren.conf"))
+            .arg(self.directory.join("warren.conf"))
             .arg("--data-dir")
             .arg(self.data_dir())
             .arg("--node")
@@ -211,7 +211,7 @@ impl Node {
         let server = self.server_command();
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("ulimit -n {limit} && exec \"$0\" \"$@\""));
-        command.arg(server.get_program()).args(server.get_args()).current_dir(&self.folder).stdin(Stdio::null());
+        command.arg(server.get_program()).args(server.get_args()).current_dir(&self.directory).stdin(Stdio::null());
         for (name, value) in server.get_envs() {
             match value {
                 Some(value) => command.env(name, value),
@@ -318,7 +318,7 @@ impl Node {
 
     /// Changes the stopped node's configuration file: it counts from the next start on.
     pub fn configure(&self, change: impl FnOnce(String) -> String) {
-        let path = self.folder.join("warren.conf");
+        let path = self.directory.join("warren.conf");
         let text = fs::read_to_string(&path).expect("the configuration can be read");
         fs::write(&path, change(text)).expect("the configuration can be written");
     }

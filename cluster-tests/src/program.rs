@@ -7,14 +7,14 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 /// The folder with the client programs.
-pub fn clients_folder() -> PathBuf {
+pub fn clients_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }
 
 /// The folder that `make setup` filled with the clients' libraries.
-fn environment_folder() -> PathBuf {
+fn environment_directory() -> PathBuf {
     match std::env::var_os("WARREN_TEST_ENV") {
-        Some(folder) => PathBuf::from(folder),
+        Some(directory) => PathBuf::from(directory),
         None => {
             let home = std::env::var_os("HOME").unwrap_or_default();
             Path::new(&home).join(".cache/warren-test-env")
@@ -24,7 +24,7 @@ fn environment_folder() -> PathBuf {
 
 /// The Python that `make setup` laid out.
 fn python() -> Command {
-    let mut command = Command::new(environment_folder().join("python/bin/python"));
+    let mut command = Command::new(environment_directory().join("python/bin/python"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
@@ -38,16 +38,16 @@ pub struct Program {
 impl Program {
     /// A program of `clients/python`, with the libraries that `make setup` installed.
     pub fn python(file: &str) -> Program {
-        let python = environment_folder().join("python/bin/python");
-        let folder = clients_folder().join("python");
-        Program::new(file, &python, &folder).env("PYTHONDONTWRITEBYTECODE", "1")
+        let python = environment_directory().join("python/bin/python");
+        let directory = clients_directory().join("python");
+        Program::new(file, &python, &directory).env("PYTHONDONTWRITEBYTECODE", "1")
     }
 
     /// A program of `clients/node`, with the libraries that `make setup` installed.
     pub fn node(file: &str) -> Program {
-        let modules = environment_folder().join("node/node_modules");
-        let folder = clients_folder().join("node");
-        let program = Program::new(file, Path::new("node"), &folder);
+        let modules = environment_directory().join("node/node_modules");
+        let directory = clients_directory().join("node");
+        let program = Program::new(file, Path::new("node"), &directory);
         program.env("NODE_PATH", &modules.to_string_lossy())
     }
 
@@ -55,7 +55,7 @@ impl Program {
     pub fn unittest(module: &str) {
         let status = python()
             .args(["-m", "unittest", "-q", module])
-            .current_dir(clients_folder().join("python"))
+            .current_dir(clients_directory().join("python"))
             .status()
             .expect("python can be run; `make setup` installs it");
         assert!(status.success(), "{module}: {status}");
@@ -70,9 +70,9 @@ impl Program {
         printed
     }
 
-    fn new(file: &str, interpreter: &Path, folder: &Path) -> Program {
+    fn new(file: &str, interpreter: &Path, directory: &Path) -> Program {
         let mut command = Command::new(interpreter);
-        command.current_dir(folder).arg(folder.join(file));
+        command.current_dir(directory).arg(directory.join(file));
         Program { name: file.to_owned(), command }
     }
 

@@ -20,7 +20,7 @@ struct Clients {
 impl Clients {
     /// Starts them and waits until all of them work.
     fn start(cluster: &Cluster) -> Clients {
-        let (state, stop_file) = (cluster.folder().join("state.json"), cluster.folder().join("stop"));
+        let (state, stop_file) = (cluster.directory().join("state.json"), cluster.directory().join("stop"));
         let program = Program::python("alarms.py")
             .arg("--ports", cluster.ports())
             .arg("--state", state.display())

@@ -149,7 +149,7 @@ fn a_steady_load_keeps_every_rule() {
     let cluster = Cluster::start(3);
     let verdict = Program::python("load.py")
         .arg("--ports", cluster.ports())
-        .arg("--history", cluster.folder().join("history.jsonl").display())
+        .arg("--history", cluster.directory().join("history.jsonl").display())
         .arg("--seconds", 5 * rounds(1))
         .pass();
     assert_eq!(verdict.number("duplicates"), 0.0, "nothing failed, so nothing is delivered twice");

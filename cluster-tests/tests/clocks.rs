@@ -18,7 +18,7 @@ const STEP_NOTICED: &str = "the wall clock differs from cluster time";
 /// Nodes whose clocks can be set, with MQTT on the claim's AMQP ports.
 fn lay_out(count: usize) -> (Cluster, Claim) {
     let (mut cluster, mqtt) = (Setup::new().lay_out(count), Claim::new());
-    let library = compile_preload("../jepsen/faults/clock.c", &cluster.folder());
+    let library = compile_preload("../jepsen/faults/clock.c", &cluster.directory());
     for (index, node) in cluster.iter_mut().enumerate() {
         node.configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", mqtt.amqp(index)));
         node.set_variable("LD_PRELOAD", library.to_str().unwrap());

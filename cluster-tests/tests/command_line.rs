@@ -57,7 +57,7 @@ fn tables_banners_and_machine_formats_are_those_of_rabbitmqctl() {
     let node = &cluster[0];
     let nasty = "q\"\t, ü";
     let declare = json!({"queues": [{"vhost": "/", "name": "plain"}, {"vhost": "/", "name": nasty}]});
-    let file = cluster.folder().join("queues.json");
+    let file = cluster.directory().join("queues.json");
     std::fs::write(&file, declare.to_string()).unwrap();
     node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
     let (header, rows) = ("name\tmessages", "plain\t0\nq\"\\t, ü\t0");
@@ -333,7 +333,7 @@ fn a_node_counts_as_running_once_it_serves() {
     let mut cluster = Cluster::start(3);
     let exchanges: Vec<Value> =
         (0..5000).map(|n| json!({"vhost": "/", "name": format!("x{n}"), "type": "fanout", "durable": true})).collect();
-    let file = cluster.folder().join("exchanges.json");
+    let file = cluster.directory().join("exchanges.json");
     std::fs::write(&file, json!({"exchanges": exchanges}).to_string()).unwrap();
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| format!("{text}load_definitions = {}\n", file.display()));

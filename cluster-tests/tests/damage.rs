@@ -66,7 +66,7 @@ fn wait_member(cluster: &Cluster, queue: &str, index: usize) {
 }
 
 /// The stopped node's biggest table file of a family, with a bit flipped.
-fn damaged(node: &Node, database: &str, family: &str) -> PathBuf {
+fn corrupted(node: &Node, database: &str, family: &str) -> PathBuf {
     let files = table_files(&node.database(database), family);
     let file = files.first().unwrap_or_else(|| panic!("{database} has no table files of {family}")).clone();
     flip_in_first_block(&file);
@@ -98,7 +98,7 @@ fn a_bit_in_the_records_or_the_snapshots_of_the_queues_is_refused_or_costs_the_g
     for family in ["meta", "snap"] {
         cluster[2].stop(Stop::Kill);
         let aside = cluster[2].quarantine().len();
-        let file = damaged(&cluster[2], "queues", family);
+        let file = corrupted(&cluster[2], "queues", family);
         match start(&mut cluster[2]) {
             Some(said) => {
                 println!("{family}: the node is refused");
@@ -156,7 +156,7 @@ fn a_bit_in_entries_that_a_start_replays_costs_the_member_which_is_replaced() {
     let (queue, count) = ("replayed", 300);
     let mut cluster = with_table_files(queue, count);
     cluster[2].stop(Stop::Kill);
-    let file = damaged(&cluster[2], "queues", "log");
+    let file = corrupted(&cluster[2], "queues", "log");
     assert!(start(&mut cluster[2]).is_none(), "one group's damage costs the whole node");
     wait_for("the damaged data to be set aside", SOON, || (!cluster[2].quarantine().is_empty()).then_some(()));
     assert!(cluster[2].log().contains(&file_name(&file)), "the file is not named");
@@ -185,7 +185,7 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
     cluster.flush();
     cluster[2].stop(Stop::Kill);
     // The messages lie below the snapshot: no start reads them.
-    let file = damaged(&cluster[2], "queues", "log");
+    let file = corrupted(&cluster[2], "queues", "log");
     assert!(start(&mut cluster[2]).is_none());
     wait_member(&cluster, queue, 2);
     wait_for("the damaged member to lead", SOON, || {
@@ -209,9 +209,9 @@ fn repair_metadata(node: &mut Node, files: &[PathBuf]) {
     let said = start(node).expect("a node with damaged metadata is refused");
     assert!(files.iter().any(|file| said.contains(&file_name(file))), "no file is named: {said}");
     assert!(said.contains("move that directory away"), "the way out is not named: {said}");
-    let (folder, aside) = (node.database("metadata"), node.database("metadata-aside"));
+    let (directory, aside) = (node.database("metadata"), node.database("metadata-aside"));
     let _ = fs::remove_dir_all(&aside);
-    fs::rename(folder, aside).expect("a folder can be moved");
+    fs::rename(directory, aside).expect("a folder can be moved");
     node.start();
     node.wait_ready(SOON);
 }
@@ -290,7 +290,7 @@ fn damaged_metadata_snapshots_on_two_of_five_nodes_cost_no_queue() {
     });
     no_more_snapshots(&mut cluster);
     cluster.kill_all();
-    let files: Vec<PathBuf> = (0..2).map(|index| damaged(&cluster[index], "metadata", "snap")).collect();
+    let files: Vec<PathBuf> = (0..2).map(|index| corrupted(&cluster[index], "metadata", "snap")).collect();
     for index in 2..5 {
         cluster[index].start();
     }

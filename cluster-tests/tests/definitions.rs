@@ -45,7 +45,7 @@ fn import(node: &Node, file: &Path) -> String {
 }
 
 fn write(cluster: &Cluster, name: &str, document: &Value) -> PathBuf {
-    let path = cluster.folder().join(name);
+    let path = cluster.directory().join(name);
     std::fs::write(&path, document.to_string()).unwrap();
     path
 }
@@ -199,7 +199,7 @@ fn an_export_that_is_imported_elsewhere_is_exported_the_same() {
     assert_eq!(queue("typed")["type"], "classic");
     assert_eq!(queue("typed")["arguments"], json!({}));
     let second = Cluster::start(3);
-    let file = second.folder().join("out.json");
+    let file = second.directory().join("out.json");
     first[0].ctl_ok(&["export_definitions", file.to_str().unwrap()]);
     assert_eq!(settled(&read(&file)), settled(&exported));
     import(&second[1], &file);
@@ -340,8 +340,8 @@ fn boot_with(file: &Path, more: &str) -> Setup {
 
 #[test]
 fn a_blank_node_that_loads_definitions_has_no_default_user_and_skips_those_that_it_knows() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("boot.json");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("boot.json");
     let mut boot = document();
     std::fs::write(&file, boot.to_string()).unwrap();
     let mut cluster = boot_with(&file, "definitions.skip_if_unchanged = true").start(1);
@@ -370,16 +370,16 @@ fn a_blank_node_that_loads_definitions_has_no_default_user_and_skips_those_that_
 
 #[test]
 fn nodes_of_a_new_cluster_load_the_same_definitions_at_the_same_time() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, list) in
         [("1.json", json!({"vhosts": document()["vhosts"], "users": document()["users"]})), ("2.json", document())]
     {
-        std::fs::write(folder.path().join(name), list.to_string()).unwrap();
+        std::fs::write(directory.path().join(name), list.to_string()).unwrap();
     }
-    std::fs::write(folder.path().join("notes.txt"), "no JSON").unwrap();
+    std::fs::write(directory.path().join("notes.txt"), "no JSON").unwrap();
     let setup = Setup::new()
         .line("definitions.import_backend = local_filesystem")
-        .line(&format!("definitions.local.path = {}", folder.path().display()))
+        .line(&format!("definitions.local.path = {}", directory.path().display()))
         .line("cluster_formation.target_cluster_size_hint = 3");
     let cluster = setup.start(3);
     for node in cluster.iter() {
@@ -393,8 +393,8 @@ fn nodes_of_a_new_cluster_load_the_same_definitions_at_the_same_time() {
 
 #[test]
 fn a_node_does_not_serve_where_its_definitions_cannot_be_imported() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("boot.json");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("boot.json");
     std::fs::write(&file, json!({"permissions": [{"user": "ghost", "vhost": "v"}]}).to_string()).unwrap();
     let mut cluster = boot_with(&file, "").lay_out(1);
     cluster[0].start();

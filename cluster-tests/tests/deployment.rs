@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// Imports a document as Windows PowerShell saves it.
 fn import(cluster: &Cluster, document: Value) -> Output {
-    let file = cluster.folder().join("definitions.json");
+    let file = cluster.directory().join("definitions.json");
     let bytes: Vec<u8> = format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(&file, bytes).unwrap();
     cluster[0].ctl(&["import_definitions", file.to_str().unwrap()])
@@ -43,7 +43,7 @@ fn protective_settings_take_effect_at_any_log_level() {
         channel_tx_message_max = 1
         prevent_startup_if_node_was_reset = true";
     let mut cluster = Setup::new().line(settings).lay_out(1);
-    let raft = cluster.folder().join("w1/raft/w1@localhost");
+    let raft = cluster.directory().join("w1/raft/w1@localhost");
     fs::create_dir_all(&raft).unwrap();
     fs::set_permissions(&raft, fs::Permissions::from_mode(0o755)).unwrap();
     cluster.start_all();
@@ -106,7 +106,7 @@ fn imports_name_locked_out_users_and_names_stay_text() {
     assert_eq!(node.ctl_ok(&["-s", "list_queues", "name", "--formatter", "csv"]), "\"'=1+1\\u001b[2J\\u009b\"\n");
     assert_eq!(node.ctl_rows(&["list_queues", "name"]).unwrap(), [json!({"name": name})]);
     node.ctl_ok(&["delete_queue", name]);
-    for log in [node.log(), fs::read_to_string(cluster.folder().join("w1/home/logs/broker.log")).unwrap()] {
+    for log in [node.log(), fs::read_to_string(cluster.directory().join("w1/home/logs/broker.log")).unwrap()] {
         assert!(log.contains("=1+1") && !log.contains(['\x1b', '\u{9b}']), "{log}");
     }
 }
@@ -166,7 +166,7 @@ fn plugins_open_and_close_their_listeners() {
     cluster.start_all();
     let node = &cluster[0];
     node.ctl_ok(&["await_startup"]);
-    let file = || fs::read_to_string(cluster.folder().join("w1/enabled_plugins")).unwrap();
+    let file = || fs::read_to_string(cluster.directory().join("w1/enabled_plugins")).unwrap();
     assert!(!is_open());
 
     let taken = TcpListener::bind(address).unwrap();
@@ -205,7 +205,7 @@ fn the_installed_names_run_and_the_packaged_configuration_is_valid() {
 #[test]
 fn a_node_starts_reloads_and_stops_as_its_systemd_unit_expects() {
     let mut cluster = Setup::new().lay_out(1);
-    let path = cluster.folder().join("notify");
+    let path = cluster.directory().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(LIMIT)).unwrap();
     let await_state = |state: &[u8]| {
@@ -272,7 +272,7 @@ fn streams_are_stored_in_their_own_directory() {
         assert!(amqp::publish_for_confirm(&channel, "s", b"m").await.unwrap().await.unwrap().is_ack());
     });
     cluster[0].stop(Stop::Kill);
-    fs::rename(cluster.folder().join("w1/volume/w1@localhost/streams"), cluster[0].database("streams")).unwrap();
+    fs::rename(cluster.directory().join("w1/volume/w1@localhost/streams"), cluster[0].database("streams")).unwrap();
     let (status, log) = cluster[0].refused_start(LIMIT);
     assert!(status == Some(78) && log.contains("stream.data_dir: move"), "{log}");
 }

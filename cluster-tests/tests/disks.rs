@@ -158,7 +158,7 @@ fn newest_log(database: &Path) -> PathBuf {
 }
 
 /// Flips one bit in the middle of the file.
-fn damage(file: &Path) {
+fn corrupt(file: &Path) {
     let mut bytes = fs::read(file).expect("the log can be read");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -178,7 +178,7 @@ fn damage_before_the_logs_end_is_refused_with_the_files_name_and_the_way_out() {
     cluster[2].stop(Stop::Kill);
     let database = cluster[2].data_dir().join(cluster[2].name()).join("queues");
     let file = newest_log(&database);
-    damage(&file);
+    corrupt(&file);
     let said_before = cluster[2].log().len();
     cluster[2].start();
     let status = wait_for("the node to give up", Duration::from_secs(20), || cluster[2].exited());

@@ -54,7 +54,7 @@ fn edit(node: &Node, change: impl FnOnce(&mut Vec<Value>)) {
 
 /// Gives a node definitions: they count from its next start on.
 fn define(cluster: &Cluster, index: usize, definitions: &Value) {
-    let path = cluster.folder().join(format!("definitions-{index}.json"));
+    let path = cluster.directory().join(format!("definitions-{index}.json"));
     fs::write(&path, definitions.to_string()).unwrap();
     let line = format!("feature_flags.test_definitions = {}\n", path.display());
     cluster[index].configure(|text| if text.contains(&line) { text } else { text + &line });
@@ -95,7 +95,7 @@ fn field(line: &str, name: &str) -> String {
 
 /// A file that holds callbacks up.
 fn gate(cluster: &Cluster, name: &str) -> PathBuf {
-    let path = cluster.folder().join(name);
+    let path = cluster.directory().join(name);
     fs::write(&path, "").unwrap();
     path
 }
@@ -748,7 +748,7 @@ fn what_is_denied_is_refused_with_the_line_that_permits_it() {
     let policy = cluster[0].ctl(&["set_policy", "p", ".*", r#"{"queue-master-locator":"min-masters"}"#]);
     refused(&policy, 69, &["deprecated_features.permit.queue_master_locator = true"]);
     let import = |name: &str, definitions: Value| {
-        let file = cluster.folder().join(name);
+        let file = cluster.directory().join(name);
         fs::write(&file, definitions.to_string()).unwrap();
         cluster[0].ctl(&["import_definitions", file.to_str().unwrap()])
     };

@@ -85,7 +85,7 @@ fn a_removed_node_that_returns_with_its_old_data_refuses_to_start_and_says_so() 
     });
     // Its data is taken away, and it joins as another member.
     cluster[2].stop(Stop::Kill);
-    let old = cluster.folder().join("old-data");
+    let old = cluster.directory().join("old-data");
     fs::rename(cluster[2].data_dir(), &old).unwrap();
     cluster.restart(2);
     wait_for("three running nodes", SOON, || sees(&cluster, 0, 3));

@@ -114,7 +114,7 @@ fn a_node_is_replaced_under_load(size: usize) {
 
     refuses_to_start(&mut cluster, 0);
     // Nor does it come back by having lost the half of its data that says so.
-    fs::rename(cluster[0].database("metadata"), cluster.folder().join("metadata-of-old")).unwrap();
+    fs::rename(cluster[0].database("metadata"), cluster.directory().join("metadata-of-old")).unwrap();
     refuses_to_start(&mut cluster, 0);
     assert_eq!(members_of_cluster(&cluster[1]).expect("the verb succeeds"), names[1..]);
 

@@ -150,7 +150,7 @@ fn a_static_shovel_in_erlang_terms_reads_from_the_queue_that_it_declared() {
             {declarations, [{'queue.declare', [{queue, <<"copy">>}, durable,
                 {arguments, [{<<"x-queue-type">>, longstr, <<"quorum">>}]}]}]}]},
         {reconnect_delay, 0.5}]}]}]}]."#;
-    let file = cluster.folder().join("advanced.config");
+    let file = cluster.directory().join("advanced.config");
     std::fs::write(&file, terms).unwrap();
     cluster[0].set_variable("RABBITMQ_ADVANCED_CONFIG_FILE", file.to_str().unwrap());
     cluster.start_all();
@@ -181,7 +181,7 @@ fn stored_shovels_wait_for_the_feature_flag() {
     let mut cluster = Setup::new().shovels().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
     cluster.start_all();
-    let (node, file) = (&cluster[0], cluster.folder().join("definitions.json"));
+    let (node, file) = (&cluster[0], cluster.directory().join("definitions.json"));
     let value = json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"});
     assert!(!node.ctl(&["set_parameter", "shovel", "s", &value.to_string()]).status.success());
     let parameter =
@@ -203,7 +203,7 @@ fn uris_are_encrypted_at_rest_and_outlive_the_cluster_secret() {
     let mut cluster = Setup::new().shovels().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db");
     cluster.start_all();
-    let (file, node) = (cluster.folder().join("definitions.json"), &mut cluster[0]);
+    let (file, node) = (cluster.directory().join("definitions.json"), &mut cluster[0]);
     let (uri, old_secret) = ("amqp://ada:hunter2@", node.secret().to_owned());
     node.ctl_ok(&["add_user", "ada", "hunter2"]);
     node.ctl_ok(&["set_permissions", "ada", ".*", ".*", ".*"]);

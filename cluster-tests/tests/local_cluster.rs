@@ -14,14 +14,14 @@ struct Script {
 }
 
 impl Script {
-    fn start(folder: &Path, ports: &[u16]) -> Script {
+    fn start(directory: &Path, ports: &[u16]) -> Script {
         let list = |ports: &[u16]| {
             let texts: Vec<String> = ports.iter().map(u16::to_string).collect();
             texts.join(" ")
         };
         let mut child = Command::new(warren_binary())
             .arg("local-cluster")
-            .env("WARREN_RUN_DIR", folder)
+            .env("WARREN_RUN_DIR", directory)
             .env("WARREN_RUN_AMQP_PORTS", list(&ports[..3]))
             .env("WARREN_RUN_PEER_PORTS", list(&ports[3..]))
             .stdin(Stdio::null())
@@ -77,12 +77,12 @@ fn example(greeting: &str) -> String {
 
 #[test]
 fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let claim = Claim::new();
     let amqp = (0..3).map(|node| claim.amqp(node));
     let ports: Vec<u16> = amqp.chain((0..3).map(|node| claim.peer(node))).collect();
     for _ in 0..2 {
-        let mut script = Script::start(folder.path(), &ports);
+        let mut script = Script::start(directory.path(), &ports);
         let greeting = script.greeting();
         for port in &ports[..3] {
             assert!(greeting.contains(&format!("127.0.0.1:{port}")), "{greeting}");
@@ -92,7 +92,7 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
         let printed = Program::paste(&example(&greeting));
         assert_eq!(printed.trim(), "b'Hello, Warren!'");
 
-        let mut second = Script::start(folder.path(), &ports);
+        let mut second = Script::start(directory.path(), &ports);
         let status = wait_for("the second start to fail", Duration::from_secs(10), || second.child.try_wait().unwrap());
         assert_eq!(status.code(), Some(69), "a second cluster on the same ports");
 

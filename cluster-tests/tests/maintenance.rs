@@ -50,7 +50,7 @@ fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
     let mut cluster = Cluster::start(3);
     let drained = cluster[0].name().to_owned();
     declare(&cluster[0], (0..12).map(|n| format!("q{n}")));
-    let file = |name: &str| cluster.folder().join(name);
+    let file = |name: &str| cluster.directory().join(name);
     let (up, moved, revived) = (file("up"), file("moved"), file("revived"));
     let mut client = Program::python("drained.py")
         .arg("--ports", cluster.ports())

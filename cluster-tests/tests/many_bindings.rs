@@ -37,7 +37,7 @@ fn document(queue: &str, bindings: usize) -> Value {
 }
 
 fn import(cluster: &Cluster, document: &Value) {
-    let file = cluster.folder().join("bindings.json");
+    let file = cluster.directory().join("bindings.json");
     std::fs::write(&file, document.to_string()).expect("a file can be written");
     cluster[0].ctl_ok(&["import_definitions", file.to_str().expect("a path of letters")]);
 }

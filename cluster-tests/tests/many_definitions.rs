@@ -43,7 +43,7 @@ fn exported(cluster: &Cluster, node: usize) -> (usize, usize) {
 fn imports(nodes: usize) {
     let (cluster, queues) = (Cluster::start(nodes), count());
     let bindings = queues * BINDINGS;
-    let file = cluster.folder().join("many.json");
+    let file = cluster.directory().join("many.json");
     std::fs::write(&file, document(queues).to_string()).unwrap();
     let import = |what: &str| {
         let began = Instant::now();

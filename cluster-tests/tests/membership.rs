@@ -63,7 +63,7 @@ fn refused(node: &Node, arguments: &[&str]) -> (i32, String) {
 
 /// A node of its own, with feature flags that others need not know.
 fn define_flags(cluster: &Cluster, index: usize, flags: &Value) {
-    let file = cluster.folder().join(format!("flags-{index}.json"));
+    let file = cluster.directory().join(format!("flags-{index}.json"));
     fs::write(&file, flags.to_string()).unwrap();
     let line = format!("feature_flags.test_definitions = {}\n", file.display());
     cluster[index].configure(|text| if text.contains(&line) { text } else { text + &line });

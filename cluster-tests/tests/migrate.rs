@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Unpacks a fixture and returns its directory.
 fn fixture(cluster: &Cluster, name: &str) -> String {
     let archive = format!("{}/../node/tools/migrate/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let directory = cluster.folder().join(name);
+    let directory = cluster.directory().join(name);
     fs::create_dir(&directory).unwrap();
     assert!(Command::new("tar").args(["xzmf", &archive]).current_dir(&directory).status().unwrap().success());
     directory.display().to_string()
@@ -126,7 +126,7 @@ fn follow_creates_and_deletes_every_kind_but_spares_what_clients_use() {
     let original: Value = node.ctl_ok(&["export_definitions", "-"]).parse().unwrap();
     let source = Arc::new(Mutex::new(populated(original.clone())));
     let url = serve(Arc::clone(&source));
-    let log = cluster.folder().join("follow.log");
+    let log = cluster.directory().join("follow.log");
     let file = File::create(&log).unwrap();
     let mut follow = command(node, &["definitions", "--from", &url, "--follow", "--interval=0.1"]);
     let mut follow = KillOnDrop(follow.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());

@@ -93,7 +93,7 @@ fn settings_take_effect() {
         pki.options("ssl_options", "server"),
         pki.options("web_mqtt.ssl", "server"),
         format!("mqtt.listeners.ssl.1 = 127.0.0.1:{tcp}\nweb_mqtt.ssl.listener = 127.0.0.1:{web}\n"),
-        std::fs::read_to_string(warren_cluster_tests::clients_folder().join("python/mqtt/settings.conf")).unwrap(),
+        std::fs::read_to_string(warren_cluster_tests::clients_directory().join("python/mqtt/settings.conf")).unwrap(),
     ];
     Nodes::start(1, &lines.concat()).pass("settings", &json!({"pki": pki.path(""), "mqtt": tcp, "web": web}));
 }

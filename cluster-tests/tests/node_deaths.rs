@@ -114,7 +114,7 @@ fn without_a_majority_pika_gets_clear_errors_in_bounded_time_and_on_its_return_o
     let metadata_timeout = 8;
     let setup = Setup::new().line(&format!("metadata_store.default_timeout = {metadata_timeout}s"));
     let mut cluster = setup.start(3);
-    let file = |name: &str| cluster.folder().join(name);
+    let file = |name: &str| cluster.directory().join(name);
     let (up, down, asked) = (file("up"), file("down"), file("asked"));
     let mut program = Program::python("majority_down.py")
         .arg("--ports", cluster[0].amqp_port())

@@ -20,8 +20,8 @@ const MOST_BYTES: u64 = 100 << 20;
 /// Time in which it must have come down to that.
 const SILENCE: Duration = Duration::from_secs(60);
 
-fn bytes_in(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn bytes_in(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .map(|entry| match entry.metadata() {
             Ok(meta) if meta.is_dir() => bytes_in(&entry.path()),

@@ -53,8 +53,8 @@ fn the_runbook_is_followed_command_by_command() {
     let document = fs::read_to_string(document).expect("the document can be read");
     let blocks = blocks(&document, "Runbook");
     assert!(blocks.len() >= 8, "{blocks:?}");
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    symlink(warren_binary(), folder.path().join("warren")).expect("a link can be made");
+    let directory = tempfile::tempdir().expect("a temporary folder can be made");
+    symlink(warren_binary(), directory.path().join("warren")).expect("a link can be made");
     let claim = Claim::new();
     // The document's ports, and those that are free here, by way of words that are no port.
     let mut ports: Vec<(String, String)> = Vec::new();
@@ -65,17 +65,17 @@ fn the_runbook_is_followed_command_by_command() {
         ports.push((format!("AMQP_{node}_"), claim.amqp(node).to_string()));
     }
     let path = std::env::var("PATH").unwrap_or_default();
-    let _started = Started(folder.path());
+    let _started = Started(directory.path());
     for block in &blocks {
         let script = ports.iter().fold(block.clone(), |text, (from, to)| text.replace(from, to));
         // What is started outlives its shell, and must not hold its output.
-        let (out, log) = (folder.path().join("out"), fs::File::create(folder.path().join("out")).unwrap());
+        let (out, log) = (directory.path().join("out"), fs::File::create(directory.path().join("out")).unwrap());
         let status = Command::new("sh")
             .args(["-e", "-x", "-c", &script])
-            .current_dir(folder.path())
-            .env("PATH", format!("{}:{path}", folder.path().display()))
-            .env("HOME", folder.path())
-            .env("WARREN_DATA_DIR", folder.path().join("run/data"))
+            .current_dir(directory.path())
+            .env("PATH", format!("{}:{path}", directory.path().display()))
+            .env("HOME", directory.path())
+            .env("WARREN_DATA_DIR", directory.path().join("run/data"))
             .env_remove("WARREN_NODENAME")
             .env_remove("RABBITMQ_NODENAME")
             .stdout(log.try_clone().unwrap())
@@ -84,7 +84,7 @@ fn the_runbook_is_followed_command_by_command() {
             .expect("a shell can be run");
         let said = fs::read_to_string(&out).unwrap_or_default();
         let logs = || -> String {
-            let log = |n| fs::read_to_string(folder.path().join(format!("run/w{n}.log"))).unwrap_or_default();
+            let log = |n| fs::read_to_string(directory.path().join(format!("run/w{n}.log"))).unwrap_or_default();
             (1..=4).map(|n| log(n).lines().rev().take(15).collect::<Vec<_>>().join("\n") + "\n--\n").collect()
         };
         assert!(status.success(), "{status}:\n{script}\n{said}\n{}", logs());
@@ -94,7 +94,7 @@ fn the_runbook_is_followed_command_by_command() {
             .arg("ctl")
             .args(["-n", "w1@localhost"])
             .args(arguments)
-            .env("WARREN_DATA_DIR", folder.path().join("run/data"))
+            .env("WARREN_DATA_DIR", directory.path().join("run/data"))
             .output()
             .expect("the command can be run");
         String::from_utf8_lossy(&output.stdout).into_owned()

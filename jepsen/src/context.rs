@@ -29,15 +29,21 @@ pub struct Context {
     /// Cancelled when clients are to stop.
     pub stop: CancellationToken,
     /// Where its results go.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     processes: AtomicU64,
 }
 
 impl Context {
     /// A run that has not begun.
-    pub fn new(options: Options, streams: Streams, cluster: Cluster, recorder: Recorder, folder: PathBuf) -> Arc<Self> {
+    pub fn new(
+        options: Options,
+        streams: Streams,
+        cluster: Cluster,
+        recorder: Recorder,
+        directory: PathBuf,
+    ) -> Arc<Self> {
         let (stop, processes) = (CancellationToken::new(), AtomicU64::new(FIRST_PROCESS));
-        Arc::new(Context { options, streams, cluster, recorder, stop, folder, processes })
+        Arc::new(Context { options, streams, cluster, recorder, stop, directory, processes })
     }
 
     /// A number for a process, never given before.

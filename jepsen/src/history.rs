@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn a_history_is_read_as_it_was_written_up_to_a_line_that_was_cut_off() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history.jsonl");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("history.jsonl");
         let recorder = Recorder::create(&path).unwrap();
         let mut settled = Record::new(Actor::Process(3), Kind::Ok, "ack", json!({"value": "1-2"}));
         (settled.settle, settled.node) = (Some(Settle::Sent), Some(1));

@@ -55,13 +55,13 @@ impl TestInfo {
     }
 
     /// Writes `test.json` into a run's folder.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
-        fs::write(folder.join("test.json"), serde_json::to_vec_pretty(self)?)
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        fs::write(directory.join("test.json"), serde_json::to_vec_pretty(self)?)
     }
 
     /// Reads it again.
-    pub fn read(folder: &Path) -> io::Result<Self> {
-        let path = folder.join("test.json");
+    pub fn read(directory: &Path) -> io::Result<Self> {
+        let path = directory.join("test.json");
         let wrong = |error| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()));
         serde_json::from_slice(&fs::read(&path)?).map_err(wrong)
     }
@@ -234,9 +234,9 @@ fn unjudged(workload: &str) -> Outcome {
 }
 
 /// The lines of the nodes' logs that must not be there, in a run's folder.
-pub fn alarms(folder: &Path) -> io::Result<Vec<LogLine>> {
+pub fn alarms(directory: &Path) -> io::Result<Vec<LogLine>> {
     let mut lines = Vec::new();
-    for (node, log) in node_logs(folder)? {
+    for (node, log) in node_logs(directory)? {
         for line in BufReader::new(fs::File::open(&log)?).split(b'\n') {
             let line = String::from_utf8_lossy(&line?).into_owned();
             if ALARMS.iter().any(|alarm| line.contains(alarm)) && lines.len() < MOST_LINES {
@@ -247,8 +247,8 @@ pub fn alarms(folder: &Path) -> io::Result<Vec<LogLine>> {
     Ok(lines)
 }
 
-fn node_logs(folder: &Path) -> io::Result<Vec<(String, PathBuf)>> {
-    let nodes = match fs::read_dir(folder.join("nodes")) {
+fn node_logs(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let nodes = match fs::read_dir(directory.join("nodes")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         nodes => nodes?,
     };

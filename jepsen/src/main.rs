@@ -85,7 +85,8 @@ enum Command {
     /// Judges a stored run again
     Check {
         /// Its folder
-        folder: PathBuf,
+        #[arg(id = "folder", value_name = "FOLDER")]
+        directory: PathBuf,
         /// Only this checker's part of the answer
         #[arg(long)]
         checker: Option<String>,
@@ -93,7 +94,8 @@ enum Command {
     /// Makes a stored run again: same seed, schedule and options
     Replay {
         /// Its folder
-        folder: PathBuf,
+        #[arg(id = "folder", value_name = "FOLDER")]
+        directory: PathBuf,
         /// Another program
         #[arg(long)]
         bin: Option<PathBuf>,
@@ -153,7 +155,7 @@ fn main() -> ExitCode {
 fn network(command: &Command) -> Option<NetKind> {
     match command {
         Command::Run { options, .. } | Command::Job { options, .. } => Some(options.net),
-        Command::Replay { folder, .. } => run::options_of(folder).ok().map(|options| options.net),
+        Command::Replay { directory, .. } => run::options_of(directory).ok().map(|options| options.net),
         _ => None,
     }
 }
@@ -178,8 +180,8 @@ async fn carry_out(command: Command) -> u8 {
             test_all::run(&runs, jobs).await
         }
         Command::Job { options, retry_seed } => test_all::job(*options, retry_seed).await,
-        Command::Check { folder, checker } => judge_again(&folder, checker.as_deref()),
-        Command::Replay { folder, bin } => replay(folder, bin).await,
+        Command::Check { directory, checker } => judge_again(&directory, checker.as_deref()),
+        Command::Replay { directory, bin } => replay(directory, bin).await,
         Command::List => {
             list();
             EXPECTED
@@ -215,7 +217,7 @@ async fn once(options: Options) -> Ended {
     let again = options.command_line();
     let (code, why) = match run::run(options.clone()).await {
         Ok(made) => {
-            println!("{}\n{}", made.results, made.folder.join("index.html").display());
+            println!("{}\n{}", made.results, made.directory.join("index.html").display());
             let code = code_of(&options, &made.results);
             let mut why = made.results.summary();
             if code != EXPECTED {
@@ -250,11 +252,11 @@ fn worse(a: u8, b: u8) -> u8 {
     if rank(b) > rank(a) { b } else { a }
 }
 
-fn judge_again(folder: &std::path::Path, checker: Option<&str>) -> u8 {
-    let (results, options) = match (report::write(folder), run::options_of(folder)) {
+fn judge_again(directory: &std::path::Path, checker: Option<&str>) -> u8 {
+    let (results, options) = match (report::write(directory), run::options_of(directory)) {
         (Ok(results), Ok(options)) => (results, options),
         (Err(error), _) | (_, Err(error)) => {
-            eprintln!("warren-jepsen: {}: {error}", folder.display());
+            eprintln!("warren-jepsen: {}: {error}", directory.display());
             return HARNESS;
         }
     };
@@ -270,14 +272,14 @@ fn judge_again(folder: &std::path::Path, checker: Option<&str>) -> u8 {
     code_of(&options, &results)
 }
 
-async fn replay(folder: PathBuf, bin: Option<PathBuf>) -> u8 {
-    match run::options_of(&folder) {
+async fn replay(directory: PathBuf, bin: Option<PathBuf>) -> u8 {
+    match run::options_of(&directory) {
         Ok(mut options) => {
             options.bin = bin.unwrap_or(options.bin);
             once(options).await.code
         }
         Err(error) => {
-            eprintln!("warren-jepsen: {}: {error}", folder.display());
+            eprintln!("warren-jepsen: {}: {error}", directory.display());
             ARGUMENTS
         }
     }

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use warren_jepsen::host::folder::FolderDisk;
+use warren_jepsen::host::folder::DirectoryDisk;
 use warren_jepsen::host::image::{FileSystem, ImageDisk};
 use warren_jepsen::host::runs::Claim;
 use warren_jepsen::host::{Ability, Disk, DiskFault, clean, fault};
@@ -21,7 +21,7 @@ impl Run {
     }
 
     fn library(&self) -> Arc<Path> {
-        fault::compile(&self.0.run.folder()).unwrap().into()
+        fault::compile(&self.0.run.directory()).unwrap().into()
     }
 }
 
@@ -45,26 +45,27 @@ async fn loses_what_was_not_synced(system: FileSystem) {
     let run = Run::new();
     let disk = ImageDisk::create(run.0.run, 0, system, None).unwrap();
     for round in 0..3 {
-        let (kept, lost) = (disk.folder().join(format!("kept-{round}")), disk.folder().join(format!("lost-{round}")));
+        let (kept, lost) =
+            (disk.directory().join(format!("kept-{round}")), disk.directory().join(format!("lost-{round}")));
         write(&kept, "synced", true).unwrap();
         write(&lost, "not synced", false).unwrap();
         File::options().append(true).open(&kept).unwrap().write_all(b", and more").unwrap();
         // A process that holds files open until it is killed.
-        let mut holder = Command::new("sleep").arg("60").current_dir(disk.folder()).spawn().unwrap();
+        let mut holder = Command::new("sleep").arg("60").current_dir(disk.directory()).spawn().unwrap();
         disk.power_off().await.unwrap();
-        assert!(write(&disk.folder().join("late"), "x", true).is_err());
+        assert!(write(&disk.directory().join("late"), "x", true).is_err());
         holder.kill().unwrap();
         holder.wait().unwrap();
         disk.power_on().await.unwrap();
         assert_eq!(fs::read_to_string(&kept).unwrap(), "synced", "{system:?}");
         assert!(!fs::read_to_string(&lost).is_ok_and(|text| !text.trim_matches('\0').is_empty()), "{system:?}");
     }
-    let files = fs::read_dir(disk.folder()).unwrap().count();
+    let files = fs::read_dir(disk.directory()).unwrap().count();
     assert!(files >= 3);
     disk.wipe().await.unwrap();
     disk.power_off().await.unwrap();
     disk.power_on().await.unwrap();
-    assert_eq!(fs::read_dir(disk.folder()).unwrap().count(), 0, "what was wiped is back");
+    assert_eq!(fs::read_dir(disk.directory()).unwrap().count(), 0, "what was wiped is back");
     disk.close().await.unwrap();
     assert_eq!(clean::mounts(run.0.run).unwrap(), []);
 }
@@ -84,7 +85,7 @@ async fn a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them() {
     let run = Run::new();
     for (node, system) in [(0, FileSystem::Ext4), (1, FileSystem::Xfs)] {
         let disk = ImageDisk::create(run.0.run, node, system, None).unwrap();
-        let file = disk.folder().join("file");
+        let file = disk.directory().join("file");
         disk.freeze().await.unwrap();
         let late = file.clone();
         let writer = std::thread::spawn(move || {
@@ -100,12 +101,12 @@ async fn a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them() {
         let began = Instant::now();
         disk.fill().await.unwrap();
         println!("{system:?}: filling took {:?}", began.elapsed());
-        let error = write(&disk.folder().join("more"), &"x".repeat(100_000), true).unwrap_err();
+        let error = write(&disk.directory().join("more"), &"x".repeat(100_000), true).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         let grown = disk.used().unwrap().saturating_sub(used);
         assert!(grown < 4 << 20, "{grown} bytes of ballast are counted");
         disk.release().await.unwrap();
-        write(&disk.folder().join("more"), &"x".repeat(100_000), true).unwrap();
+        write(&disk.directory().join("more"), &"x".repeat(100_000), true).unwrap();
         // One that nobody thaws is removed all the same.
         disk.freeze().await.unwrap();
     }
@@ -115,7 +116,7 @@ async fn a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them() {
 fn sync_on(disk: &dyn Disk) -> (Output, Duration) {
     let mut command = Command::new("dd");
     command.args(["if=/dev/zero", "bs=512", "count=1", "conv=fdatasync"]);
-    command.arg(format!("of={}", disk.folder().join("synced").display()));
+    command.arg(format!("of={}", disk.directory().join("synced").display()));
     disk.enter(&mut command);
     let began = Instant::now();
     (command.output().unwrap(), began.elapsed())
@@ -139,7 +140,7 @@ async fn syncs_are_slow_or_fail_once(disk: &dyn Disk) {
 #[tokio::test(flavor = "multi_thread")]
 async fn syncs_are_slow_or_fail_once_as_the_library_is_told() {
     let run = Run::new();
-    let disk = FolderDisk::create(run.0.run, &run.0.run.folder(), 0, Some(run.library())).unwrap();
+    let disk = DirectoryDisk::create(run.0.run, &run.0.run.directory(), 0, Some(run.library())).unwrap();
     syncs_are_slow_or_fail_once(&disk).await;
 }
 
@@ -153,7 +154,7 @@ async fn ext4_syncs_are_slow_or_fail_once_as_the_library_is_told() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_is_full_and_stands_still_for_those_that_use_it() {
     let run = Run::new();
-    let disk = FolderDisk::create(run.0.run, &run.0.run.folder(), 0, Some(run.library())).unwrap();
+    let disk = DirectoryDisk::create(run.0.run, &run.0.run.directory(), 0, Some(run.library())).unwrap();
     assert!(disk.can(Ability::Fill) && disk.can(Ability::Freeze) && !disk.can(Ability::PowerLoss));
     disk.fill().await.unwrap();
     let (output, _) = sync_on(&disk);
@@ -164,13 +165,13 @@ async fn a_folder_is_full_and_stands_still_for_those_that_use_it() {
         let syncing = scope.spawn(|| sync_on(&disk));
         std::thread::sleep(Duration::from_millis(500));
         assert!(!syncing.is_finished());
-        fs::remove_file(run.0.run.folder().join("n1.fault")).unwrap();
+        fs::remove_file(run.0.run.directory().join("n1.fault")).unwrap();
         syncing.join().unwrap()
     });
     assert!(syncing.0.status.success());
     assert_eq!(disk.used().unwrap(), 512);
     disk.wipe().await.unwrap();
     assert_eq!(disk.used().unwrap(), 0);
-    let without = FolderDisk::create(run.0.run, &run.0.run.folder(), 1, None).unwrap();
+    let without = DirectoryDisk::create(run.0.run, &run.0.run.directory(), 1, None).unwrap();
     assert!(!without.can(Ability::SlowSync) && without.fill().await.is_err());
 }

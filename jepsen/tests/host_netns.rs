@@ -19,15 +19,17 @@ fn left(run: RunId) -> Vec<String> {
     left.extend(clean::links().unwrap().into_iter().filter(of_run));
     left.extend(clean::mounts(run).unwrap().into_iter().map(|(at, _)| at.display().to_string()));
     let images = clean::backing_files().unwrap();
-    left.extend(images.iter().filter(|image| image.starts_with(run.folder())).map(|image| image.display().to_string()));
-    left.extend(run.folder().exists().then(|| run.folder().display().to_string()));
+    left.extend(
+        images.iter().filter(|image| image.starts_with(run.directory())).map(|image| image.display().to_string()),
+    );
+    left.extend(run.directory().exists().then(|| run.directory().display().to_string()));
     left
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_hosts_of_five_nodes_leave_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
-    let wanted = Wanted { net: NetKind::Netns, disk: DiskKind::Ext4, nodes: 5, folder: folder.path().to_owned() };
+    let directory = tempfile::tempdir().unwrap();
+    let wanted = Wanted { net: NetKind::Netns, disk: DiskKind::Ext4, nodes: 5, directory: directory.path().to_owned() };
     for _ in 0..20 {
         let host = open(&wanted).await.unwrap();
         let run = host.run;
@@ -35,7 +37,7 @@ async fn twenty_hosts_of_five_nodes_leave_nothing_behind() {
         // Five namespaces, that of the bridge, a link, mounts and images of five disks, the folder.
         assert_eq!(left(run).len(), 5 + 1 + 1 + 5 + 5 + 1);
         let mut node = Command::new("sleep");
-        host.network.enter(2, node.arg("60").current_dir(host.disks[2].folder())).unwrap();
+        host.network.enter(2, node.arg("60").current_dir(host.disks[2].directory())).unwrap();
         let mut node = node.spawn().unwrap();
         host.close().await.unwrap();
         assert!(!node.wait().unwrap().success(), "a process of the run was not ended");

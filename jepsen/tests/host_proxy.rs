@@ -141,15 +141,15 @@ async fn delay_and_bandwidth_are_as_asked_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_without_rights_has_proxies_and_folders() {
-    let folder = tempfile::tempdir().unwrap();
-    let wanted = Wanted { net: NetKind::Proxy, disk: DiskKind::Dir, nodes: 2, folder: folder.path().to_owned() };
+    let directory = tempfile::tempdir().unwrap();
+    let wanted = Wanted { net: NetKind::Proxy, disk: DiskKind::Dir, nodes: 2, directory: directory.path().to_owned() };
     let host = open(&wanted).await.unwrap();
     assert_eq!((host.net, host.disk, host.disks.len()), ("proxy", "dir", 2));
     assert!(host.can(Ability::Cut) && !host.can(Ability::PowerLoss));
-    let data = host.disks[1].folder();
-    assert!(data.canonicalize().unwrap().starts_with(folder.path().canonicalize().unwrap()));
+    let data = host.disks[1].directory();
+    assert!(data.canonicalize().unwrap().starts_with(directory.path().canonicalize().unwrap()));
     // Room for a socket's name, however long the path of the results is.
     assert!(data.as_os_str().len() < 40, "{data:?}");
     host.close().await.unwrap();
-    assert!(!host.run.folder().exists());
+    assert!(!host.run.directory().exists());
 }

@@ -150,8 +150,8 @@ async fn frames_are_lost_doubled_overtaken_and_damaged_as_often_as_asked_for() {
     let doubled = try_shape(Shape { duplicate: 0.2, ..Shape::default() }).await.len();
     assert!((1120..1280).contains(&doubled), "{doubled} of 1,000 arrive");
     // Checksums find the damage.
-    let damaged = try_shape(Shape { corrupt: 0.2, ..Shape::default() }).await.len();
-    assert!((720..900).contains(&damaged), "{damaged} of 1,000 arrive");
+    let corrupted = try_shape(Shape { corrupt: 0.2, ..Shape::default() }).await.len();
+    assert!((720..900).contains(&corrupted), "{corrupted} of 1,000 arrive");
     let overtaken = try_shape(Shape { reorder: 0.2, ..Shape::default() }).await;
     let late = overtaken.windows(2).filter(|pair| pair[0] > pair[1]).count();
     assert!(overtaken.len() == 1000 && (80..300).contains(&late), "{late} of {} are late", overtaken.len());

@@ -38,31 +38,31 @@ fn program() -> Option<PathBuf> {
 struct Ground {
     host: Host,
     context: Arc<Context>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Ground {
     async fn lay_out(line: &str) -> Ground {
         assert!(host::is_root(), "network namespaces and images need root");
         let program = program().expect("`make build` builds warren-tested");
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = Line::parse_from(["run", "--bin", program.to_str().unwrap()].into_iter().chain(line.split(' ')));
         let options = options.options;
         let nodes = options.nodes + if nemesis::joins(&options) { SPARE } else { 0 };
-        let wanted = Wanted { net: options.net, disk: options.disk, nodes, folder: folder.path().to_owned() };
+        let wanted = Wanted { net: options.net, disk: options.disk, nodes, directory: directory.path().to_owned() };
         let host = host::open(&wanted).await.unwrap();
-        let tls = || require_peer_tls(folder.path(), &*host.network, nodes).unwrap();
+        let tls = || require_peer_tls(directory.path(), &*host.network, nodes).unwrap();
         let settings = Settings {
             binary: program,
             secret: "secret".to_owned(),
             lines: options.peer_tls.then(tls).unwrap_or_default(),
             arguments: Vec::new(),
-            folder: folder.path().join("nodes"),
+            directory: directory.path().join("nodes"),
         };
         let cluster = Cluster::lay_out(settings, options.nodes, host.network.clone(), host.disks.clone()).unwrap();
-        let recorder = Recorder::create(&folder.path().join("history.jsonl")).unwrap();
-        let context = Context::new(options, Streams::new(1), cluster, recorder, folder.path().to_owned());
-        let ground = Ground { host, context, folder };
+        let recorder = Recorder::create(&directory.path().join("history.jsonl")).unwrap();
+        let context = Context::new(options, Streams::new(1), cluster, recorder, directory.path().to_owned());
+        let ground = Ground { host, context, directory };
         nemesis::prepare(&ground.context).unwrap();
         ground.context.cluster.start(Duration::from_secs(60)).await.unwrap();
         ground.declare("jepsen.queue.0").await;
@@ -164,8 +164,8 @@ impl Drop for Ground {
     }
 }
 
-fn journal(folder: &Path) -> Vec<Value> {
-    let text = std::fs::read_to_string(folder.join("net.jsonl")).unwrap();
+fn journal(directory: &Path) -> Vec<Value> {
+    let text = std::fs::read_to_string(directory.join("net.jsonl")).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
@@ -255,7 +255,7 @@ async fn partitions_are_seen_by_probes_and_one_that_is_flushed_is_found_out() {
         }
     }
     assert_eq!(effects.len(), 8);
-    let lines = journal(ground.folder.path());
+    let lines = journal(ground.directory.path());
     let deaf = lines.iter().find(|line| line["id"] == "deaf" && line["action"] == "start").unwrap();
     let passes = |from: usize, to: usize| {
         deaf["probes"].as_array().unwrap().iter().find(|row| row[0] == from && row[1] == to).unwrap()[2] == true
@@ -292,7 +292,7 @@ async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_anothe
         assert_eq!(effects[id], Effect::Effective, "{id}");
     }
     assert!(matches!(&effects["all"], Effect::Left(why) if why == "only 1 of 3 nodes are at hand"), "{effects:?}");
-    let lines = journal(ground.folder.path());
+    let lines = journal(ground.directory.path());
     let targets =
         |id: &str| lines.iter().find(|line| line["id"] == id && line["action"] == "start").unwrap()["targets"].clone();
     let nodes = ["pause", "kill", "rest"].map(targets);
@@ -328,7 +328,7 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
         }
     }
     assert_eq!(effects.len(), 9);
-    let lines = journal(ground.folder.path());
+    let lines = journal(ground.directory.path());
     for id in ["join", "remove", "add", "forget"] {
         let stop = lines.iter().find(|line| line["id"] == id && line["action"] == "stop").unwrap();
         assert_eq!(stop["done"], true, "{stop}");
@@ -350,7 +350,7 @@ async fn a_wiped_node_catches_up_before_the_next_is_wiped_and_a_failed_sync_ends
     assert_eq!(effects["wipe"], Effect::Effective);
     // While the first one is not back with all its copies, every node belongs to its fault.
     assert!(matches!(effects["wipe-another"], Effect::Effective | Effect::Left(_)), "{effects:?}");
-    let lines = journal(ground.folder.path());
+    let lines = journal(ground.directory.path());
     let stop = lines.iter().find(|line| line["id"] == "wipe" && line["action"] == "stop").unwrap();
     assert_eq!(stop["caught_up"], true);
 }

@@ -12,8 +12,8 @@ use serde_json::Value;
 const NOBODY: u32 = 65_534;
 
 /// Gives everybody a copy of a program.
-fn lend(program: &Path, folder: &Path) {
-    let copy = folder.join(program.file_name().unwrap());
+fn lend(program: &Path, directory: &Path) {
+    let copy = directory.join(program.file_name().unwrap());
     fs::copy(program, &copy).unwrap();
     fs::set_permissions(copy, fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -24,21 +24,21 @@ fn a_partition_is_seen_and_survived_without_root() {
     let tested = harness.with_file_name("warren-tested");
     assert!(nix::unistd::geteuid().is_root(), "only root can become another user");
     assert!(tested.exists(), "`make build` builds warren-tested");
-    let folder = tempfile::tempdir().unwrap();
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
-    [harness, &tested].into_iter().for_each(|program| lend(program, folder.path()));
-    let mut command = Command::new(folder.path().join("warren-jepsen"));
+    let directory = tempfile::tempdir().unwrap();
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    [harness, &tested].into_iter().for_each(|program| lend(program, directory.path()));
+    let mut command = Command::new(directory.path().join("warren-jepsen"));
     command.args(["run", "--net", "userns", "--workload", "queue", "--nemesis", "partition-halves", "--seed", "5"]);
     // The cut outlasts the time for which publishers may have to wait, so that the rest of it is judged.
     command.args(["--rate", "10", "--time-limit", "17", "--time-before-partition", "1", "--partition-duration", "15"]);
     command.args(["--calm", "0"]);
-    command.args(["--bin", "./warren-tested", "--store", "store"]).current_dir(folder.path());
+    command.args(["--bin", "./warren-tested", "--store", "store"]).current_dir(directory.path());
     command.env_remove("HOME").uid(NOBODY).gid(NOBODY);
     let output = command.output().unwrap();
     let told = [output.stdout, output.stderr].concat();
     let told = String::from_utf8_lossy(&told);
     assert!(output.status.success(), "{}: {told}", output.status);
-    let journal = fs::read_to_string(folder.path().join("store/latest/net.jsonl")).unwrap();
+    let journal = fs::read_to_string(directory.path().join("store/latest/net.jsonl")).unwrap();
     let lines: Vec<Value> = journal.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let cut = lines.iter().filter(|line| line["action"] == "start" && line["probes"].is_array());
     let failing = |line: &Value| line["probes"].as_array().unwrap().iter().filter(|row| row[2] == false).count();

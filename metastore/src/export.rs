@@ -26,7 +26,7 @@ const VERSION: u64 = 1;
 /// Operations in one command of an import, at most.
 const BATCH_OPS: usize = 500;
 /// Octets of payload in one command of an import, from which on the next begins.
-const BATCH_OCTETS: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Whether an export contains hashes of passwords.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,14 +118,14 @@ pub fn json(value: &FieldValue) -> Value {
         FieldValue::Text(text) => Value::from(text.as_str()),
         FieldValue::Integer(number) => Value::from(*number),
         FieldValue::Bool(value) => Value::from(*value),
-        FieldValue::Bytes(octets) => Value::from(hex(octets)),
+        FieldValue::Bytes(bytes) => Value::from(hex(bytes)),
         FieldValue::List(list) => Value::Array(list.iter().map(json).collect()),
     }
 }
 
-fn hex(octets: &[u8]) -> String {
-    octets.iter().fold(String::with_capacity(2 * octets.len()), |mut out, octet| {
-        let _ = write!(out, "{octet:02x}");
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut out, byte| {
+        let _ = write!(out, "{byte:02x}");
         out
     })
 }
@@ -166,14 +166,14 @@ pub fn import<'t>(lines: impl IntoIterator<Item = &'t str>) -> Result<Vec<Write>
         // may come later.
         let (own, others): (Vec<_>, Vec<_>) =
             node.watches.into_iter().partition(|watch| watch.is_within(node.path.components()));
-        let octets = node.payload.as_ref().map_or(0, |payload| payload.bytes.len());
+        let bytes = node.payload.as_ref().map_or(0, |payload| payload.bytes.len());
         let condition = Condition::always();
         if others.is_empty() {
             let keep_while = (!own.is_empty()).then_some(own);
-            batches.push(Op::Put { path: node.path, condition, payload: node.payload, keep_while }, octets);
+            batches.push(Op::Put { path: node.path, condition, payload: node.payload, keep_while }, bytes);
         } else {
             batches
-                .push(Op::Put { path: node.path.clone(), condition, payload: node.payload, keep_while: None }, octets);
+                .push(Op::Put { path: node.path.clone(), condition, payload: node.payload, keep_while: None }, bytes);
             later.push_back((node.path, own.into_iter().chain(others).collect()));
         }
     }
@@ -235,22 +235,22 @@ fn imported(text: &str) -> Result<Option<Imported>, LineError> {
 struct Batches {
     done: Vec<Write>,
     ops: usize,
-    octets: usize,
+    bytes: usize,
 }
 
 impl Batches {
-    fn push(&mut self, op: Op, octets: usize) {
-        let full = self.ops >= BATCH_OPS || self.octets >= BATCH_OCTETS;
+    fn push(&mut self, op: Op, bytes: usize) {
+        let full = self.ops >= BATCH_OPS || self.bytes >= BATCH_BYTES;
         match self.done.pop() {
             Some(last) if !full => self.done.push(last.and(op.into())),
             Some(last) => {
                 self.done.extend([last, op.into()]);
-                (self.ops, self.octets) = (0, 0);
+                (self.ops, self.bytes) = (0, 0);
             }
             None => self.done.push(op.into()),
         }
         self.ops += 1;
-        self.octets += octets;
+        self.bytes += bytes;
     }
 }
 
@@ -324,9 +324,9 @@ mod tests {
         assert_eq!(import(&text[..text.len() - 1]), ImportError::CutOff { found: nodes - 1, expected: nodes });
         assert_eq!(import(&text[1..]), ImportError::Format);
         assert_eq!(import(&[]), ImportError::Format);
-        let mut damaged = text.clone();
-        damaged[2] = damaged[2].replace("\"path\":\"/", "\"path\":\"/%");
-        assert!(matches!(import(&damaged), ImportError::Line { line: 3, .. }));
+        let mut corrupted = text.clone();
+        corrupted[2] = corrupted[2].replace("\"path\":\"/", "\"path\":\"/%");
+        assert!(matches!(import(&corrupted), ImportError::Line { line: 3, .. }));
     }
 
     #[test]
@@ -351,7 +351,7 @@ mod tests {
         let writes = import(exported(&log).iter().map(String::as_str)).unwrap();
         assert!(writes.len() >= 6);
         for write in &writes {
-            assert!(write.ops().len() <= BATCH_OPS && write.to_bytes(None).len() < 2 * BATCH_OCTETS);
+            assert!(write.ops().len() <= BATCH_OPS && write.to_bytes(None).len() < 2 * BATCH_BYTES);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::tree::{Change, Changes, Path, Pattern};
 /// Nodes whose changes are kept, at most.
 const MAX_KEPT_NODES: usize = 65_536;
 /// Octets of payloads in these, at most.
-const MAX_KEPT_OCTETS: usize = 16 << 20;
+const MAX_KEPT_BYTES: usize = 16 << 20;
 
 /// What was asked for is not kept any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +37,7 @@ pub struct Event {
 struct Entry {
     revision: Reference,
     changes: Arc<Changes>,
-    octets: usize,
+    bytes: usize,
 }
 
 /// Recent changes of the tree.
@@ -49,7 +49,7 @@ pub struct History {
     floor: Reference,
     newest: Reference,
     nodes: usize,
-    octets: usize,
+    bytes: usize,
 }
 
 impl History {
@@ -65,14 +65,14 @@ impl History {
         if changes.is_empty() {
             return;
         }
-        let octets = changes.iter().map(|(_, change)| octets(change)).sum();
+        let bytes = changes.iter().map(|(_, change)| bytes(change)).sum();
         self.nodes += changes.len();
-        self.octets += octets;
-        self.entries.push_back(Entry { revision, changes: Arc::new(changes), octets });
-        while self.nodes > MAX_KEPT_NODES || self.octets > MAX_KEPT_OCTETS {
+        self.bytes += bytes;
+        self.entries.push_back(Entry { revision, changes: Arc::new(changes), bytes });
+        while self.nodes > MAX_KEPT_NODES || self.bytes > MAX_KEPT_BYTES {
             let Some(oldest) = self.entries.pop_front() else { return };
             self.nodes -= oldest.changes.len();
-            self.octets -= oldest.octets;
+            self.bytes -= oldest.bytes;
             self.floor = oldest.revision;
         }
     }
@@ -97,7 +97,7 @@ impl History {
     }
 }
 
-fn octets(change: &Change) -> usize {
+fn bytes(change: &Change) -> usize {
     [change.old_payload(), change.new_payload()].into_iter().flatten().map(|payload| payload.bytes.len()).sum()
 }
 
@@ -187,7 +187,7 @@ mod tests {
             let outcome = log.act(&act).unwrap();
             history.push(log.machine.applied(), outcome.changes);
             first.get_or_insert(log.machine.applied());
-            assert!(history.nodes <= MAX_KEPT_NODES && history.octets <= MAX_KEPT_OCTETS);
+            assert!(history.nodes <= MAX_KEPT_NODES && history.bytes <= MAX_KEPT_BYTES);
         }
         assert_eq!(Some(history.floor), first);
         assert!(history.nodes + 20 > MAX_KEPT_NODES);

@@ -186,11 +186,11 @@ mod tests {
 
     #[test]
     fn a_folder_is_read_in_the_order_of_its_names_and_its_other_files_are_not() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (name, text) in [("b.json", "{}"), ("a.json", "{\"users\": []}"), ("notes.txt", "not JSON")] {
-            std::fs::write(folder.path().join(name), text).unwrap();
+            std::fs::write(directory.path().join(name), text).unwrap();
         }
-        let read = Definitions::read(&settings(folder.path())).unwrap().unwrap();
+        let read = Definitions::read(&settings(directory.path())).unwrap().unwrap();
         let names: Vec<_> = read.documents.iter().map(|(path, _)| path.file_name().unwrap().to_owned()).collect();
         assert_eq!(names, ["a.json", "b.json"]);
         assert_eq!(read.hash, hash(b"{\"users\": []}{}", DefinitionsHash::Sha256));
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn a_file_that_is_no_document_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("broken.json");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("broken.json");
         std::fs::write(&file, "{").unwrap();
-        let why = Definitions::read(&settings(folder.path())).err().unwrap().to_string();
+        let why = Definitions::read(&settings(directory.path())).err().unwrap().to_string();
         assert!(why.contains("broken.json"), "{why}");
-        let none = settings::Definitions { paths: Vec::new(), ..settings(folder.path()) };
+        let none = settings::Definitions { paths: Vec::new(), ..settings(directory.path()) };
         assert!(Definitions::read(&none).unwrap().is_none());
     }
 }

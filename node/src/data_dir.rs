@@ -184,26 +184,26 @@ mod tests {
 
     #[test]
     fn a_second_process_is_refused_with_the_pid_of_the_first() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = DataDir::open(folder.path(), &node(), None).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let first = DataDir::open(directory.path(), &node(), None).unwrap();
         let pid = std::process::id().to_string();
-        assert_eq!(fs::read_to_string(folder.path().join("w1@localhost.pid")).unwrap(), format!("{pid}\n"));
-        let why = DataDir::open(folder.path(), &node(), None).unwrap_err().to_string();
+        assert_eq!(fs::read_to_string(directory.path().join("w1@localhost.pid")).unwrap(), format!("{pid}\n"));
+        let why = DataDir::open(directory.path(), &node(), None).unwrap_err().to_string();
         assert!(why.contains(&pid), "{why}");
         first.close();
-        assert!(!folder.path().join("w1@localhost.pid").exists());
-        DataDir::open(folder.path(), &node(), None).unwrap().close();
+        assert!(!directory.path().join("w1@localhost.pid").exists());
+        DataDir::open(directory.path(), &node(), None).unwrap().close();
     }
 
     #[test]
     fn a_secret_is_made_once_and_kept_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(SECRET_FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(SECRET_FILE);
         let made = create_secret(&path).unwrap();
         assert_eq!(create_secret(&path).unwrap(), made);
-        assert_eq!(secret(folder.path(), None).unwrap(), made);
-        assert_eq!(secret(folder.path(), Some("given")).unwrap(), "given");
+        assert_eq!(secret(directory.path(), None).unwrap(), made);
+        assert_eq!(secret(directory.path(), Some("given")).unwrap(), "given");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(secret(folder.path(), None), Err(DataDirError::SecretExposed(_))));
+        assert!(matches!(secret(directory.path(), None), Err(DataDirError::SecretExposed(_))));
     }
 }

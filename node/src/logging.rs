@@ -50,8 +50,8 @@ struct OpenFile {
 
 impl LogFile {
     fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)?;
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory)?;
         }
         let file = append(&path)?;
         Ok(LogFile { path, rotation, file: Arc::new(Mutex::new(file)) })
@@ -335,19 +335,20 @@ mod tests {
 
     #[test]
     fn a_full_file_is_rotated_and_the_oldest_archive_dropped() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogFile::open(folder.path().join("w.log"), Rotation { size: 2, count: 2, schedule: None }).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let log =
+            LogFile::open(directory.path().join("w.log"), Rotation { size: 2, count: 2, schedule: None }).unwrap();
         b"abcdefg".chunks(1).for_each(|line| (&log).write_all(line).unwrap());
-        let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap_or_default();
         assert_eq!(["w.log", "w.log.0", "w.log.1", "w.log.2"].map(read), ["g", "ef", "cd", ""]);
     }
 
     #[test]
     fn a_moved_file_can_be_opened_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogFile::open(folder.path().join("logs/w.log"), Rotation::default()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let log = LogFile::open(directory.path().join("logs/w.log"), Rotation::default()).unwrap();
         writeln!(&log, "one").unwrap();
-        std::fs::rename(log.path(), folder.path().join("old")).unwrap();
+        std::fs::rename(log.path(), directory.path().join("old")).unwrap();
         log.reopen().unwrap();
         writeln!(&log, "two").unwrap();
         assert_eq!(std::fs::read_to_string(log.path()).unwrap(), "two\n");

@@ -76,8 +76,8 @@ mod tests {
         let mut bytes = STANDARD.decode(&sealed[TAG.len()..]).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         assert!(open(&format!("{TAG}{}", STANDARD.encode(&bytes)), "key").is_err());
-        for damaged in ["", "v2:", "v2:!", "v2:AAAA", &sealed[TAG.len()..]] {
-            assert!(open(damaged, "key").is_err(), "{damaged}");
+        for corrupted in ["", "v2:", "v2:!", "v2:AAAA", &sealed[TAG.len()..]] {
+            assert!(open(corrupted, "key").is_err(), "{corrupted}");
         }
     }
 

@@ -261,8 +261,8 @@ mod tests {
         }
         let encrypted = Scheme::default().encrypt(&Term::parse("<<\"x\">>"), "p", [1; 32]);
         assert!(Scheme::new("aes_256_cbc", "", "").unwrap().decrypt(&encrypted, "p").is_err());
-        for damaged in ["", "!", "AAAA", &encrypted[..encrypted.len() - 4]] {
-            assert!(Scheme::default().decrypt(damaged, "p").is_err(), "{damaged}");
+        for corrupted in ["", "!", "AAAA", &encrypted[..encrypted.len() - 4]] {
+            assert!(Scheme::default().decrypt(corrupted, "p").is_err(), "{corrupted}");
         }
     }
 

@@ -29,8 +29,8 @@ fn run(command: &mut Command) -> Ran {
     }
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn write(directory: &Path, name: &str, text: &str) -> String {
+    let path = directory.join(name);
     std::fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()
 }
@@ -156,8 +156,8 @@ fn a_dry_run_checks_the_arguments_and_asks_nobody() {
 
 #[test]
 fn a_node_that_is_not_there_is_unavailable() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().to_str().unwrap();
     for arguments in [
         &["ctl", "--data-dir", data, "-n", "no@localhost", "status"][..],
         &["ctl", "--data-dir", data, "-n", "no@localhost", "--address", "127.0.0.1:1", "--erlang-cookie", "x", "ping"],
@@ -181,9 +181,9 @@ fn an_empty_password_from_standard_input_is_refused() {
 
 #[test]
 fn check_config_lists_every_problem_with_its_line() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let file = write(
-        folder.path(),
+        directory.path(),
         "bad.conf",
         "unknown_key = 1\nmax_message_size = 10XB\nssl_options.certfile = /none.pem\n",
     );
@@ -192,11 +192,12 @@ fn check_config_lists_every_problem_with_its_line() {
     for expected in ["bad.conf:1:", "unknown_key", "bad.conf:2:", "10XB", "bad.conf:3:", "none.pem"] {
         assert!(ran.stderr.contains(expected), "{expected}: {}", ran.stderr);
     }
-    let file = write(folder.path(), "good.conf", "heartbeat = 30\nnet_ticktime = 60\n");
+    let file = write(directory.path(), "good.conf", "heartbeat = 30\nnet_ticktime = 60\n");
     let ran = warren(&["ctl", "check_config", &file]);
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     assert!(ran.stderr.contains("net_ticktime"), "{}", ran.stderr);
-    let server = warren(&["server", "--config", "/no/such/file.conf", "--data-dir", folder.path().to_str().unwrap()]);
+    let server =
+        warren(&["server", "--config", "/no/such/file.conf", "--data-dir", directory.path().to_str().unwrap()]);
     assert_eq!(server.code, Some(78), "{}", server.stderr);
 }
 
@@ -221,10 +222,10 @@ fn deprecated_verbs_do_nothing_successfully() {
 
 #[test]
 fn a_node_is_waited_for_by_its_pid_file_or_its_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("w.pid");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("w.pid");
     let wait = |arguments: &[&str]| {
-        let data = folder.path().to_str().unwrap();
+        let data = directory.path().to_str().unwrap();
         let ran = warren(&[&["ctl", "--data-dir", data, "-n", "no@localhost", "wait", "-t", "1"], arguments].concat());
         (ran.code, ran.stderr)
     };
@@ -246,8 +247,8 @@ fn a_node_is_waited_for_by_its_pid_file_or_its_process() {
 
 #[test]
 fn a_link_named_rabbitmqctl_is_that_tool() {
-    let folder = tempfile::tempdir().unwrap();
-    let link = folder.path().join("rabbitmqctl");
+    let directory = tempfile::tempdir().unwrap();
+    let link = directory.path().join("rabbitmqctl");
     std::os::unix::fs::symlink(assert_cmd::cargo::cargo_bin("warren"), &link).unwrap();
     let ran = run(Command::new(&link).args(["rename_cluster_node", "a", "b"]));
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
@@ -256,8 +257,8 @@ fn a_link_named_rabbitmqctl_is_that_tool() {
 
 #[test]
 fn banners_stay_out_of_machine_formats() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().to_str().unwrap();
     let base = ["ctl", "--data-dir", data, "-n", "no@localhost", "list_queues"];
     let plain = warren(&base);
     assert!(
@@ -289,7 +290,7 @@ fn a_dry_run_checks_the_arguments_and_does_nothing() {
 
 #[test]
 fn values_of_configuration_files_are_encrypted_and_read_with_the_passphrase() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let encrypted = warren(&["ctl", "-s", "encrypt_conf_value", "wonderland", "key"]);
     assert_eq!(encrypted.code, Some(0), "{}", encrypted.stderr);
     let encrypted = encrypted.stdout.trim().to_owned();
@@ -307,7 +308,7 @@ fn values_of_configuration_files_are_encrypted_and_read_with_the_passphrase() {
         (format!("default_pass = {encrypted}\nconfig_entry_decoder.passphrase = other\n"), 78),
         (format!("default_pass = {encrypted}\n"), 78),
     ] {
-        let file = write(folder.path(), "w.conf", &lines);
+        let file = write(directory.path(), "w.conf", &lines);
         let ran = warren(&["ctl", "check_config", &file]);
         assert_eq!(ran.code, Some(code), "{lines}: {}", ran.stderr);
         assert!(!ran.stderr.contains("wonderland") && !ran.stdout.contains("wonderland"));
@@ -318,8 +319,8 @@ fn values_of_configuration_files_are_encrypted_and_read_with_the_passphrase() {
 
 #[test]
 fn definitions_that_cannot_be_read_are_bad_data() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().to_str().unwrap();
     let data = format!("--data-dir={path}");
     for arguments in [
         &["ctl", "import_definitions", "/nonexistent.json", &data][..],
@@ -334,8 +335,8 @@ fn definitions_that_cannot_be_read_are_bad_data() {
 
 #[test]
 fn check_config_prints_what_erlang_terms_are_read_as() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = write(folder.path(), "advanced.config", "[{rabbit, [\n{tcp_listeners, []},\n{delegate_count, 4}]}].");
+    let directory = tempfile::tempdir().unwrap();
+    let file = write(directory.path(), "advanced.config", "[{rabbit, [\n{tcp_listeners, []},\n{delegate_count, 4}]}].");
     let ran = warren(&["ctl", "check_config", &file]);
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     assert!(ran.stdout.ends_with(&format!("\nlisteners.tcp = none  # {file}:2\n")), "{}", ran.stdout);
@@ -349,10 +350,10 @@ fn a_first_boot_on_the_data_of_rabbitmq_is_refused_and_changes_nothing() {
         ("mnesia/rabbit@old", "rabbit_serial", "warren migrate definitions"),
         ("", "schema.DAT", "warren migrate mnesia"),
     ] {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (config, data) = (
-            write(folder.path(), "w.conf", "listeners.tcp = none\npeer.ip = 127.0.0.1\nmanagement.tcp.port = none"),
-            folder.path().join("data"),
+            write(directory.path(), "w.conf", "listeners.tcp = none\npeer.ip = 127.0.0.1\nmanagement.tcp.port = none"),
+            directory.path().join("data"),
         );
         std::fs::create_dir_all(data.join(place)).unwrap();
         write(&data.join(place), file, "");
@@ -367,30 +368,30 @@ fn a_first_boot_on_the_data_of_rabbitmq_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_file_with_wrong_definitions_keeps_a_node_from_starting_and_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
-    let definitions = write(folder.path(), "definitions.json", "{\"users\": [");
+    let directory = tempfile::tempdir().unwrap();
+    let definitions = write(directory.path(), "definitions.json", "{\"users\": [");
     for more in ["", "definitions.skip_if_unchanged = true\n"] {
         let config = write(
-            folder.path(),
+            directory.path(),
             "w.conf",
             &format!(
                 "load_definitions = {definitions}\nlisteners.tcp = none\npeer.ip = 127.0.0.1\npeer.port = 25999\n{more}"
             ),
         );
-        let data = folder.path().join("data");
+        let data = directory.path().join("data");
         let ran =
             warren(&["server", "--config", &config, "--data-dir", data.to_str().unwrap(), "--node", "w@localhost"]);
         assert_eq!(ran.code, Some(78), "{}{}", ran.stdout, ran.stderr);
         assert!(ran.stdout.contains("definitions.json"), "{}", ran.stdout);
         assert!(!data.join("w@localhost/metadata").exists());
     }
-    let config = write(folder.path(), "x.conf", "load_definitions = /nonexistent.json\n");
+    let config = write(directory.path(), "x.conf", "load_definitions = /nonexistent.json\n");
     assert_eq!(warren(&["ctl", "check_config", &config]).code, Some(78));
 }
 
 #[test]
 fn each_name_of_the_binary_is_the_tool_of_that_name() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let binary = assert_cmd::cargo::cargo_bin("warren");
     for (name, verb, other) in [
         ("rabbitmqctl", "list_users", "nonsense"),
@@ -399,7 +400,7 @@ fn each_name_of_the_binary_is_the_tool_of_that_name() {
         ("rabbitmq-queues", "quorum_status", "list_users"),
         ("rabbitmq-upgrade", "help", "list_users"),
     ] {
-        let link = folder.path().join(name);
+        let link = directory.path().join(name);
         if !link.exists() {
             std::os::unix::fs::symlink(&binary, &link).unwrap();
         }

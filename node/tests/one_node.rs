@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 struct Node {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     process: Child,
     port: u16,
 }
@@ -32,16 +32,16 @@ fn free_port() -> u16 {
     socket.local_addr().unwrap().port()
 }
 
-fn start(folder: &Path, port: u16) -> Child {
+fn start(directory: &Path, port: u16) -> Child {
     Command::new(warren())
         .args(["server", "--node", "t1@localhost", "--config"])
-        .arg(folder.join("w.conf"))
+        .arg(directory.join("w.conf"))
         .arg("--data-dir")
-        .arg(folder.join("data"))
-        .env("HOME", folder)
+        .arg(directory.join("data"))
+        .env("HOME", directory)
         .env_remove("WARREN_NODE_PORT")
         .env_remove("RABBITMQ_NODE_PORT")
-        .stdout(std::fs::File::create(folder.join(format!("log.{port}"))).unwrap())
+        .stdout(std::fs::File::create(directory.join(format!("log.{port}"))).unwrap())
         .stderr(Stdio::inherit())
         .spawn()
         .unwrap()
@@ -54,14 +54,14 @@ impl Node {
 
     /// With more lines in its configuration.
     fn start_with(more: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (port, peer_port) = (free_port(), free_port());
         let settings = format!(
             "listeners.tcp.1 = 127.0.0.1:{port}\npeer.ip = 127.0.0.1\npeer.port = {peer_port}\nlog.console.formatter = json\n{more}"
         );
-        std::fs::write(folder.path().join("w.conf"), settings).unwrap();
-        let process = start(folder.path(), port);
-        let node = Node { folder, process, port };
+        std::fs::write(directory.path().join("w.conf"), settings).unwrap();
+        let process = start(directory.path(), port);
+        let node = Node { directory, process, port };
         let ran = node.ctl(&["await_startup", "-t", "60"]);
         assert_eq!(ran.code, Some(0), "{}", ran.stderr);
         node
@@ -74,9 +74,9 @@ impl Node {
     fn ctl_with(&self, arguments: &[&str], input: &str) -> Ran {
         let output = assert_cmd::Command::new(warren())
             .args(["ctl", "-n", "t1@localhost", "--data-dir"])
-            .arg(self.folder.path().join("data"))
+            .arg(self.directory.path().join("data"))
             .args(arguments)
-            .env("HOME", self.folder.path())
+            .env("HOME", self.directory.path())
             .write_stdin(input)
             .output()
             .unwrap();
@@ -227,12 +227,12 @@ fn users_and_permissions_are_managed_with_rabbitmqctls_exit_codes() {
 fn a_node_stops_in_order_and_comes_back_with_its_queues() {
     let mut node = Node::start();
     node.fill("kept", 10);
-    let data = node.folder.path().join("data");
+    let data = node.directory.path().join("data");
     let pid_file = data.join("t1@localhost.pid");
     assert_eq!(std::fs::read_to_string(&pid_file).unwrap().trim(), node.process.id().to_string());
 
     // A second process must not touch the data.
-    let mut second = start(node.folder.path(), 0);
+    let mut second = start(node.directory.path(), 0);
     assert_eq!(ends_within(&mut second, Duration::from_secs(10)), Some(78));
     assert_eq!(node.ctl(&["-n", "other@localhost", "status"]).code, Some(69));
 
@@ -241,10 +241,10 @@ fn a_node_stops_in_order_and_comes_back_with_its_queues() {
     assert!(!pid_file.exists());
     assert_eq!(node.ctl(&["ping"]).code, Some(69));
 
-    node.process = start(node.folder.path(), node.port);
+    node.process = start(node.directory.path(), node.port);
     assert_eq!(node.ctl(&["await_startup", "-t", "60"]).code, Some(0));
     assert_eq!(node.ctl(&["-s", "list_queues"]).stdout, "kept\t10\n");
-    let log = std::fs::read_to_string(node.folder.path().join(format!("log.{}", node.port))).unwrap();
+    let log = std::fs::read_to_string(node.directory.path().join(format!("log.{}", node.port))).unwrap();
     for line in log.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(line["time"].is_string() && line["level"].is_string() && line["msg"].is_string(), "{line}");

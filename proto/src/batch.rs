@@ -266,7 +266,7 @@ mod tests {
         #[test]
         fn a_damaged_batch_is_refused_or_read(
             commands: Vec<Vec<u8>>,
-            damage in proptest::collection::vec((proptest::prelude::any::<proptest::sample::Index>(), 0u8..8), 0..3),
+            corruption in proptest::collection::vec((proptest::prelude::any::<proptest::sample::Index>(), 0u8..8), 0..3),
             cut: proptest::sample::Index,
         ) {
             let mut b = BatchBuilder::new(MachineVersion(1));
@@ -274,7 +274,7 @@ mod tests {
                 b.push(MachineVersion(1), |out| out.extend_from_slice(command)).unwrap();
             }
             let mut data = b.finish(7).to_vec();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(data.len());
                 data[at] = byte;
             }

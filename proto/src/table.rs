@@ -7,7 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::amqp091::ShortStr;
-use crate::amqp091::octets::{Octets, put_long, put_short, put_sized};
+use crate::amqp091::octets::{ByteReader, put_long, put_short, put_sized};
 
 /// Tables and arrays inside each other, at most, so that a hostile table cannot exhaust the stack.
 pub const MAX_DEPTH: usize = 128;
@@ -170,14 +170,14 @@ impl<'a> TableRef<'a> {
 
     /// The fields in order; ends after the first that cannot be read.
     pub fn fields(&self) -> impl Iterator<Item = Result<(&'a [u8], ValueRef<'a>), TableError>> + use<'a> {
-        let mut octets = Octets::new(self.0);
+        let mut bytes = ByteReader::new(self.0);
         std::iter::from_fn(move || {
-            if octets.is_empty() {
+            if bytes.is_empty() {
                 return None;
             }
-            let field = read_field(&mut octets);
+            let field = read_field(&mut bytes);
             if field.is_err() {
-                octets = Octets::new(&[]);
+                bytes = ByteReader::new(&[]);
             }
             Some(field)
         })
@@ -214,14 +214,14 @@ impl<'a> ArrayRef<'a> {
 
     /// The elements in order; ends after the first that cannot be read.
     pub fn iter(&self) -> impl Iterator<Item = Result<ValueRef<'a>, TableError>> + use<'a> {
-        let mut octets = Octets::new(self.0);
+        let mut bytes = ByteReader::new(self.0);
         std::iter::from_fn(move || {
-            if octets.is_empty() {
+            if bytes.is_empty() {
                 return None;
             }
-            let value = read_value(&mut octets);
+            let value = read_value(&mut bytes);
             if value.is_err() {
-                octets = Octets::new(&[]);
+                bytes = ByteReader::new(&[]);
             }
             Some(value)
         })
@@ -232,30 +232,30 @@ fn check_depth(depth: usize) -> Result<(), TableError> {
     if depth > MAX_DEPTH { Err(TableError::TooDeep) } else { Ok(()) }
 }
 
-fn read_field<'a>(octets: &mut Octets<'a>) -> Result<(&'a [u8], ValueRef<'a>), TableError> {
-    let name = octets.short().ok_or(TableError::Truncated)?;
-    Ok((name, read_value(octets)?))
+fn read_field<'a>(bytes: &mut ByteReader<'a>) -> Result<(&'a [u8], ValueRef<'a>), TableError> {
+    let name = bytes.short().ok_or(TableError::Truncated)?;
+    Ok((name, read_value(bytes)?))
 }
 
-fn read_value<'a>(octets: &mut Octets<'a>) -> Result<ValueRef<'a>, TableError> {
-    let tag = octets.u8().ok_or(TableError::Truncated)?;
+fn read_value<'a>(bytes: &mut ByteReader<'a>) -> Result<ValueRef<'a>, TableError> {
+    let tag = bytes.u8().ok_or(TableError::Truncated)?;
     let value = match tag {
-        b't' => octets.u8().map(|v| ValueRef::Bool(v != 0)),
-        b'b' => octets.u8().map(|v| ValueRef::I8(v as i8)),
-        b'B' => octets.u8().map(ValueRef::U8),
-        b's' => octets.u16().map(|v| ValueRef::I16(v as i16)),
-        b'u' => octets.u16().map(ValueRef::U16),
-        b'I' => octets.u32().map(|v| ValueRef::I32(v as i32)),
-        b'i' => octets.u32().map(ValueRef::U32),
-        b'l' | b'L' => octets.u64().map(|v| ValueRef::I64(v as i64)),
-        b'f' => octets.u32().map(|v| ValueRef::F32(f32::from_bits(v))),
-        b'd' => octets.u64().map(|v| ValueRef::F64(f64::from_bits(v))),
-        b'D' => octets.u8().and_then(|scale| octets.u32().map(|value| ValueRef::Decimal { scale, value })),
-        b'S' => octets.long().map(ValueRef::LongStr),
-        b'x' => octets.long().map(ValueRef::ByteArray),
-        b'A' => octets.long().map(|v| ValueRef::Array(ArrayRef(v))),
-        b'F' => octets.long().map(|v| ValueRef::Table(TableRef(v))),
-        b'T' => octets.u64().map(ValueRef::Timestamp),
+        b't' => bytes.u8().map(|v| ValueRef::Bool(v != 0)),
+        b'b' => bytes.u8().map(|v| ValueRef::I8(v as i8)),
+        b'B' => bytes.u8().map(ValueRef::U8),
+        b's' => bytes.u16().map(|v| ValueRef::I16(v as i16)),
+        b'u' => bytes.u16().map(ValueRef::U16),
+        b'I' => bytes.u32().map(|v| ValueRef::I32(v as i32)),
+        b'i' => bytes.u32().map(ValueRef::U32),
+        b'l' | b'L' => bytes.u64().map(|v| ValueRef::I64(v as i64)),
+        b'f' => bytes.u32().map(|v| ValueRef::F32(f32::from_bits(v))),
+        b'd' => bytes.u64().map(|v| ValueRef::F64(f64::from_bits(v))),
+        b'D' => bytes.u8().and_then(|scale| bytes.u32().map(|value| ValueRef::Decimal { scale, value })),
+        b'S' => bytes.long().map(ValueRef::LongStr),
+        b'x' => bytes.long().map(ValueRef::ByteArray),
+        b'A' => bytes.long().map(|v| ValueRef::Array(ArrayRef(v))),
+        b'F' => bytes.long().map(|v| ValueRef::Table(TableRef(v))),
+        b'T' => bytes.u64().map(ValueRef::Timestamp),
         b'V' => Some(ValueRef::Void),
         unknown => return Err(TableError::UnknownType(unknown)),
     };

@@ -26,17 +26,15 @@ pub fn mix(parts: &[u64]) -> u64 {
 }
 
 /// FNV-1a of some octets.
-pub fn digest(octets: &[u8]) -> u64 {
-    octets
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, octet| (hash ^ u64::from(*octet)).wrapping_mul(0x0000_0100_0000_01b3))
+pub fn digest(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
 /// A digest of many octets, eight at once.
-pub fn digest_many(octets: &[u8]) -> u64 {
-    let (words, rest) = octets.as_chunks::<8>();
+pub fn digest_many(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
     let step = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-    let hash = words.iter().fold(octets.len() as u64, |hash, word| step(hash, u64::from_le_bytes(*word)));
+    let hash = words.iter().fold(bytes.len() as u64, |hash, word| step(hash, u64::from_le_bytes(*word)));
     mix(&[hash, digest(rest)])
 }
 
@@ -120,13 +118,13 @@ mod tests {
 
     #[test]
     fn a_digest_depends_on_every_octet() {
-        let octets: Vec<u8> = (0..21).collect();
+        let bytes: Vec<u8> = (0..21).collect();
         let changed = (0..21).map(|at| {
-            let mut other = octets.clone();
+            let mut other = bytes.clone();
             other[at] ^= 1;
             digest_many(&other)
         });
-        assert!(changed.into_iter().all(|other| other != digest_many(&octets)));
+        assert!(changed.into_iter().all(|other| other != digest_many(&bytes)));
         assert_ne!(digest_many(&[]), digest_many(&[0]));
     }
 

@@ -18,7 +18,7 @@ fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings() {
 #[test]
 fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages() {
     let cluster = Cluster::start(1);
-    let (node, file) = (&cluster[0], cluster.folder().join("definitions.json"));
+    let (node, file) = (&cluster[0], cluster.directory().join("definitions.json"));
     let queue = |name, arguments| json!({"vhost": "/", "name": name, "durable": true, "arguments": arguments});
     let definitions = json!({
         "policies": [{"vhost": "/", "name": "two", "pattern": "^mail$", "definition": {"max-length": 2}}],

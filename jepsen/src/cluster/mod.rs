@@ -27,7 +27,7 @@ pub struct Settings {
     /// Arguments added to every `warren server`.
     pub arguments: Vec<String>,
     /// Holds a folder for each node, with its configuration and log.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// The nodes of a run.
@@ -52,15 +52,15 @@ impl Cluster {
         let settings = Arc::new(settings);
         let mut nodes = Vec::new();
         for (index, disk) in disks.into_iter().enumerate() {
-            let folder = settings.folder.join(format!("n{}", index + 1));
-            std::fs::create_dir_all(folder.join("home"))?;
+            let directory = settings.directory.join(format!("n{}", index + 1));
+            std::fs::create_dir_all(directory.join("home"))?;
             let founders = if index < initial { &names[..initial] } else { &names[index..=index] };
             let text = configuration(index, founders, &network, &settings);
-            std::fs::write(folder.join("warren.conf"), text)?;
+            std::fs::write(directory.join("warren.conf"), text)?;
             nodes.push(Arc::new(Node::new(
                 index,
                 names[index].clone(),
-                folder,
+                directory,
                 settings.clone(),
                 network.clone(),
                 disk,

@@ -33,7 +33,7 @@ const LOOK: Duration = Duration::from_millis(50);
 pub struct Node {
     index: NodeIndex,
     name: String,
-    folder: PathBuf,
+    directory: PathBuf,
     settings: Arc<Settings>,
     network: Arc<dyn Network>,
     /// Its disk.
@@ -58,13 +58,13 @@ impl Node {
     pub(super) fn new(
         index: NodeIndex,
         name: String,
-        folder: PathBuf,
+        directory: PathBuf,
         settings: Arc<Settings>,
         network: Arc<dyn Network>,
         disk: Arc<dyn Disk>,
     ) -> Self {
         let (state, member) = (Mutex::default(), AtomicBool::new(false));
-        Node { index, name, folder, settings, network, disk, state, member }
+        Node { index, name, directory, settings, network, disk, state, member }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -82,8 +82,8 @@ impl Node {
     }
 
     /// The folder with its configuration and log.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The cluster's secret.
@@ -158,11 +158,11 @@ impl Node {
             }
         }
         command
-            .env("HOME", self.folder.join("home"))
+            .env("HOME", self.directory.join("home"))
             .env("WARREN_ERLANG_COOKIE", &self.settings.secret)
-            .env("WARREN_DATA_DIR", self.disk.folder())
+            .env("WARREN_DATA_DIR", self.disk.directory())
             .env("NO_COLOR", "1")
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .stdin(Stdio::null());
         command
     }
@@ -172,10 +172,12 @@ impl Node {
         if self.is_running() {
             return Ok(());
         }
-        let log = OpenOptions::new().create(true).append(true).open(self.folder.join("warren.log"))?;
+        let log = OpenOptions::new().create(true).append(true).open(self.directory.join("warren.log"))?;
         let mut command = self.command();
-        command.args(["server", "--longnames", "--node", &self.name, "--config"]).arg(self.folder.join("warren.conf"));
-        command.arg("--data-dir").arg(self.disk.folder()).args(&self.settings.arguments);
+        command
+            .args(["server", "--longnames", "--node", &self.name, "--config"])
+            .arg(self.directory.join("warren.conf"));
+        command.arg("--data-dir").arg(self.disk.directory()).args(&self.settings.arguments);
         command.envs(self.state().variables.iter().cloned());
         // Adds to the libraries to load that the variables may name.
         self.disk.enter(&mut command);
@@ -191,7 +193,7 @@ impl Node {
         let deadline = Instant::now() + limit;
         loop {
             if !self.is_running() {
-                let log = std::fs::read_to_string(self.folder.join("warren.log")).unwrap_or_default();
+                let log = std::fs::read_to_string(self.directory.join("warren.log")).unwrap_or_default();
                 let last = log.lines().next_back().unwrap_or("its log is empty");
                 return Err(io::Error::other(format!("{} ended instead of becoming ready: {last}", self.name)));
             }

@@ -50,7 +50,7 @@ pub fn remove(run: RunId) -> io::Result<Removed> {
         unmount(mount, image.as_deref())?;
     }
     let links = remove_links(run)?;
-    match fs::remove_dir_all(run.folder()) {
+    match fs::remove_dir_all(run.directory()) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(Removed { processes, mounts: mounts.len(), links }),
     }
@@ -62,24 +62,24 @@ pub fn remove_network(run: RunId) -> io::Result<()> {
 }
 
 /// Unmounts a file system as soon as nothing uses it, and waits until its loop device is free.
-pub fn unmount(folder: &Path, image: Option<&Path>) -> io::Result<()> {
+pub fn unmount(directory: &Path, image: Option<&Path>) -> io::Result<()> {
     let deadline = Instant::now() + LIMIT;
     loop {
-        match umount2(folder, MntFlags::UMOUNT_NOFOLLOW) {
+        match umount2(directory, MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => break,
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(10)),
             Err(error) => {
-                return Err(io::Error::new(io::Error::from(error).kind(), format!("umount {folder:?}: {error}")));
+                return Err(io::Error::new(io::Error::from(error).kind(), format!("umount {directory:?}: {error}")));
             }
         }
     }
     // A mount namespace that was made meanwhile has a copy of the mount. Removing the mount point detaches those.
-    if fs::remove_dir(folder).is_ok() {
-        fs::create_dir(folder)?;
+    if fs::remove_dir(directory).is_ok() {
+        fs::create_dir(directory)?;
     }
     while image.is_some_and(is_attached) {
         if Instant::now() > deadline {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{folder:?} keeps its loop device")));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{directory:?} keeps its loop device")));
         }
         sleep(Duration::from_millis(5));
     }
@@ -112,12 +112,12 @@ pub fn mounts(run: RunId) -> io::Result<Vec<(PathBuf, Option<PathBuf>)>> {
 
 /// The same, with the names of their devices.
 pub fn mounts_with_devices(run: RunId) -> io::Result<Vec<(String, PathBuf)>> {
-    let folder = run.folder();
+    let directory = run.directory();
     let mut mounts = Vec::new();
     for line in fs::read_to_string("/proc/self/mounts")?.lines() {
         let mut words = line.split(' ');
         let (device, Some(at)) = (words.next().unwrap_or_default(), words.next()) else { continue };
-        if Path::new(at).starts_with(&folder) && Path::new(at) != folder {
+        if Path::new(at).starts_with(&directory) && Path::new(at) != directory {
             mounts.push((device.trim_start_matches("/dev/").to_owned(), PathBuf::from(at)));
         }
     }
@@ -178,10 +178,10 @@ pub fn links() -> io::Result<Vec<String>> {
     names_in(Path::new("/sys/class/net"))
 }
 
-fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    if !folder.exists() {
+fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    if !directory.exists() {
         return Ok(Vec::new());
     }
-    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     names.collect()
 }

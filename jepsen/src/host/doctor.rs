@@ -50,7 +50,7 @@ pub async fn examine() -> io::Result<Vec<Row>> {
     let ground = tool::aside({
         let run = claim.run;
         move || {
-            let library: io::Result<Arc<Path>> = fault::compile(&run.folder()).map(Arc::from);
+            let library: io::Result<Arc<Path>> = fault::compile(&run.directory()).map(Arc::from);
             let disk = |node, system| ImageDisk::create(run, node, system, library.as_ref().ok().cloned());
             let (ext4, xfs) = (disk(0, FileSystem::Ext4), disk(1, FileSystem::Xfs));
             Ok(Ground { run, network: NetnsNetwork::create(run, 2), ext4, xfs, library })
@@ -261,7 +261,7 @@ fn stops() -> Tried {
 }
 
 fn fakes_time(ground: &Ground) -> Tried {
-    let (library, file) = (ground.run.folder().join("libwrongclock.so"), ground.run.folder().join("clock"));
+    let (library, file) = (ground.run.directory().join("libwrongclock.so"), ground.run.directory().join("clock"));
     tool::compile(clock::SOURCE, &library)?;
     fs::write(&file, "3600000 1000 0\n")?;
     let seconds = |command: &mut Command| {
@@ -276,12 +276,16 @@ async fn fails_syncs(ground: &Ground) -> Tried {
     if let Err(error) = &ground.library {
         return refuse(&error.to_string());
     }
-    let disk =
-        super::folder::FolderDisk::create(ground.run, &ground.run.folder(), 2, ground.library.as_ref().ok().cloned())?;
+    let disk = super::folder::DirectoryDisk::create(
+        ground.run,
+        &ground.run.directory(),
+        2,
+        ground.library.as_ref().ok().cloned(),
+    )?;
     disk.set_fault(Some(DiskFault::FailNextSync)).await?;
     let mut command = Command::new("dd");
     command.args(["if=/dev/zero", "bs=512", "count=1", "conv=fdatasync"]);
-    command.arg(format!("of={}", disk.folder().join("synced").display()));
+    command.arg(format!("of={}", disk.directory().join("synced").display()));
     disk.enter(&mut command);
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status()?;
     must(!status.success() && !disk.fault_is_pending(), "the sync succeeds")
@@ -298,14 +302,14 @@ async fn disk_rows(ground: &Ground) -> Vec<Row> {
         row("disk full", "ballast on an ext4 image", fills(ground)).await,
         row("disk stall", "FIFREEZE", stalls(ground)).await,
         row("disk read-only while in use", "trigger_fs_error", async {
-            let image = ground.ext4()?.folder().parent().map(Path::to_owned).unwrap_or_default();
+            let image = ground.ext4()?.directory().parent().map(Path::to_owned).unwrap_or_default();
             let mounts = clean::mounts_with_devices(ground.run)?;
             let device = mounts.into_iter().find(|(_, at)| *at == image).map(|(device, _)| device).unwrap_or_default();
             must(Path::new("/sys/fs/ext4").join(device).join("trigger_fs_error").exists(), "ext4 has no trigger")
         })
         .await,
         row("EIO on write-back", "image on a small tmpfs", async {
-            let at = ground.run.folder().join("small");
+            let at = ground.run.directory().join("small");
             fs::create_dir_all(&at)?;
             let at = at.display().to_string();
             tool::run("mount", &["-t", "tmpfs", "-o", "size=64k", "tmpfs", &at])?;
@@ -339,7 +343,7 @@ fn write(path: &Path, sync: bool) -> io::Result<()> {
 async fn fills(ground: &Ground) -> Tried {
     let disk = ground.ext4()?;
     disk.fill().await?;
-    let written = write(&disk.folder().join("full"), true);
+    let written = write(&disk.directory().join("full"), true);
     disk.release().await?;
     must(written.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull), "there is room left")
 }
@@ -347,7 +351,7 @@ async fn fills(ground: &Ground) -> Tried {
 async fn stalls(ground: &Ground) -> Tried {
     let disk = ground.ext4()?;
     disk.freeze().await?;
-    let path = disk.folder().join("still");
+    let path = disk.directory().join("still");
     let mut writing = tokio::task::spawn_blocking(move || write(&path, true));
     let waited = tokio::time::timeout(STILL, &mut writing).await.is_err();
     disk.thaw().await?;
@@ -358,9 +362,9 @@ async fn stalls(ground: &Ground) -> Tried {
 }
 
 async fn loses_power(disk: &ImageDisk) -> Tried {
-    let (kept, lost) = (disk.folder().join("kept"), disk.folder().join("lost"));
+    let (kept, lost) = (disk.directory().join("kept"), disk.directory().join("lost"));
     write(&kept, true)?;
-    File::open(disk.folder())?.sync_all()?;
+    File::open(disk.directory())?.sync_all()?;
     write(&lost, false)?;
     disk.power_off().await?;
     disk.power_on().await?;

@@ -13,8 +13,8 @@ use super::{DiskFault, tool};
 const SOURCE: &str = include_str!("../../../cluster-tests/faults/disk.c");
 
 /// Compiles the library into a folder. An error of kind `NotFound` where there is no C compiler.
-pub fn compile(folder: &Path) -> io::Result<PathBuf> {
-    let library = folder.join("libwarrenfault.so");
+pub fn compile(directory: &Path) -> io::Result<PathBuf> {
+    let library = directory.join("libwarrenfault.so");
     tool::compile(SOURCE, &library)?;
     Ok(library)
 }

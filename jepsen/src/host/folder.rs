@@ -14,30 +14,30 @@ use super::tool::aside;
 use super::{Ability, Disk, DiskFault, NodeIndex};
 
 /// A folder.
-pub struct FolderDisk {
+pub struct DirectoryDisk {
     place: PathBuf,
     /// A short name for it: the path of a Unix socket may have 107 bytes.
-    folder: PathBuf,
+    directory: PathBuf,
     faults: Faults,
 }
 
-impl FolderDisk {
+impl DirectoryDisk {
     /// Makes a folder for a node's data in another one.
-    pub fn create(run: RunId, within: &Path, node: NodeIndex, library: Option<Arc<Path>>) -> io::Result<FolderDisk> {
+    pub fn create(run: RunId, within: &Path, node: NodeIndex, library: Option<Arc<Path>>) -> io::Result<DirectoryDisk> {
         let name = format!("n{}", node + 1);
         let within = within.canonicalize()?;
         let place = within.join(&name).join("data");
         fs::create_dir_all(&place)?;
         let faults = Faults::new(library, place.clone(), within.join(format!("{name}.fault")));
-        let folder = run.folder().join(format!("d{}", node + 1));
-        std::os::unix::fs::symlink(&place, &folder)?;
-        Ok(FolderDisk { place, folder, faults })
+        let directory = run.directory().join(format!("d{}", node + 1));
+        std::os::unix::fs::symlink(&place, &directory)?;
+        Ok(DirectoryDisk { place, directory, faults })
     }
 }
 
-fn bytes_under(folder: &Path) -> io::Result<u64> {
+fn bytes_under(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         bytes += match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => bytes_under(&entry.path()).or_else(gone)?,
@@ -54,14 +54,14 @@ fn gone(error: io::Error) -> io::Result<u64> {
 }
 
 #[async_trait]
-impl Disk for FolderDisk {
+impl Disk for DirectoryDisk {
     fn can(&self, ability: Ability) -> bool {
         let by_library = [Ability::Freeze, Ability::Fill, Ability::SlowSync, Ability::FailSync];
         by_library.contains(&ability) && self.faults.are_possible()
     }
 
-    fn folder(&self) -> &Path {
-        &self.folder
+    fn directory(&self) -> &Path {
+        &self.directory
     }
 
     fn enter(&self, command: &mut Command) {
@@ -114,9 +114,9 @@ impl Disk for FolderDisk {
     }
 
     async fn close(&self) -> io::Result<()> {
-        let (place, folder) = (self.place.clone(), self.folder.clone());
+        let (place, directory) = (self.place.clone(), self.directory.clone());
         aside(move || {
-            fs::remove_file(folder)?;
+            fs::remove_file(directory)?;
             fs::remove_dir_all(place)
         })
         .await

@@ -91,11 +91,11 @@ impl ImageDisk {
         system: FileSystem,
         library: Option<Arc<Path>>,
     ) -> io::Result<ImageDisk> {
-        let folder = run.folder().canonicalize()?;
+        let directory = run.directory().canonicalize()?;
         let name = format!("n{}", node + 1);
-        let (image, mount) = (folder.join(format!("{name}.img")), folder.join(&name));
+        let (image, mount) = (directory.join(format!("{name}.img")), directory.join(&name));
         let (data, ballast) = (mount.join("data"), mount.join("ballast"));
-        let faults = Faults::new(library, data.clone(), folder.join(format!("{name}.fault")));
+        let faults = Faults::new(library, data.clone(), directory.join(format!("{name}.fault")));
         File::create_new(&image)?.set_len(BYTES)?;
         system.make(&image)?;
         fs::create_dir(&mount)?;
@@ -187,7 +187,7 @@ impl Disk for ImageDisk {
         }
     }
 
-    fn folder(&self) -> &Path {
+    fn directory(&self) -> &Path {
         &self.data
     }
 

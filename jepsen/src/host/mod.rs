@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 pub use links::{Cut, Link, Links, Shape};
 
 use crate::options::{DiskKind, NetKind};
-use folder::FolderDisk;
+use folder::DirectoryDisk;
 use image::{FileSystem, ImageDisk};
 use netns::NetnsNetwork;
 use runs::{Claim, RunId};
@@ -119,7 +119,7 @@ pub trait Disk: Send + Sync {
     fn can(&self, ability: Ability) -> bool;
 
     /// The folder to give to `--data-dir`.
-    fn folder(&self) -> &Path;
+    fn directory(&self) -> &Path;
 
     /// Makes the process that a command will start use it.
     fn enter(&self, command: &mut Command);
@@ -170,7 +170,7 @@ pub struct Wanted {
     /// How many places, those included of nodes that are to join later.
     pub nodes: usize,
     /// The run's results, for plain folders as disks.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// A network and disks, made for one run. Unless it is told to [`stay`](Host::stay), everything goes with it.
@@ -242,11 +242,11 @@ fn make_network(wanted: &Wanted, run: RunId) -> io::Result<(&'static str, Arc<dy
 
 fn make_disks(wanted: &Wanted, run: RunId) -> io::Result<(&'static str, Vec<Arc<dyn Disk>>)> {
     // Without a compiler there are no slow and failing syncs.
-    let library: Option<Arc<Path>> = fault::compile(&run.folder()).ok().map(Arc::from);
+    let library: Option<Arc<Path>> = fault::compile(&run.directory()).ok().map(Arc::from);
     let image = |node, system| Ok(Arc::new(ImageDisk::create(run, node, system, library.clone())?) as Arc<dyn Disk>);
-    let folder = |node, within: &Path| {
+    let directory = |node, within: &Path| {
         std::fs::create_dir_all(within)?;
-        Ok(Arc::new(FolderDisk::create(run, within, node, library.clone())?) as Arc<dyn Disk>)
+        Ok(Arc::new(DirectoryDisk::create(run, within, node, library.clone())?) as Arc<dyn Disk>)
     };
     let kind = match wanted.disk {
         // Nobody but the host's root mounts images.
@@ -259,9 +259,9 @@ fn make_disks(wanted: &Wanted, run: RunId) -> io::Result<(&'static str, Vec<Arc<
     let (name, disks): (_, io::Result<_>) = match kind {
         DiskKind::Ext4 => ("ext4", nodes.map(|node| image(node, FileSystem::Ext4)).collect()),
         DiskKind::Xfs => ("xfs", nodes.map(|node| image(node, FileSystem::Xfs)).collect()),
-        DiskKind::Tmpfs => ("tmpfs", nodes.map(|node| folder(node, &run.folder())).collect()),
+        DiskKind::Tmpfs => ("tmpfs", nodes.map(|node| directory(node, &run.directory())).collect()),
         DiskKind::Dir | DiskKind::Auto => {
-            ("dir", nodes.map(|node| folder(node, &wanted.folder.join("disks"))).collect())
+            ("dir", nodes.map(|node| directory(node, &wanted.directory.join("disks"))).collect())
         }
     };
     Ok((name, disks?))

@@ -35,7 +35,7 @@ impl RunId {
     }
 
     /// The scratch folder.
-    pub fn folder(self) -> PathBuf {
+    pub fn directory(self) -> PathBuf {
         scratch().join(format!("{PREFIX}{}", self.0))
     }
 
@@ -81,7 +81,7 @@ impl RunId {
 
     /// Whether the harness of that run lives: it holds a lock as long as it does.
     pub fn is_alive(self) -> bool {
-        let Ok(file) = File::open(self.folder().join("pid")) else { return false };
+        let Ok(file) = File::open(self.directory().join("pid")) else { return false };
         matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
     }
 }
@@ -112,8 +112,8 @@ impl Claim {
             .map(|step| (last + step) % NUMBERS)
             .find(|number| taken.iter().all(|run| run.0 % NETWORKS != number % NETWORKS));
         let run = RunId(free.ok_or_else(|| io::Error::other("too many runs: `warren-jepsen clean` removes old ones"))?);
-        fs::create_dir(run.folder())?;
-        let mut lock = File::create_new(run.folder().join("pid"))?;
+        fs::create_dir(run.directory())?;
+        let mut lock = File::create_new(run.directory().join("pid"))?;
         lock.lock()?;
         writeln!(lock, "{}", std::process::id())?;
         counter.set_len(0)?;
@@ -164,7 +164,7 @@ mod tests {
         assert!(run.is_alive() && two.run.is_alive());
         drop(one);
         assert!(!run.is_alive());
-        fs::remove_dir_all(run.folder()).unwrap();
-        fs::remove_dir_all(two.run.folder()).unwrap();
+        fs::remove_dir_all(run.directory()).unwrap();
+        fs::remove_dir_all(two.run.directory()).unwrap();
     }
 }

@@ -30,11 +30,11 @@ const NOTICED: Duration = Duration::from_millis(200);
 const LIBRARY_CHECKS: usize = 10;
 
 fn library(context: &Context) -> PathBuf {
-    context.folder.join("libwrongclock.so")
+    context.directory.join("libwrongclock.so")
 }
 
 fn file(node: &Node) -> PathBuf {
-    node.folder().join("clock")
+    node.directory().join("clock")
 }
 
 fn variables(library: &Path, file: &Path) -> [(&'static str, String); 2] {

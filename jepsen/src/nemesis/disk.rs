@@ -93,7 +93,7 @@ fn restart(field: &Field, held: &Held, deaths: &[usize], what: What) -> Result<S
 
 /// What shows that a disk does not have its fault; nothing where it has, and for a sync that will fail, which a look would use up.
 async fn missed(field: &Field, node: NodeIndex, what: What) -> io::Result<Option<String>> {
-    let path = field.node(node).disk.folder().join(PROBE);
+    let path = field.node(node).disk.directory().join(PROBE);
     match what {
         What::Full => {
             let written = write_probe(&path, PROBE_BYTES);

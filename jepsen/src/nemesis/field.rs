@@ -72,7 +72,7 @@ pub(super) struct Field {
 
 impl Field {
     pub(super) fn new(context: Arc<Context>) -> io::Result<Self> {
-        let journal = Journal::create(&context.folder.join("net.jsonl"))?;
+        let journal = Journal::create(&context.directory.join("net.jsonl"))?;
         let turns = context.cluster.nodes.iter().map(|_| Arc::default()).collect();
         Ok(Field {
             group: workload::group_under_test(&context.options),

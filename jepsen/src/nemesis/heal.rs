@@ -55,10 +55,10 @@ async fn mend(node: &Node) -> io::Result<()> {
         node.resume();
         return Ok(());
     }
-    let folder = disk.folder();
-    let writable = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(folder.join("probe"), "x"));
+    let directory = disk.directory();
+    let writable = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(directory.join("probe"), "x"));
     match writable {
-        Ok(()) => std::fs::remove_file(folder.join("probe")),
+        Ok(()) => std::fs::remove_file(directory.join("probe")),
         // It lost its power, and did not get it back.
         Err(_) => disk.power_on().await,
     }

@@ -150,7 +150,7 @@ async fn power_off_all(field: &Field, nodes: &[NodeIndex]) -> Result<Seen, Stop>
     seen.expect(span <= POWER_SPAN, || format!("the power went within {span:?}, not at once"));
     seen.found("span_us", json!(span.as_micros() as u64));
     for node in nodes {
-        let written = std::fs::write(field.node(*node).disk.folder().join("power"), "is there");
+        let written = std::fs::write(field.node(*node).disk.directory().join("power"), "is there");
         seen.expect(written.is_err(), || format!("node {} still has its disk", node + 1));
     }
     Ok(seen)
@@ -234,7 +234,7 @@ pub(super) async fn wipe(action: &mut Action, target: &Target) -> Result<(), Sto
     let node = field.node(held.nodes[0]).clone();
     let mut seen = kill_all(&field, &held.nodes[..1]).await;
     node.disk.wipe().await?;
-    let empty = std::fs::read_dir(node.disk.folder())?.next().is_none();
+    let empty = std::fs::read_dir(node.disk.directory())?.next().is_none();
     seen.expect(empty, || "its data folder is not empty".to_owned());
     action.started(&held.nodes[..1], seen)?;
     action.hold().await;

@@ -32,31 +32,31 @@ struct Run<'a> {
 }
 
 /// Judges what a run left in its folder, and writes the results and reports there. The same folder gives the same verdict.
-pub fn write(folder: &Path) -> io::Result<Results> {
-    let test = TestInfo::read(folder)?;
-    let history = history::read(&folder.join("history.jsonl"))?;
-    let logs = judge::alarms(folder)?;
+pub fn write(directory: &Path) -> io::Result<Results> {
+    let test = TestInfo::read(directory)?;
+    let history = history::read(&directory.join("history.jsonl"))?;
+    let logs = judge::alarms(directory)?;
     let results = judge::judge(&test, &history, &logs);
     let faults = Faults::of(&history);
     let run = Run { test: &test, history: &history, faults: &faults, results: &results };
-    write_results(folder, &results)?;
-    write_history(folder, &history)?;
+    write_results(directory, &results)?;
+    write_history(directory, &history)?;
     let plots = plots::all(&run);
     for plot in &plots {
-        fs::write(folder.join(format!("{}.svg", plot.name)), &plot.svg)?;
+        fs::write(directory.join(format!("{}.svg", plot.name)), &plot.svg)?;
     }
-    fs::write(folder.join("timeline.html"), timeline::page(&run))?;
-    fs::write(folder.join("index.html"), page::page(&run, &plots))?;
+    fs::write(directory.join("timeline.html"), timeline::page(&run))?;
+    fs::write(directory.join("index.html"), page::page(&run, &plots))?;
     Ok(results)
 }
 
-fn write_results(folder: &Path, results: &Results) -> io::Result<()> {
+fn write_results(directory: &Path, results: &Results) -> io::Result<()> {
     let shown = serde_json::to_value(results.shown())?;
-    fs::write(folder.join("results.json"), serde_json::to_vec_pretty(&shown)?)?;
-    fs::write(folder.join("results.edn"), edn::of(&edn::question_mark(shown)))?;
+    fs::write(directory.join("results.json"), serde_json::to_vec_pretty(&shown)?)?;
+    fs::write(directory.join("results.edn"), edn::of(&edn::question_mark(shown)))?;
     for (name, outcome) in &results.checkers {
         if outcome.examples.len() > MOST_SHOWN {
-            let examples = folder.join("examples");
+            let examples = directory.join("examples");
             fs::create_dir_all(&examples)?;
             let mut file = BufWriter::new(File::create(examples.join(format!("{}.jsonl", name.replace('/', "-"))))?);
             for example in &outcome.examples {
@@ -68,8 +68,8 @@ fn write_results(folder: &Path, results: &Results) -> io::Result<()> {
     Ok(())
 }
 
-fn write_history(folder: &Path, history: &[Record]) -> io::Result<()> {
-    let mut file = BufWriter::new(File::create(folder.join("history.edn"))?);
+fn write_history(directory: &Path, history: &[Record]) -> io::Result<()> {
+    let mut file = BufWriter::new(File::create(directory.join("history.edn"))?);
     for record in history {
         writeln!(file, "{}", edn::of(&edn::record(record)?))?;
     }

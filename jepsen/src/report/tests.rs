@@ -57,34 +57,34 @@ fn story() -> Vec<Record> {
     (0..).zip(all).map(|(index, (time, record))| Record { index, time, ..record }).collect()
 }
 
-fn folder() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn directory() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
     let options = Asked::parse_from(["run", "--nemesis", "partition-halves,kill", "--seed", "7"]).options;
-    TestInfo::new(&options, json!({"net": "proxy"}), json!({})).write(folder.path()).unwrap();
+    TestInfo::new(&options, json!({"net": "proxy"}), json!({})).write(directory.path()).unwrap();
     let lines: Vec<String> = story().iter().map(|record| serde_json::to_string(record).unwrap()).collect();
-    fs::write(folder.path().join("history.jsonl"), lines.join("\n") + "\n").unwrap();
-    folder
+    fs::write(directory.path().join("history.jsonl"), lines.join("\n") + "\n").unwrap();
+    directory
 }
 
 #[test]
 fn a_stored_run_is_judged_again_with_the_same_verdict_and_examples() {
-    let folder = folder();
-    let first = write(folder.path()).unwrap();
+    let directory = directory();
+    let first = write(directory.path()).unwrap();
     let lost = &first.checkers["queue/total-queue"];
     assert_eq!((first.valid, lost.count("lost"), lost.count("lost-middle")), (Validity::Invalid, 1, 1));
     assert!(lost.examples[0].what.contains("0-700"), "{:?}", lost.examples);
     assert_eq!(first.verdict_of("nemesis-effect"), Some(Validity::Valid));
-    let stored: Results = serde_json::from_slice(&fs::read(folder.path().join("results.json")).unwrap()).unwrap();
+    let stored: Results = serde_json::from_slice(&fs::read(directory.path().join("results.json")).unwrap()).unwrap();
     assert_eq!(stored, first.shown());
-    assert_eq!(write(folder.path()).unwrap(), first);
+    assert_eq!(write(directory.path()).unwrap(), first);
     assert_eq!(first.only("total-queue").checkers.len(), 1);
 }
 
 #[test]
 fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
-    let folder = folder();
-    write(folder.path()).unwrap();
-    let index = fs::read_to_string(folder.path().join("index.html")).unwrap();
+    let directory = directory();
+    write(directory.path()).unwrap();
+    let index = fs::read_to_string(directory.path().join("index.html")).unwrap();
     let outside = index.replace("xmlns=\"http://www.w3.org/2000/svg\"", "");
     assert!(
         !outside.contains("http://") && !outside.contains("https://") && !outside.contains("src="),
@@ -92,13 +92,13 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
     );
     assert_eq!(index.matches("<svg").count(), 5);
     assert!(index.contains("partition-halves-0") && index.contains("message 0-700 is lost (middle)"));
-    let timeline = fs::read_to_string(folder.path().join("timeline.html")).unwrap();
+    let timeline = fs::read_to_string(directory.path().join("timeline.html")).unwrap();
     assert!(timeline.contains("class=\"o ok bad\"") && timeline.contains("process 9"));
     for plot in ["rate", "latency-raw", "latency-quantiles", "unavailability", "lost"] {
-        let svg = fs::read_to_string(folder.path().join(format!("{plot}.svg"))).unwrap();
+        let svg = fs::read_to_string(directory.path().join(format!("{plot}.svg"))).unwrap();
         assert!(svg.contains("width=\"900\" height=\"400\"") && svg.contains(">kill</text>"), "{plot}");
     }
-    let edn = fs::read_to_string(folder.path().join("history.edn")).unwrap();
+    let edn = fs::read_to_string(directory.path().join("history.edn")).unwrap();
     assert_eq!(edn.lines().count(), story().len());
     assert!(edn.contains(":type :invoke") && edn.contains(":process :nemesis"));
 }
@@ -125,14 +125,14 @@ fn rendered(browser: &Path, page: &Path) -> String {
 #[test]
 fn a_browser_shows_the_pages() {
     let browser = chromium().expect("`make setup` installs Chromium");
-    let folder = folder();
-    write(folder.path()).unwrap();
-    let index = rendered(&browser, &folder.path().join("index.html"));
+    let directory = directory();
+    write(directory.path()).unwrap();
+    let index = rendered(&browser, &directory.path().join("index.html"));
     assert!(index.contains("Latency quantiles") && index.matches("</svg>").count() == 5, "{index}");
-    assert!(rendered(&browser, &folder.path().join("timeline.html")).contains("process 9"));
+    assert!(rendered(&browser, &directory.path().join("timeline.html")).contains("process 9"));
     if let Some(keep) = env::var_os("WARREN_KEEP_REPORT") {
         fs::create_dir_all(&keep).unwrap();
-        for file in fs::read_dir(folder.path()).unwrap().flatten().filter(|file| file.path().is_file()) {
+        for file in fs::read_dir(directory.path()).unwrap().flatten().filter(|file| file.path().is_file()) {
             fs::copy(file.path(), Path::new(&keep).join(file.file_name())).unwrap();
         }
     }
@@ -140,10 +140,10 @@ fn a_browser_shows_the_pages() {
 
 #[test]
 fn a_recorded_history_is_read_back_by_the_report() {
-    let folder = folder();
-    let recorder = Recorder::create(&folder.path().join("history.jsonl")).unwrap();
+    let directory = directory();
+    let recorder = Recorder::create(&directory.path().join("history.jsonl")).unwrap();
     recorder.add(Record::new(Actor::Nemesis, Kind::Info, "phase", json!({"phase": "quiet"})));
     recorder.finish().unwrap();
-    let results = write(folder.path()).unwrap();
+    let results = write(directory.path()).unwrap();
     assert_eq!(results.valid, Validity::Unknown, "{results}");
 }

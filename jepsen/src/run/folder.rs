@@ -14,12 +14,12 @@ pub(super) fn create(options: &Options, seed: u64) -> io::Result<PathBuf> {
     let above = options.store.join(&kind);
     fs::create_dir_all(&above)?;
     let name = format!("{}-{seed}", utc(SystemTime::now()));
-    let folder = above.join(&name);
-    fs::create_dir(&folder)?;
-    fs::create_dir(folder.join("nodes"))?;
+    let directory = above.join(&name);
+    fs::create_dir(&directory)?;
+    fs::create_dir(directory.join("nodes"))?;
     relink(&above.join("latest"), Path::new(&name))?;
     relink(&options.store.join("latest"), &Path::new(&kind).join(&name))?;
-    folder.canonicalize()
+    directory.canonicalize()
 }
 
 fn relink(link: &Path, target: &Path) -> io::Result<()> {

@@ -126,7 +126,7 @@ async fn probes(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]) -> Opti
 pub(super) async fn save_state(context: &Context, name: &str) {
     for (node, groups) in context.cluster.groups(true).await {
         let rows: Vec<Value> = groups.iter().map(remains::row).collect();
-        let path = context.cluster.node(node).folder().join(format!("groups-{name}.json"));
+        let path = context.cluster.node(node).directory().join(format!("groups-{name}.json"));
         let _ = std::fs::write(path, serde_json::to_vec_pretty(&rows).unwrap_or_default());
     }
 }

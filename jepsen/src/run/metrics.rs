@@ -34,8 +34,8 @@ pub(super) fn keep(context: Arc<Context>) -> AbortHandle {
 
 async fn keep_one(node: &Node, seconds: u64) {
     let Ok(told) = node.tool("diagnostics", &["metrics"], LIMIT).await else { return };
-    let folder = node.folder().join("metrics");
-    if told.status.success() && fs::create_dir_all(&folder).is_ok() {
-        let _ = fs::write(folder.join(format!("{seconds:04}.txt")), told.stdout);
+    let directory = node.directory().join("metrics");
+    if told.status.success() && fs::create_dir_all(&directory).is_ok() {
+        let _ = fs::write(directory.join(format!("{seconds:04}.txt")), told.stdout);
     }
 }

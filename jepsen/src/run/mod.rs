@@ -78,7 +78,7 @@ impl From<workload::Broken> for Failure {
 #[derive(Debug)]
 pub struct Made {
     /// Where everything about it is.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// What it was judged.
     pub results: Results,
 }
@@ -96,7 +96,7 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
     if options.nodes == 0 || options.nodes > 9 {
         return Err(Failure::Arguments("--nodes takes 1 to 9".to_owned()));
     }
-    let folder = folder::create(&options, seed)?;
+    let directory = folder::create(&options, seed)?;
     let spare = if nemesis::joins(&options) || options.workload.iter().any(|name| name == "members") {
         nemesis::SPARE
     } else {
@@ -106,21 +106,21 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
         net: options.net,
         disk: options.disk,
         nodes: options.nodes + spare,
-        folder: folder.clone(),
+        directory: directory.clone(),
     })
     .await
     .map_err(|error| Failure::Lacking(error.to_string()))?;
     let stays = options.leave_running;
-    let made = on_host(options, streams, workloads, plan, &folder, &host).await;
+    let made = on_host(options, streams, workloads, plan, &directory, &host).await;
     if stays && made.is_ok() {
         host.stay();
         println!("The nodes are left running; `warren-jepsen clean` ends and removes them.");
-        return Ok(Made { folder, results: made? });
+        return Ok(Made { directory, results: made? });
     }
     let closed = host.close().await;
     let results = made?;
     closed?;
-    Ok(Made { folder, results })
+    Ok(Made { directory, results })
 }
 
 fn workloads(options: &Options) -> Result<Vec<Arc<dyn Workload>>, Failure> {
@@ -135,7 +135,7 @@ async fn on_host(
     streams: Streams,
     workloads: Vec<Arc<dyn Workload>>,
     plan: Vec<nemesis::Planned>,
-    folder: &std::path::Path,
+    directory: &std::path::Path,
     host: &Host,
 ) -> Result<Results, Failure> {
     let lacking: Vec<_> = nemesis::needs(&options.nemesis).into_iter().filter(|ability| !host.can(*ability)).collect();
@@ -149,16 +149,16 @@ async fn on_host(
         secret: format!("jepsen-{}", options.seed.unwrap_or_default()),
         lines: workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()).collect(),
         arguments,
-        folder: folder.join("nodes"),
+        directory: directory.join("nodes"),
     };
     if options.peer_tls {
-        settings.lines.extend(require_peer_tls(folder, &*host.network, host.disks.len())?);
+        settings.lines.extend(require_peer_tls(directory, &*host.network, host.disks.len())?);
     }
     let host_facts = json!({"net": host.net, "disk": host.disk, "doctor": doctor::told().await});
-    TestInfo::new(&options, host_facts, programs(&options)?).write(folder)?;
+    TestInfo::new(&options, host_facts, programs(&options)?).write(directory)?;
     let cluster = Cluster::lay_out(settings, options.nodes, host.network.clone(), host.disks.clone())?;
-    let recorder = Recorder::create(&folder.join("history.jsonl"))?;
-    let context = Context::new(options, streams, cluster, recorder, folder.to_owned());
+    let recorder = Recorder::create(&directory.join("history.jsonl"))?;
+    let context = Context::new(options, streams, cluster, recorder, directory.to_owned());
     let made = phases(&context, &workloads, plan).await;
     if context.options.leave_running && made.is_ok() {
         context.cluster.nodes.iter().for_each(|node| node.let_go());
@@ -168,7 +168,8 @@ async fn on_host(
     keep_logs(&context);
     context.recorder.finish()?;
     made?;
-    let results = report::write(folder).map_err(|error| Failure::Harness(format!("{}: {error}", folder.display())))?;
+    let results =
+        report::write(directory).map_err(|error| Failure::Harness(format!("{}: {error}", directory.display())))?;
     let is_riddle = !results.is_as_expected(&context.options.expect) && !context.options.leave_running;
     if context.options.keep_data || is_riddle && data_bytes(&context) <= MOST_DATA {
         keep_data(&context).await?;
@@ -277,7 +278,7 @@ async fn stop_nodes(context: &Context) {
 fn keep_logs(context: &Context) {
     for node in &context.cluster.nodes {
         let deaths: Vec<String> = node.deaths().iter().map(ToString::to_string).collect();
-        let path = node.folder().join("deaths.json");
+        let path = node.directory().join("deaths.json");
         let _ = std::fs::write(path, json!(deaths).to_string());
     }
 }
@@ -286,7 +287,7 @@ fn keep_logs(context: &Context) {
 async fn keep_data(context: &Context) -> io::Result<()> {
     for node in &context.cluster.nodes {
         let mut copy = tokio::process::Command::new("cp");
-        copy.args(["-a", "--sparse=always"]).arg(node.disk.folder()).arg(node.folder().join("data"));
+        copy.args(["-a", "--sparse=always"]).arg(node.disk.directory()).arg(node.directory().join("data"));
         let status = copy.status().await?;
         if !status.success() {
             return Err(io::Error::other(format!("cp of the data of {}: {status}", node.name())));
@@ -296,8 +297,8 @@ async fn keep_data(context: &Context) -> io::Result<()> {
 }
 
 /// The options of a stored run.
-pub fn options_of(folder: &std::path::Path) -> io::Result<Options> {
-    TestInfo::read(folder).map(|test| test.options)
+pub fn options_of(directory: &std::path::Path) -> io::Result<Options> {
+    TestInfo::read(directory).map(|test| test.options)
 }
 
 /// The programs that run: paths, versions and SHA-256 digests.

@@ -18,7 +18,7 @@ const EVERY: Duration = Duration::from_secs(5);
 pub(crate) fn say(context: &Context, text: &str) {
     let line = format!("[{:>6.1} s] {text}", context.recorder.now() as f64 / 1e9);
     println!("{line}");
-    let log = OpenOptions::new().create(true).append(true).open(context.folder.join("harness.log"));
+    let log = OpenOptions::new().create(true).append(true).open(context.directory.join("harness.log"));
     if let Ok(mut log) = log {
         let _ = writeln!(log, "{line}");
     }

@@ -60,9 +60,9 @@ fn in_state<'a>(states: &'a States, wanted: &str) -> Vec<&'a str> {
 /// Gives a node the flags, from its next start on.
 fn define(node: &Node) -> std::io::Result<()> {
     let flags: Vec<Value> = (0..FLAGS).map(|flag| json!({"name": format!("{PREFIX}{flag}")})).collect();
-    let file = node.folder().join("flags.json");
+    let file = node.directory().join("flags.json");
     std::fs::write(&file, json!({"flags": flags}).to_string())?;
-    let mut configuration = std::fs::OpenOptions::new().append(true).open(node.folder().join("warren.conf"))?;
+    let mut configuration = std::fs::OpenOptions::new().append(true).open(node.directory().join("warren.conf"))?;
     writeln!(configuration, "feature_flags.test_definitions = {}", file.display())
 }
 

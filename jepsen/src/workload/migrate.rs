@@ -80,7 +80,7 @@ impl Workload for Migrate {
         Box::pin(async move {
             let node = context.cluster.node(0);
             let exchange = |n| json!({"vhost": "/", "name": format!("{PREFIX}{n}"), "type": "direct", "durable": true});
-            let file = node.folder().join("migrate.json");
+            let file = node.directory().join("migrate.json");
             let preload = async {
                 std::fs::write(
                     &file,

@@ -73,15 +73,15 @@ impl Network for Loopback {
     }
 }
 
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
 #[async_trait]
-impl Disk for Folder {
+impl Disk for Directory {
     fn can(&self, _: Ability) -> bool {
         false
     }
 
-    fn folder(&self) -> &Path {
+    fn directory(&self) -> &Path {
         &self.0
     }
 
@@ -188,7 +188,7 @@ pub fn history(run: Run) -> Vec<Record> {
 
 async fn carry_out(run: Run) -> Vec<Record> {
     let (name, variable) = if run.tested { ("warren-tested", "WARREN_TESTED_BIN") } else { ("warren", "WARREN_BIN") };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let words = ["run", "--seed", "5", "--rate", "20", "--workload", run.workload];
     let mut options = Words::parse_from(words.iter().chain(run.options)).options;
     options.nodes = run.nodes;
@@ -197,21 +197,21 @@ async fn carry_out(run: Run) -> Vec<Record> {
         secret: "only-for-tests".into(),
         lines: Vec::new(),
         arguments: Vec::new(),
-        folder: folder.path().join("nodes"),
+        directory: directory.path().join("nodes"),
     };
     let network = Arc::new(Loopback::claim());
     let disk = |index: usize| {
-        let data = folder.path().join(format!("data{index}"));
+        let data = directory.path().join(format!("data{index}"));
         std::fs::create_dir_all(&data).unwrap();
-        Arc::new(Folder(data)) as Arc<dyn Disk>
+        Arc::new(Directory(data)) as Arc<dyn Disk>
     };
     let disks = (0..run.nodes + run.spare).map(disk).collect();
     let cluster = Cluster::lay_out(settings, run.nodes, network, disks).unwrap();
     cluster.start(READY).await.unwrap();
-    let recorder = Recorder::create(&folder.path().join("history.jsonl")).unwrap();
+    let recorder = Recorder::create(&directory.path().join("history.jsonl")).unwrap();
     let workload = by_name(run.workload, &options).expect("a known workload");
     let processes = workload.processes(options.processes().unwrap());
-    let context = Context::new(options, Streams::new(5), cluster, recorder, folder.path().to_owned());
+    let context = Context::new(options, Streams::new(5), cluster, recorder, directory.path().to_owned());
 
     workload.set_up(&context).await.unwrap();
     let clients: Vec<_> = (0..processes)
@@ -234,7 +234,7 @@ async fn carry_out(run: Run) -> Vec<Record> {
     if let Some(keep) = std::env::var_os("WARREN_JEPSEN_KEEP") {
         let keep = Path::new(&keep).join(run.workload);
         std::fs::create_dir_all(&keep).unwrap();
-        std::fs::copy(folder.path().join("history.jsonl"), keep.join("history.jsonl")).unwrap();
+        std::fs::copy(directory.path().join("history.jsonl"), keep.join("history.jsonl")).unwrap();
     }
     records
 }

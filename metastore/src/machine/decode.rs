@@ -97,7 +97,7 @@ fn field_value(stored: wire::FieldValue) -> Option<FieldValue> {
         wire::FieldValueKind::Text(text) => FieldValue::Text(text),
         wire::FieldValueKind::Integer(number) => FieldValue::Integer(number),
         wire::FieldValueKind::Bool(value) => FieldValue::Bool(value),
-        wire::FieldValueKind::Bytes(octets) => FieldValue::Bytes(octets),
+        wire::FieldValueKind::Bytes(bytes) => FieldValue::Bytes(bytes),
         wire::FieldValueKind::List(values) => FieldValue::List(field_values(values.list)?),
     })
 }
@@ -135,7 +135,7 @@ fn field_test(operator: u32, values: Vec<wire::FieldValue>) -> Option<FieldTest>
         (5, Some(value)) => FieldTest::Gt(value),
         (6, Some(value)) => FieldTest::Ge(value),
         (7, None) => FieldTest::IsSet,
-        (9, Some(FieldValue::Bytes(octets))) => FieldTest::Prefix(octets),
+        (9, Some(FieldValue::Bytes(bytes))) => FieldTest::Prefix(bytes),
         (10, Some(FieldValue::Text(regex))) => FieldTest::Regex(NameRegex::new(&regex)),
         _ => return None,
     })

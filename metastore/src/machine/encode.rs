@@ -77,7 +77,7 @@ fn field_value(value: &FieldValue) -> wire::FieldValue {
         FieldValue::Text(text) => wire::FieldValueKind::Text(text.clone()),
         FieldValue::Integer(number) => wire::FieldValueKind::Integer(*number),
         FieldValue::Bool(value) => wire::FieldValueKind::Bool(*value),
-        FieldValue::Bytes(octets) => wire::FieldValueKind::Bytes(octets.clone()),
+        FieldValue::Bytes(bytes) => wire::FieldValueKind::Bytes(bytes.clone()),
         FieldValue::List(list) => {
             wire::FieldValueKind::List(wire::FieldValues { list: list.iter().map(field_value).collect() })
         }
@@ -106,7 +106,7 @@ fn field_test(field: &str, test: &FieldTest) -> wire::FieldTest {
         FieldTest::Ge(value) => (6, vec![field_value(value)]),
         FieldTest::IsSet => (7, Vec::new()),
         FieldTest::In(values) => (8, values.iter().map(field_value).collect()),
-        FieldTest::Prefix(octets) => (9, vec![field_value(&FieldValue::Bytes(octets.clone()))]),
+        FieldTest::Prefix(bytes) => (9, vec![field_value(&FieldValue::Bytes(bytes.clone()))]),
         FieldTest::Regex(regex) => (10, vec![field_value(&FieldValue::Text(regex.source().to_owned()))]),
     };
     wire::FieldTest { field: field.to_owned(), operator, values }

@@ -308,7 +308,7 @@ proptest! {
     fn damaged_commands_never_panic(acts in vec(act(), 1..20), flips in vec((any::<u16>(), any::<u8>()), 1..4)) {
         // Records of damaged commands may not be readable, so what to write is read elsewhere.
         let mut log = Log::default();
-        let mut damaged = Log::default();
+        let mut corrupted = Log::default();
         let flip = |bytes: &mut Vec<u8>| {
             for (at, to) in &flips {
                 let at = usize::from(*at) % bytes.len();
@@ -321,14 +321,14 @@ proptest! {
             flip(&mut command);
             // Most do nothing now, and the next is to find something.
             for command in [command, write.to_bytes(None)] {
-                let meta = damaged.meta();
-                damaged.machine.apply(meta, &command);
-                prop_assert_eq!(damaged.machine.check_invariants(), Ok(()));
+                let meta = corrupted.meta();
+                corrupted.machine.apply(meta, &command);
+                prop_assert_eq!(corrupted.machine.check_invariants(), Ok(()));
             }
             log.act(act);
         }
         // A snapshot whose content is damaged under a right checksum: refused, or sound and fit to go on.
-        let mut bytes = damaged.machine.snapshot();
+        let mut bytes = corrupted.machine.snapshot();
         flip(&mut bytes);
         if let Ok(machine) = Machine::restore(&sealed(bytes)) {
             prop_assert_eq!(machine.check_invariants(), Ok(()));

@@ -186,7 +186,7 @@ proptest! {
 
     #[test]
     fn records_that_cannot_be_read_do_no_harm_to_the_others(
-        acts in vec(act(), 1..60), damage in vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..6)
+        acts in vec(act(), 1..60), corruption in vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..6)
     ) {
         let mut log = Log::default();
         let fed = Projections::new();
@@ -198,7 +198,7 @@ proptest! {
                 feed(outcome, &log);
             }
         }
-        for (node, at, byte) in damage {
+        for (node, at, byte) in corruption {
             let tree = log.machine.tree();
             let mut payloads = Vec::new();
             let everything = Pattern::new(vec![Step::AnyDepth]);

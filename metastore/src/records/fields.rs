@@ -145,7 +145,7 @@ impl FieldType for Arc<[u8]> {
 
     fn write(value: Option<FieldValue>) -> Option<Self> {
         match value {
-            Some(FieldValue::Bytes(octets)) => FieldTable::decode_bare(&octets).is_ok().then(|| octets.into()),
+            Some(FieldValue::Bytes(bytes)) => FieldTable::decode_bare(&bytes).is_ok().then(|| bytes.into()),
             None => Some(Arc::default()),
             Some(_) => None,
         }

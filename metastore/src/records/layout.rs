@@ -271,16 +271,16 @@ impl<'a> Place<'a> {
                     EXCHANGE => false,
                     _ => return None,
                 };
-                Place::Binding { vhost, source: name, to_queue, destination: text(destination)?, key: octets(key)? }
+                Place::Binding { vhost, source: name, to_queue, destination: text(destination)?, key: bytes(key)? }
             }
             _ => return None,
         })
     }
 }
 
-fn octets(component: &Component) -> Option<&Arc<[u8]>> {
+fn bytes(component: &Component) -> Option<&Arc<[u8]>> {
     match component {
-        Component::Name(octets) => Some(octets),
+        Component::Name(bytes) => Some(bytes),
         Component::Symbol(_) => None,
     }
 }

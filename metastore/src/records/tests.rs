@@ -105,7 +105,7 @@ fn read<R: Record>(payload: &Payload) {
 proptest! {
     #[test]
     fn damaged_records_are_refused_or_read(
-        which in 0usize..11, damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), rest: Vec<u8>
+        which in 0usize..11, corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), rest: Vec<u8>
     ) {
         let owner = SessionOwner { node: NodeId(1), incarnation: 2, connection: 3 };
         let member = Member { uid: MemberUid(4), node: NodeId(5), node_incarnation: Incarnation(6), joined: true };
@@ -123,7 +123,7 @@ proptest! {
             GlobalParameter { value: json!([true]), ..GlobalParameter::default() }.encode(),
         ][which].clone();
         let mut bytes = [&payload.bytes[..], &rest].concat();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }

@@ -2,7 +2,7 @@
 
 use warren_proto::ids::Reference;
 
-use super::name_test::{NameRegex, NameTest, glob_matches, octets};
+use super::name_test::{NameRegex, NameTest, bytes, glob_matches};
 use super::node::Node;
 use super::path::Component;
 use super::predicate::Predicate;
@@ -118,8 +118,8 @@ impl Condition {
         match self {
             Condition::Is(component) => component == name,
             Condition::AnyName => true,
-            Condition::NameMatches(glob) => glob_matches(glob, octets(name)),
-            Condition::NameRegex(regex) => regex.is_match(octets(name)),
+            Condition::NameMatches(glob) => glob_matches(glob, bytes(name)),
+            Condition::NameRegex(regex) => regex.is_match(bytes(name)),
             Condition::PathMatches(test) => test.passes(name),
             Condition::Data(predicate) => {
                 node.payload.as_ref().is_some_and(|payload| records::fields_match(payload, predicate))
@@ -199,8 +199,8 @@ impl Condition {
     pub(crate) fn admits_name(&self, name: &Component) -> bool {
         match self {
             Condition::Is(component) => component == name,
-            Condition::NameMatches(glob) => glob_matches(glob, octets(name)),
-            Condition::NameRegex(regex) => regex.is_match(octets(name)),
+            Condition::NameMatches(glob) => glob_matches(glob, bytes(name)),
+            Condition::NameRegex(regex) => regex.is_match(bytes(name)),
             Condition::PathMatches(test) => test.passes(name),
             Condition::All(list) => list.iter().all(|c| c.admits_name(name)),
             Condition::Any(list) => list.iter().any(|c| c.admits_name(name)),

@@ -46,8 +46,8 @@ impl NameRegex {
     }
 
     /// Whether it is found anywhere in the octets.
-    pub fn is_match(&self, octets: &[u8]) -> bool {
-        self.compiled().as_ref().is_ok_and(|regex| regex.is_match(octets))
+    pub fn is_match(&self, bytes: &[u8]) -> bool {
+        self.compiled().as_ref().is_ok_and(|regex| regex.is_match(bytes))
     }
 }
 
@@ -77,15 +77,15 @@ impl NameTest {
     pub fn passes(&self, name: &Component) -> bool {
         match self {
             NameTest::Any => true,
-            NameTest::Regex(regex) => regex.is_match(octets(name)),
+            NameTest::Regex(regex) => regex.is_match(bytes(name)),
         }
     }
 }
 
 /// A name's octets, or a symbol's word.
-pub(super) fn octets(component: &Component) -> &[u8] {
+pub(super) fn bytes(component: &Component) -> &[u8] {
     match component {
-        Component::Name(octets) => octets,
+        Component::Name(bytes) => bytes,
         Component::Symbol(symbol) => symbol.as_str().as_bytes(),
     }
 }

@@ -50,14 +50,14 @@ pub enum Component {
 
 impl Component {
     /// A name.
-    pub fn name(octets: impl AsRef<[u8]>) -> Self {
-        Component::Name(Arc::from(octets.as_ref()))
+    pub fn name(bytes: impl AsRef<[u8]>) -> Self {
+        Component::Name(Arc::from(bytes.as_ref()))
     }
 
     /// The octets of a name; `None` for a symbol.
     pub fn as_name(&self) -> Option<&[u8]> {
         match self {
-            Component::Name(octets) => Some(octets),
+            Component::Name(bytes) => Some(bytes),
             Component::Symbol(_) => None,
         }
     }
@@ -71,13 +71,13 @@ impl Component {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let (tag, octets) = match self {
+        let (tag, bytes) = match self {
             Component::Symbol(symbol) => (0, symbol.as_str().as_bytes()),
-            Component::Name(octets) => (1, &octets[..]),
+            Component::Name(bytes) => (1, &bytes[..]),
         };
         out.push(tag);
-        prost::encoding::encode_varint(octets.len() as u64, out);
-        out.extend_from_slice(octets);
+        prost::encoding::encode_varint(bytes.len() as u64, out);
+        out.extend_from_slice(bytes);
     }
 
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
@@ -87,11 +87,11 @@ impl Component {
         if len > MAX_NAME {
             return None;
         }
-        let (octets, rest) = input.split_at_checked(len)?;
+        let (bytes, rest) = input.split_at_checked(len)?;
         *input = rest;
         match tag {
-            0 => Some(Component::Symbol(Symbol::new(std::str::from_utf8(octets).ok()?)?)),
-            1 => Some(Component::name(octets)),
+            0 => Some(Component::Symbol(Symbol::new(std::str::from_utf8(bytes).ok()?)?)),
+            1 => Some(Component::name(bytes)),
             _ => None,
         }
     }
@@ -108,9 +108,9 @@ impl fmt::Display for Component {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Component::Symbol(symbol) => fmt::Debug::fmt(symbol, f),
-            Component::Name(octets) => {
-                let dots = matches!(&octets[..], b"." | b"..");
-                for &b in octets.iter() {
+            Component::Name(bytes) => {
+                let dots = matches!(&bytes[..], b"." | b"..");
+                for &b in bytes.iter() {
                     if b.is_ascii_alphanumeric() || b"-_.~".contains(&b) && !dots {
                         write!(f, "{}", b as char)?;
                     } else {

@@ -112,8 +112,8 @@ impl FieldTest {
             (FieldTest::Gt(other), value) => order(value, other).is_some_and(|order| order.is_gt()),
             (FieldTest::Ge(other), value) => order(value, other).is_some_and(|order| order.is_ge()),
             (FieldTest::In(list), value) => list.contains(value),
-            (FieldTest::Prefix(prefix), value) => octets(value).is_some_and(|octets| octets.starts_with(prefix)),
-            (FieldTest::Regex(regex), value) => octets(value).is_some_and(|octets| regex.is_match(octets)),
+            (FieldTest::Prefix(prefix), value) => bytes(value).is_some_and(|bytes| bytes.starts_with(prefix)),
+            (FieldTest::Regex(regex), value) => bytes(value).is_some_and(|bytes| regex.is_match(bytes)),
         }
     }
 }
@@ -129,10 +129,10 @@ fn order(left: &FieldValue, right: &FieldValue) -> Option<std::cmp::Ordering> {
     }
 }
 
-fn octets(value: &FieldValue) -> Option<&[u8]> {
+fn bytes(value: &FieldValue) -> Option<&[u8]> {
     match value {
         FieldValue::Text(text) => Some(text.as_bytes()),
-        FieldValue::Bytes(octets) => Some(octets),
+        FieldValue::Bytes(bytes) => Some(bytes),
         FieldValue::Integer(_) | FieldValue::Bool(_) | FieldValue::List(_) => None,
     }
 }

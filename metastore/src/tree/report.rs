@@ -43,7 +43,7 @@ pub struct Touched {
 impl Report {
     /// The answer about what a command did.
     pub(crate) fn of(&self, changes: &Changes) -> Result<Vec<Touched>, MetaError> {
-        let mut octets = 0;
+        let mut bytes = 0;
         let mut touched = Vec::new();
         for (path, change) in changes.iter() {
             if change.delete_reason == Some(DeleteReason::KeepWhile) && !self.indirect_deletes {
@@ -53,8 +53,8 @@ impl Report {
                 payload: old.payload.clone().filter(|_| self.payload),
                 properties: self.properties(change.new.as_ref().unwrap_or(old).properties),
             });
-            octets += node.as_ref().and_then(|node| node.payload.as_ref()).map_or(0, size);
-            if octets > MAX_ANSWERED || touched.len() >= MAX_VISITED {
+            bytes += node.as_ref().and_then(|node| node.payload.as_ref()).map_or(0, size);
+            if bytes > MAX_ANSWERED || touched.len() >= MAX_VISITED {
                 return Err(MetaError::TxnTooLarge);
             }
             touched.push(Touched { path: path.clone(), node, delete_reason: change.delete_reason });

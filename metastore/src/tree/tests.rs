@@ -57,7 +57,7 @@ impl Model {
             Condition::Is(component) => component == name,
             Condition::AnyName | Condition::PathMatches(NameTest::Any) => true,
             Condition::NameMatches(glob) => match (name, &glob[..]) {
-                (Component::Name(octets), b"a*") => octets.starts_with(b"a"),
+                (Component::Name(bytes), b"a*") => bytes.starts_with(b"a"),
                 (Component::Symbol(_), b"a*") => false,
                 _ => unreachable!("not generated"),
             },

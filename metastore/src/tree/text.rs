@@ -92,7 +92,7 @@ fn step(text: &str) -> Result<Step, TextError> {
     }
     // A star that is meant as such cannot be written in a glob.
     let condition = if parts.iter().any(|part| part.contains(&b'*')) {
-        let escaped = |part: &Vec<u8>| part.iter().map(|octet| format!(r"\x{octet:02X}")).collect::<String>();
+        let escaped = |part: &Vec<u8>| part.iter().map(|byte| format!(r"\x{byte:02X}")).collect::<String>();
         let parts: Vec<String> = parts.iter().map(escaped).collect();
         Condition::NameRegex(NameRegex::new(&format!(r"(?s-u)\A{}\z", parts.join(".*"))))
     } else {
@@ -102,22 +102,22 @@ fn step(text: &str) -> Result<Step, TextError> {
 }
 
 fn decoded(text: &str) -> Result<Vec<u8>, TextError> {
-    let mut octets = Vec::with_capacity(text.len());
+    let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((&octet, after)) = rest.split_first() {
+    while let Some((&byte, after)) = rest.split_first() {
         rest = after;
-        if octet != b'%' {
-            octets.push(octet);
+        if byte != b'%' {
+            bytes.push(byte);
             continue;
         }
         let digit = |at: usize| after.get(at).and_then(|digit| (*digit as char).to_digit(16));
         let (Some(high), Some(low)) = (digit(0), digit(1)) else {
             return Err(TextError::Escape(text.to_owned()));
         };
-        octets.push((high * 16 + low) as u8);
+        bytes.push((high * 16 + low) as u8);
         rest = &after[2..];
     }
-    Ok(octets)
+    Ok(bytes)
 }
 
 /// The text form; a condition that has none is shown in brackets.
@@ -132,7 +132,7 @@ impl fmt::Display for Pattern {
                 Step::AnyDepth => write!(f, "/**")?,
                 Step::Where(Condition::AnyName) => write!(f, "/*")?,
                 Step::Where(Condition::NameMatches(glob)) => {
-                    let parts = glob.split(|octet| *octet == b'*').map(|part| Component::name(part).to_string());
+                    let parts = glob.split(|byte| *byte == b'*').map(|part| Component::name(part).to_string());
                     write!(f, "/{}", parts.collect::<Vec<_>>().join("*"))?;
                 }
                 Step::Where(condition) => write!(f, "/[{condition:?}]")?,

@@ -34,14 +34,14 @@ pub struct Traffic {
 
 impl Traffic {
     /// A read brought so many octets.
-    pub fn read(&self, octets: usize) {
-        self.received.fetch_add(octets as u64, Ordering::Relaxed);
+    pub fn read(&self, bytes: usize) {
+        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A write took so many octets.
-    pub fn wrote(&self, octets: usize) {
-        self.sent.fetch_add(octets as u64, Ordering::Relaxed);
+    pub fn wrote(&self, bytes: usize) {
+        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 }

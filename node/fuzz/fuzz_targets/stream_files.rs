@@ -22,7 +22,7 @@ fn chunk(offset: u64) -> Chunk {
 }
 
 /// Overwrites bytes, given as pairs of a position and a value. `seal` gets each chunk or index record afterwards.
-fn damage(path: &Path, changes: &[u8], seal: impl Fn(&mut [u8])) -> io::Result<()> {
+fn corrupt(path: &Path, changes: &[u8], seal: impl Fn(&mut [u8])) -> io::Result<()> {
     let mut file = fs::read(path)?;
     let len = file.len();
     for &[position, value] in changes.as_chunks::<2>().0 {
@@ -38,13 +38,13 @@ fn run(directory: &Path, sealed: bool, in_segment: &[u8], in_index: &[u8]) -> io
         store.append(&segment, chunk.clone())?;
         segment.push(&chunk);
     }
-    damage(&directory.join(format!("{:020}.segment", 0)), in_segment, |chunk| {
+    corrupt(&directory.join(format!("{:020}.segment", 0)), in_segment, |chunk| {
         let checksum = crc32fast::hash(&chunk[CHECKSUM..chunk.len() - ENTRY.len()]);
         if sealed {
             chunk[..CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
         }
     })?;
-    damage(&directory.join(format!("{:020}.index", 0)), in_index, |record| {
+    corrupt(&directory.join(format!("{:020}.index", 0)), in_index, |record| {
         let (fields, checksum) = record.split_at_mut(record.len() - CHECKSUM);
         if sealed {
             checksum.copy_from_slice(&crc32fast::hash(fields).to_be_bytes());

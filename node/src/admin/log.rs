@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_found_however_long_the_log_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("w.log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("w.log");
         fs::write(&path, "one\ntwo\nthree\n").unwrap();
         assert_eq!(last_lines(&path, 2).unwrap(), ["two", "three"]);
         assert_eq!(last_lines(&path, 9).unwrap(), ["one", "two", "three"]);
@@ -166,15 +166,15 @@ mod tests {
 
     #[test]
     fn a_log_is_followed_line_by_line_and_into_its_next_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("w.log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("w.log");
         fs::write(&path, "old\n").unwrap();
         let (text, place) = news(&path, None).unwrap();
         assert_eq!(text, "");
         fs::write(&path, "old\nnew\nhal").unwrap();
         let (text, place) = news(&path, Some(place)).unwrap();
         assert_eq!(text, "new\n");
-        let moved = folder.path().join("w.log.1");
+        let moved = directory.path().join("w.log.1");
         fs::rename(&path, &moved).unwrap();
         assert_eq!(news(&path, Some(place)).unwrap(), (String::new(), place));
         fs::write(&moved, "old\nnew\nhalf\n").unwrap();

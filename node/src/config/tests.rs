@@ -10,8 +10,8 @@ use warren_broker::operations::policy::PolicySpec;
 use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy};
 
 pub(super) fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("w.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("w.conf");
     std::fs::write(&file, text).unwrap();
     load_file(&file, variables)
 }
@@ -289,9 +289,9 @@ fn later_values_win() {
 
 #[test]
 fn a_folder_of_files_comes_after_the_main_file_in_order() {
-    let folder = tempfile::tempdir().unwrap();
-    let main = folder.path().join("w.conf");
-    let more = folder.path().join("conf.d");
+    let directory = tempfile::tempdir().unwrap();
+    let main = directory.path().join("w.conf");
+    let more = directory.path().join("conf.d");
     std::fs::create_dir(&more).unwrap();
     std::fs::write(&main, "heartbeat = 1\nchannel_max = 1\n").unwrap();
     std::fs::write(more.join("20-b.conf"), "heartbeat = 3\n").unwrap();

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::Frame;
-use super::octets::Octets;
+use super::octets::ByteReader;
 use super::properties::PropertiesRef;
 use super::reply::{ProtocolError, ReplyCode};
 
@@ -34,8 +34,8 @@ impl ContentHeader {
     /// Reads a header frame's payload; `is_known` tells property blocks that were checked before, often those of the last
     /// messages: they are not checked again.
     pub fn decode_after(mut payload: Bytes, is_known: impl FnOnce(&[u8]) -> bool) -> Result<Self, ProtocolError> {
-        let mut octets = Octets::new(&payload);
-        let (Some(class), Some(weight), Some(body_size)) = (octets.u16(), octets.u16(), octets.u64()) else {
+        let mut bytes = ByteReader::new(&payload);
+        let (Some(class), Some(weight), Some(body_size)) = (bytes.u16(), bytes.u16(), bytes.u64()) else {
             return Err(ProtocolError::new(ReplyCode::FrameError, "content header is truncated"));
         };
         if class != BASIC_CLASS {

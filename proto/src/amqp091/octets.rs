@@ -42,13 +42,13 @@ impl From<MalformedArguments> for ProtocolError {
 
 /// A cursor over bytes that somebody else sent.
 #[derive(Debug, Clone)]
-pub(crate) struct Octets<'a> {
+pub(crate) struct ByteReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Octets<'a> {
+impl<'a> ByteReader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Octets { rest: bytes }
+        ByteReader { rest: bytes }
     }
 
     pub(crate) fn rest(&self) -> &'a [u8] {
@@ -108,7 +108,7 @@ impl<'a> Octets<'a> {
 #[derive(Debug)]
 pub(crate) struct ArgumentReader<'a> {
     source: &'a Bytes,
-    octets: Octets<'a>,
+    bytes: ByteReader<'a>,
     /// The octet that bits are taken from, and the next bit's number.
     bits: Option<(u8, u32)>,
     /// A short string in the field that is read need not be UTF-8.
@@ -118,7 +118,7 @@ pub(crate) struct ArgumentReader<'a> {
 impl<'a> ArgumentReader<'a> {
     /// Reads from `source` after its first `skip` bytes, which must be there.
     pub(crate) fn new(source: &'a Bytes, skip: usize) -> Self {
-        ArgumentReader { source, octets: Octets::new(&source[skip..]), bits: None, binary: false }
+        ArgumentReader { source, bytes: ByteReader::new(&source[skip..]), bits: None, binary: false }
     }
 
     /// Begins a field.
@@ -128,18 +128,18 @@ impl<'a> ArgumentReader<'a> {
     }
 
     pub(crate) fn finish(self) -> Result<(), MalformedArguments> {
-        if self.octets.is_empty() { Ok(()) } else { Err(MalformedArguments::Trailing) }
+        if self.bytes.is_empty() { Ok(()) } else { Err(MalformedArguments::Trailing) }
     }
 
-    fn plain<T>(&mut self, read: impl FnOnce(&mut Octets<'a>) -> Option<T>) -> Result<T, MalformedArguments> {
+    fn plain<T>(&mut self, read: impl FnOnce(&mut ByteReader<'a>) -> Option<T>) -> Result<T, MalformedArguments> {
         self.bits = None;
-        read(&mut self.octets).ok_or(MalformedArguments::Truncated)
+        read(&mut self.bytes).ok_or(MalformedArguments::Truncated)
     }
 
     fn bit(&mut self) -> Result<bool, MalformedArguments> {
         let (octet, n) = match self.bits {
             Some((octet, n)) if n < 8 => (octet, n),
-            _ => (self.octets.u8().ok_or(MalformedArguments::Truncated)?, 0),
+            _ => (self.bytes.u8().ok_or(MalformedArguments::Truncated)?, 0),
         };
         self.bits = Some((octet, n + 1));
         Ok(octet >> n & 1 == 1)

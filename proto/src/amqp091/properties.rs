@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::octets::{MalformedArguments, Octets, put_short, put_sized};
+use super::octets::{ByteReader, MalformedArguments, put_short, put_sized};
 use super::short_str::ShortStr;
 use crate::table::{FieldTable, FieldValue, TableRef};
 
@@ -93,22 +93,22 @@ impl<'a> PropertiesRef<'a> {
 
     /// Finds the properties of a block that was checked before it was stored; the headers are not looked into.
     pub fn locate(block: &'a [u8]) -> Result<Self, MalformedArguments> {
-        let mut octets = Octets::new(block);
-        let flags = octets.u16().ok_or(MalformedArguments::Truncated)?;
+        let mut bytes = ByteReader::new(block);
+        let flags = bytes.u16().ok_or(MalformedArguments::Truncated)?;
         if flags & 0b10 != 0 {
             return Err(MalformedArguments::UnknownProperties);
         }
-        if flags & CONTINUATION != 0 && octets.u16().ok_or(MalformedArguments::Truncated)? != 0 {
+        if flags & CONTINUATION != 0 && bytes.u16().ok_or(MalformedArguments::Truncated)? != 0 {
             return Err(MalformedArguments::UnknownProperties);
         }
         let mut at = [0; Property::COUNT + 1];
         for property in Property::ALL {
-            at[property as usize] = (block.len() - octets.rest().len()) as u32;
+            at[property as usize] = (block.len() - bytes.rest().len()) as u32;
             if flags & property.flag() != 0 {
-                skip(property, &mut octets)?;
+                skip(property, &mut bytes)?;
             }
         }
-        if !octets.is_empty() {
+        if !bytes.is_empty() {
             return Err(MalformedArguments::Trailing);
         }
         at[Property::COUNT] = block.len() as u32;
@@ -118,17 +118,17 @@ impl<'a> PropertiesRef<'a> {
     /// Whether an encoded block has delivery mode 2. Skips the three properties before it and reads no others.
     pub(crate) fn block_is_persistent(block: &[u8]) -> bool {
         let delivery_mode = || {
-            let mut octets = Octets::new(block);
-            let flags = octets.u16().filter(|flags| flags & Property::DeliveryMode.flag() != 0)?;
+            let mut bytes = ByteReader::new(block);
+            let flags = bytes.u16().filter(|flags| flags & Property::DeliveryMode.flag() != 0)?;
             if flags & CONTINUATION != 0 {
-                octets.u16()?;
+                bytes.u16()?;
             }
             for property in [Property::ContentType, Property::ContentEncoding, Property::Headers] {
                 if flags & property.flag() != 0 {
-                    skip(property, &mut octets).ok()?;
+                    skip(property, &mut bytes).ok()?;
                 }
             }
-            octets.rest().first().copied()
+            bytes.rest().first().copied()
         };
         delivery_mode() == Some(2)
     }
@@ -296,27 +296,27 @@ impl<'a> PropertiesRef<'a> {
 }
 
 fn field_len(bytes: &[u8]) -> Option<usize> {
-    let mut octets = Octets::new(bytes);
-    octets.short()?;
-    let size = match octets.u8()? {
+    let mut raw = ByteReader::new(bytes);
+    raw.short()?;
+    let size = match raw.u8()? {
         b't' | b'b' | b'B' => 1,
         b's' | b'u' => 2,
         b'I' | b'i' | b'f' => 4,
         b'D' => 5,
         b'l' | b'L' | b'd' | b'T' => 8,
-        b'S' | b'x' | b'A' | b'F' => octets.u32()? as usize,
+        b'S' | b'x' | b'A' | b'F' => raw.u32()? as usize,
         _ => 0,
     };
-    octets.take(size)?;
-    Some(bytes.len() - octets.rest().len())
+    raw.take(size)?;
+    Some(bytes.len() - raw.rest().len())
 }
 
-fn skip(property: Property, octets: &mut Octets<'_>) -> Result<(), MalformedArguments> {
+fn skip(property: Property, bytes: &mut ByteReader<'_>) -> Result<(), MalformedArguments> {
     let found = match property {
-        Property::Headers => octets.long().is_some(),
-        Property::DeliveryMode | Property::Priority => octets.u8().is_some(),
-        Property::Timestamp => octets.u64().is_some(),
-        _ => octets.short().is_some(),
+        Property::Headers => bytes.long().is_some(),
+        Property::DeliveryMode | Property::Priority => bytes.u8().is_some(),
+        Property::Timestamp => bytes.u64().is_some(),
+        _ => bytes.short().is_some(),
     };
     if found { Ok(()) } else { Err(MalformedArguments::Truncated) }
 }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::content::BASIC_CLASS;
 use super::frame::{FRAME_END, FRAME_OVERHEAD, FrameKind, put_frame_head};
 use super::method::{BasicAck, BasicDeliver, BasicGetOk, BasicPublish, BasicReturn};
-use super::octets::{MalformedArguments, Octets, put_short};
+use super::octets::{ByteReader, MalformedArguments, put_short};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::fitting;
 use crate::egress::FrameSink;
@@ -74,16 +74,16 @@ impl<'a> From<DeliverRef<'a>> for RawDeliver<'a> {
 
 /// Class and method id of a method frame's payload.
 pub fn method_ids(payload: &[u8]) -> Option<(u16, u16)> {
-    let mut octets = Octets::new(payload);
-    Some((octets.u16()?, octets.u16()?))
+    let mut bytes = ByteReader::new(payload);
+    Some((bytes.u16()?, bytes.u16()?))
 }
 
-fn arguments(payload: &[u8]) -> Result<Octets<'_>, MalformedArguments> {
-    payload.get(4..).map(Octets::new).ok_or(MalformedArguments::Truncated)
+fn arguments(payload: &[u8]) -> Result<ByteReader<'_>, MalformedArguments> {
+    payload.get(4..).map(ByteReader::new).ok_or(MalformedArguments::Truncated)
 }
 
-fn end<T>(octets: &Octets<'_>, value: T) -> Result<T, MalformedArguments> {
-    if octets.is_empty() { Ok(value) } else { Err(MalformedArguments::Trailing) }
+fn end<T>(bytes: &ByteReader<'_>, value: T) -> Result<T, MalformedArguments> {
+    if bytes.is_empty() { Ok(value) } else { Err(MalformedArguments::Trailing) }
 }
 
 impl<'a> PublishRef<'a> {
@@ -107,13 +107,13 @@ impl<'a> RawPublish<'a> {
     }
 
     fn read(payload: &'a [u8]) -> Result<Self, MalformedArguments> {
-        let mut octets = arguments(payload)?;
-        octets.u16().ok_or(MalformedArguments::Truncated)?;
-        let exchange = octets.short_str()?;
-        let routing_key = octets.short().ok_or(MalformedArguments::Truncated)?;
-        let bits = octets.u8().ok_or(MalformedArguments::Truncated)?;
+        let mut bytes = arguments(payload)?;
+        bytes.u16().ok_or(MalformedArguments::Truncated)?;
+        let exchange = bytes.short_str()?;
+        let routing_key = bytes.short().ok_or(MalformedArguments::Truncated)?;
+        let bits = bytes.u8().ok_or(MalformedArguments::Truncated)?;
         let publish = RawPublish { exchange, routing_key, mandatory: bits & 1 != 0, immediate: bits & 2 != 0 };
-        end(&octets, publish)
+        end(&bytes, publish)
     }
 }
 
@@ -124,13 +124,13 @@ impl<'a> DeliverRef<'a> {
     }
 
     fn read(payload: &'a [u8]) -> Result<Self, MalformedArguments> {
-        let mut octets = arguments(payload)?;
-        let consumer_tag = octets.short_str()?;
-        let delivery_tag = octets.u64().ok_or(MalformedArguments::Truncated)?;
-        let redelivered = octets.u8().ok_or(MalformedArguments::Truncated)? & 1 != 0;
-        let exchange = octets.short_str()?;
-        let routing_key = octets.short_str()?;
-        end(&octets, DeliverRef { consumer_tag, delivery_tag, redelivered, exchange, routing_key })
+        let mut bytes = arguments(payload)?;
+        let consumer_tag = bytes.short_str()?;
+        let delivery_tag = bytes.u64().ok_or(MalformedArguments::Truncated)?;
+        let redelivered = bytes.u8().ok_or(MalformedArguments::Truncated)? & 1 != 0;
+        let exchange = bytes.short_str()?;
+        let routing_key = bytes.short_str()?;
+        end(&bytes, DeliverRef { consumer_tag, delivery_tag, redelivered, exchange, routing_key })
     }
 }
 

@@ -164,7 +164,7 @@ proptest! {
 
     #[test]
     fn a_damaged_message_is_refused_or_read(
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: prop::sample::Index
+        corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: prop::sample::Index
     ) {
         let keys = FieldValue::Array([FieldValue::from("a"), FieldValue::from("b")].into_iter().collect());
         let headers = FieldTable::new().with("CC", keys.clone()).with("BCC", keys).with("n", 7);
@@ -174,7 +174,7 @@ proptest! {
             ..Properties::persistent()
         };
         let mut bytes = stored(&message(&properties)).to_vec();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }

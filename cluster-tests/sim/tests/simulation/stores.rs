@@ -18,8 +18,8 @@ fn write(store: &impl LogStore, step: &Step) {
 #[test]
 fn the_simulated_disk_and_the_real_store_hold_the_same() {
     for begin in [1, 10_000, 20_000] {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut real, simulated) = (open(folder.path()), SimDisk::new(0));
+        let directory = tempfile::tempdir().unwrap();
+        let (mut real, simulated) = (open(directory.path()), SimDisk::new(0));
         let mut model = Model::default();
         for n in begin..begin + 250 {
             let step = model.step(n);
@@ -27,7 +27,7 @@ fn the_simulated_disk_and_the_real_store_hold_the_same() {
             write(&simulated, &step);
             if n % 50 == 0 {
                 drop(real);
-                real = open(folder.path());
+                real = open(directory.path());
                 simulated.crash(0).unwrap();
             }
             if n % 5 == 0 {

@@ -536,8 +536,8 @@ impl Replicas {
     async fn complete_member(&self, queue: &Queue) {
         let Some(own) = queue.members.iter().find(|m| m.node == self.me) else { return };
         let lost = own.node_incarnation.0 != self.incarnation;
-        let damaged = self.quarantine.is_damaged(queue.group);
-        if !lost && !damaged && !self.waits_to_join(queue.group, own.uid) {
+        let corrupted = self.quarantine.is_corrupted(queue.group);
+        if !lost && !corrupted && !self.waits_to_join(queue.group, own.uid) {
             return;
         }
         if lost && queue.members.len() == 1 {
@@ -547,7 +547,7 @@ impl Replicas {
             );
             return;
         }
-        if damaged && let Err(error) = self.replace_damaged(queue, own).await {
+        if corrupted && let Err(error) = self.replace_corrupted(queue, own).await {
             tracing::warn!(
                 queue = %queue.name, vhost = %queue.vhost, %error,
                 "failed to replace corrupt replica, will retry; its data is kept"

@@ -35,7 +35,7 @@ pub enum QueueChange {
     /// A queue was deleted.
     Deleted(GroupId),
     /// A group has data on this node that cannot be read.
-    Damaged(GroupId),
+    Corrupted(GroupId),
     /// Anything may have changed.
     Compare,
 }
@@ -80,7 +80,7 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
             QueueChange::Changed(group) => replicas.follow_members(group).await,
             QueueChange::Deleted(group) if !replicas.exists(group) => replicas.hosts.remove_member(group).await,
             QueueChange::Deleted(_) => {}
-            QueueChange::Damaged(group) => {
+            QueueChange::Corrupted(group) => {
                 replicas.stop_corrupt_replica(group);
                 complete = Some(NEXT_LEADER);
             }

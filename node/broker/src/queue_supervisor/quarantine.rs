@@ -24,7 +24,8 @@ impl Replicas {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
     pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
         let mut files = Vec::new();
-        for file in files_in(&self.quarantine.folder)?.into_iter().chain(files_in(&self.classic.quarantine_path())?) {
+        for file in files_in(&self.quarantine.directory)?.into_iter().chain(files_in(&self.classic.quarantine_path())?)
+        {
             files.push((file.path(), file.metadata()?.len));
         }
         files.sort();
@@ -47,18 +48,18 @@ impl Replicas {
     /// while none of the changes that wait, if any do, can be their deletion.
     pub(crate) async fn quarantine_unknown(&self, settled: bool) {
         let mut local = self.queues.groups();
-        let damaged = self.quarantine.damaged();
-        for group in damaged.iter().filter(|group| self.queues.has_group(**group)) {
+        let corrupted = self.quarantine.corrupted();
+        for group in corrupted.iter().filter(|group| self.queues.has_group(**group)) {
             // Its shard was too busy to be told.
             let _ = self.queues.close_group(*group);
         }
-        local.extend(&damaged);
+        local.extend(&corrupted);
         local.extend(self.quarantine.unknown.lock().keys());
         local.sort_unstable();
         local.dedup();
         let is_here = |queue: &Queue| queue.members.iter().any(|member| member.node == self.me);
         let unknown = |group: &GroupId| match self.metadata.queue_of_group(*group) {
-            Some(queue) => damaged.contains(group) && !is_here(&queue),
+            Some(queue) => corrupted.contains(group) && !is_here(&queue),
             None => true,
         };
         let unknown: Vec<GroupId> = local.into_iter().filter(unknown).collect();
@@ -90,7 +91,7 @@ impl Replicas {
         if self.quarantine.full.lock().is_some_and(|since| since.elapsed() < NO_ROOM) {
             return false;
         }
-        let (store, folder) = (Arc::clone(&self.quarantine.store), self.quarantine.folder.clone());
+        let (store, directory) = (Arc::clone(&self.quarantine.store), self.quarantine.directory.clone());
         let least = self.alarms.figures().disk_limit.saturating_add(ROOM);
         let has_room = move || disk::free(&[store.path().to_owned()]).is_ok_and(|free| free >= least);
         if !has_room() {
@@ -99,7 +100,7 @@ impl Replicas {
             return false;
         }
         let store = Arc::clone(&self.quarantine.store);
-        let written = warren_env::blocking::spawn(move || store.set_aside(group, &folder, &has_room)).await;
+        let written = warren_env::blocking::spawn(move || store.set_aside(group, &directory, &has_room)).await;
         let set = match written {
             Ok(Ok(set)) => set,
             Ok(Err(error)) => {
@@ -119,7 +120,7 @@ impl Replicas {
             let (file, rows, unreadable) = (set.file.display(), set.rows, set.unreadable);
             tracing::warn!(%group, why, %file, rows, unreadable, "replica data quarantined");
         }
-        if let Err(error) = self.hosts.streams.set_aside(group, &self.quarantine.folder) {
+        if let Err(error) = self.hosts.streams.set_aside(group, &self.quarantine.directory) {
             tracing::error!(%group, %error, "failed to quarantine stream segments; left in place");
             return false;
         }
@@ -130,13 +131,13 @@ impl Replicas {
                 return false;
             }
         }
-        self.quarantine.damaged.lock().remove(&group);
+        self.quarantine.corrupted.lock().remove(&group);
         true
     }
 
     /// This node's member of a queue has data that cannot be read: a new member takes its place in the queue's record, and
     /// the data is set aside. It is to be named to the group then.
-    pub(crate) async fn replace_damaged(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
+    pub(crate) async fn replace_corrupted(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
         let target = self.metadata.queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
         // Others lead, so the group lives without this member; else what can still be read here may be all there is.
         if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {

@@ -68,8 +68,8 @@ impl Broker {
         queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
-        let mut damage = classic_store.0.damage().clone();
-        damage.unattributed |= vanished && !damage.exact;
+        let mut corruption = classic_store.0.corruption().clone();
+        corruption.unattributed |= vanished && !corruption.exact;
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
@@ -99,7 +99,7 @@ impl Broker {
         membership::wait_for_metadata(&broker).await?;
         broker.clock.settle().await;
         broker.metadata.set_current();
-        classic::report_damage(&damage, &broker.metadata, broker.me);
+        classic::report_corruption(&corruption, &broker.metadata, broker.me);
         broker.hosts.streams.report_incomplete();
         if lost_writes {
             stores::report_lost_writes(&broker.metadata, broker.me);

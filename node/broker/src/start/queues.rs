@@ -77,7 +77,7 @@ pub(super) fn start_hosts(
     let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups), &streams)?;
     for unopened in quorum.unopened().iter() {
         if matches!(unopened.error, OpenError::Store(StoreError::Corrupt(_))) {
-            quarantine.note_damage(unopened.record.group);
+            quarantine.note_corruption(unopened.record.group);
         }
     }
     let context = classic::Context {

@@ -119,14 +119,14 @@ pub(super) fn watch_corruption(
     changes: mpsc::UnboundedSender<QueueChange>,
 ) {
     let quarantine = Arc::downgrade(quarantine);
-    queues.on_damage(move |group, error| {
+    queues.on_corruption(move |group, error| {
         // Every reader hits the same corruption; report it once.
-        if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_damage(group)) {
+        if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_corruption(group)) {
             tracing::error!(%group, %error, "corrupt replica data, stopping and replacing the replica");
-            let _ = changes.send(QueueChange::Damaged(group));
+            let _ = changes.send(QueueChange::Corrupted(group));
         }
     });
-    metadata.on_damage(|_, error| {
+    metadata.on_corruption(|_, error| {
         let error = error.clone();
         abandon(EXIT_NEEDS_OPERATOR, move || tracing::error!(%error, "corrupt metadata, exiting"));
     });

@@ -40,11 +40,11 @@ fn number(payload: &Payload) -> Option<u64> {
     payload.bytes.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-fn below(folder: &str, key: &str) -> Result<Path, Status> {
+fn below(directory: &str, key: &str) -> Result<Path, Status> {
     if key.is_empty() || key.len() > MAX_NAME || key.contains('/') {
         return Err(Status::invalid_argument("a key is a name without slashes"));
     }
-    Ok(Path::new(["test", folder, key].map(Component::name).into()))
+    Ok(Path::new(["test", directory, key].map(Component::name).into()))
 }
 
 /// The node of a register.

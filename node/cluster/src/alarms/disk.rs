@@ -14,10 +14,10 @@ const SHORT: Duration = Duration::from_secs(1);
 const WRITTEN: u64 = 250_000;
 
 /// Bytes that this process may still write in any of the folders: the least, where they are on several file systems.
-pub fn free(folders: &[PathBuf]) -> io::Result<u64> {
+pub fn free(directories: &[PathBuf]) -> io::Result<u64> {
     let mut least = u64::MAX;
-    for folder in folders {
-        least = least.min(warren_files::free_space(folder)?);
+    for directory in directories {
+        least = least.min(warren_files::free_space(directory)?);
     }
     Ok(least)
 }

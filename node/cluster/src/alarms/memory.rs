@@ -79,8 +79,8 @@ mod tests {
 
     #[test]
     fn the_least_limit_of_the_groups_around_a_process_counts() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
         assert_eq!(group_limit(root, "0::/a/b\n"), None);
         write(root, "a/memory.max", "2000\n");
         write(root, "a/b/memory.max", "max\n");
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn the_first_version_of_control_groups_has_its_own_folder_and_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
         let own = "12:cpu,cpuacct:/docker/x\n5:memory:/docker/x\n1:name=systemd:/docker/x\n0::/docker/x\n";
         // As in a container, whose own group is the root there.
         write(root, "memory/memory.limit_in_bytes", "3000\n");

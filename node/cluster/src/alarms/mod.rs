@@ -52,7 +52,7 @@ pub struct Alarms {
     transport: Transport,
     settings: AlarmSettings,
     /// The folders of the databases, which may be on two disks.
-    folders: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
     /// What any node is short of, for whoever asks often.
     now: AtomicU8,
     changes: watch::Sender<Resources>,
@@ -64,8 +64,8 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// No alarm is set yet. Free disk space is watched in `folders`.
-    pub fn new(transport: Transport, name: &str, settings: AlarmSettings, folders: Vec<PathBuf>) -> Self {
+    /// No alarm is set yet. Free disk space is watched in `directories`.
+    pub fn new(transport: Transport, name: &str, settings: AlarmSettings, directories: Vec<PathBuf>) -> Self {
         let available = memory::available(settings.total_memory);
         let figures = Figures {
             memory_setting: settings.memory,
@@ -79,7 +79,7 @@ impl Alarms {
             name: name.to_owned(),
             transport,
             settings,
-            folders,
+            directories,
             now: AtomicU8::new(0),
             changes: watch::Sender::new(Resources::NONE),
             own: Mutex::new((figures, Resources::NONE)),
@@ -146,9 +146,9 @@ impl Alarms {
     }
 
     async fn look_at_disk(&self) {
-        let folders = self.folders.clone();
+        let directories = self.directories.clone();
         // A disk that does not answer holds a thread that may wait.
-        let looked = warren_env::blocking::spawn(move || disk::free(&folders)).await;
+        let looked = warren_env::blocking::spawn(move || disk::free(&directories)).await;
         let free = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
         let available = memory::available(self.settings.total_memory);
         {

@@ -101,14 +101,14 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_and_nothing_else_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = FlagFile::in_directory(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let file = FlagFile::in_directory(directory.path());
         assert_eq!(file.load().unwrap(), None);
         let flag = |name: &str| Enabled { name: name.into(), provided_by: "rabbit".into() };
         file.store(vec![flag("b"), flag("a")]).unwrap();
         assert_eq!(file.load().unwrap(), Some(vec![flag("a"), flag("b")]));
         for wrong in ["", "{}", r#"{"format":2,"enabled":[]}"#, r#"{"format":1,"enabled":[1]}"#] {
-            fs::write(folder.path().join("feature_flags.json"), wrong).unwrap();
+            fs::write(directory.path().join("feature_flags.json"), wrong).unwrap();
             assert!(matches!(file.load(), Err(FileError::Corrupt(..))), "{wrong}");
         }
         file.remove().unwrap();

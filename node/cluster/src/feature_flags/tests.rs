@@ -75,7 +75,7 @@ struct Inner {
 }
 
 struct World {
-    folders: BTreeMap<&'static str, TempDir>,
+    directories: BTreeMap<&'static str, TempDir>,
     registries: BTreeMap<&'static str, Vec<Properties>>,
     inner: Mutex<Inner>,
 }
@@ -181,14 +181,14 @@ impl World {
     fn new(flags: &[Properties]) -> Arc<World> {
         // In memory where that is possible: a node syncs its file with each change.
         let memory = std::path::Path::new("/dev/shm");
-        let folder = || if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
+        let directory = || if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let world = Arc::new(World {
-            folders: NODES.map(|node| (node, folder().unwrap())).into(),
+            directories: NODES.map(|node| (node, directory().unwrap())).into(),
             registries: NODES.map(|node| (node, flags.to_vec())).into(),
             inner: Mutex::default(),
         });
         for node in NODES {
-            FlagFile::in_directory(world.folders[node].path())
+            FlagFile::in_directory(world.directories[node].path())
                 .store(vec![Enabled { name: "h".into(), provided_by: "rabbit".into() }])
                 .unwrap();
             world.start(node);
@@ -208,7 +208,7 @@ impl World {
             machine_version: 1,
             denied: BTreeSet::new(),
         };
-        let file = FlagFile::in_directory(self.folders[node].path());
+        let file = FlagFile::in_directory(self.directories[node].path());
         let enabled = file.load().unwrap().unwrap();
         let member = Arc::new(Member::new(description, registry, file));
         member.load(enabled, false);
@@ -463,7 +463,7 @@ async fn run(fault: Option<(u64, Fault)>, defect: Option<Defect>) -> (Vec<String
         if enabled != reference {
             wrong.push(format!("{node} has {enabled:?}, n1 {reference:?}"));
         }
-        let file = FlagFile::in_directory(world.folders[node].path()).load().unwrap().unwrap();
+        let file = FlagFile::in_directory(world.directories[node].path()).load().unwrap().unwrap();
         let stored: BTreeSet<String> = file.into_iter().map(|flag| flag.name).collect();
         if stored != enabled {
             wrong.push(format!("the file of {node} has {stored:?}, the node {enabled:?}"));
@@ -669,7 +669,7 @@ async fn a_deprecated_feature_in_use_keeps_the_flags_off_that_need_it_gone() {
     assert_eq!(asked.lock().clone(), Some(Ok(())));
     assert_eq!((world.states("old"), world.states("new")), (vec![State::Enabled; 3], vec![State::Enabled; 3]));
     // It is never written: what is denied is said by phases, configuration and flags.
-    let stored = FlagFile::in_directory(world.folders["n1@h"].path()).load().unwrap().unwrap();
+    let stored = FlagFile::in_directory(world.directories["n1@h"].path()).load().unwrap().unwrap();
     assert!(stored.iter().all(|flag| flag.name != "old"));
 }
 

@@ -325,8 +325,8 @@ mod tests {
         identity().store(dir.path()).unwrap();
         assert_eq!(NodeIdentity::load_or_create(dir.path(), "b@h").unwrap(), identity());
         let path = dir.path().join("node.json");
-        for damaged in [vec![], vec![0; 100], identity().to_json().unwrap()[1..].to_vec()] {
-            fs::write(&path, damaged).unwrap();
+        for corrupted in [vec![], vec![0; 100], identity().to_json().unwrap()[1..].to_vec()] {
+            fs::write(&path, corrupted).unwrap();
             let error = NodeIdentity::load_or_create(dir.path(), "b@h").unwrap_err().to_string();
             assert!(error.contains(path.to_str().unwrap()) && error.contains("wipe"), "{error}");
         }
@@ -342,11 +342,11 @@ mod tests {
 
         #[test]
         fn what_was_written_and_damaged_is_read_or_refused(
-            damage in vec((any::<Index>(), prop_oneof![any::<u8>(), select(&b"\"{}[]:,01eE-.\\"[..])]), 0..4),
+            corruption in vec((any::<Index>(), prop_oneof![any::<u8>(), select(&b"\"{}[]:,01eE-.\\"[..])]), 0..4),
             cut in prop::option::of(any::<Index>()),
         ) {
             let mut bytes = identity().to_json().unwrap();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }

@@ -117,9 +117,9 @@ mod tests {
 
     fn with_data() -> (tempfile::TempDir, NodeIdentity) {
         let dir = tempfile::tempdir().unwrap();
-        for folder in ["metadata", "queues", "quarantine", "log"] {
-            fs::create_dir_all(dir.path().join(folder)).unwrap();
-            fs::write(dir.path().join(folder).join("file"), "content").unwrap();
+        for directory in ["metadata", "queues", "quarantine", "log"] {
+            fs::create_dir_all(dir.path().join(directory)).unwrap();
+            fs::write(dir.path().join(directory).join("file"), "content").unwrap();
         }
         let identity = NodeIdentity::load_or_create(dir.path(), "b@h").unwrap();
         (dir, identity)

@@ -20,9 +20,9 @@ pub struct Quarantine {
     /// The log that groups are taken from.
     pub store: Arc<RocksStore>,
     /// Where their data goes.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.
-    pub damaged: Mutex<BTreeSet<GroupId>>,
+    pub corrupted: Mutex<BTreeSet<GroupId>>,
     /// Groups without a queue, and since when that is known.
     pub unknown: Mutex<BTreeMap<GroupId, Instant>>,
     /// Those that are to be set aside.
@@ -34,12 +34,12 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// Sets data of `store` aside in `folder`.
-    pub fn new(store: Arc<RocksStore>, folder: PathBuf) -> Self {
+    /// Sets data of `store` aside in `directory`.
+    pub fn new(store: Arc<RocksStore>, directory: PathBuf) -> Self {
         Quarantine {
             store,
-            folder,
-            damaged: Mutex::default(),
+            directory,
+            corrupted: Mutex::default(),
             unknown: Mutex::default(),
             due: Mutex::default(),
             foreign: Mutex::default(),
@@ -48,13 +48,13 @@ impl Quarantine {
     }
 
     /// A group's data here cannot be read. False: that was known.
-    pub fn note_damage(&self, group: GroupId) -> bool {
-        self.damaged.lock().insert(group)
+    pub fn note_corruption(&self, group: GroupId) -> bool {
+        self.corrupted.lock().insert(group)
     }
 
     /// Whether a group's data here cannot be read.
-    pub fn is_damaged(&self, group: GroupId) -> bool {
-        self.damaged.lock().contains(&group)
+    pub fn is_corrupted(&self, group: GroupId) -> bool {
+        self.corrupted.lock().contains(&group)
     }
 
     /// A group's data here is of a member that was replaced.
@@ -69,7 +69,7 @@ impl Quarantine {
 
     /// Deletes what has been in quarantine for seven days.
     pub fn expire(&self) -> std::io::Result<()> {
-        for file in warren_files::quarantine::expired(&self.folder)? {
+        for file in warren_files::quarantine::expired(&self.directory)? {
             let file = file?;
             warren_files::remove_file(&file)?;
             tracing::warn!(file = %file.display(), "quarantined data deleted after seven days");
@@ -78,8 +78,8 @@ impl Quarantine {
     }
 
     /// The groups whose data was found corrupt.
-    pub fn damaged(&self) -> Vec<GroupId> {
-        self.damaged.lock().iter().copied().collect()
+    pub fn corrupted(&self) -> Vec<GroupId> {
+        self.corrupted.lock().iter().copied().collect()
     }
 
     /// Whether a group has had no queue for long enough. Every group without one is named each time.
@@ -101,17 +101,17 @@ mod tests {
 
     #[test]
     fn what_was_set_aside_is_deleted_after_seven_days() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Arc::new(RocksStore::open(folder.path().join("queues"), StoreConfig::queues()).unwrap());
-        let quarantine = Quarantine::new(store, folder.path().join("quarantine"));
+        let directory = tempfile::tempdir().unwrap();
+        let store = Arc::new(RocksStore::open(directory.path().join("queues"), StoreConfig::queues()).unwrap());
+        let quarantine = Quarantine::new(store, directory.path().join("quarantine"));
         quarantine.expire().unwrap();
-        warren_files::create_dir_all(&quarantine.folder).unwrap();
+        warren_files::create_dir_all(&quarantine.directory).unwrap();
         for (name, days) in [("old", 8), ("new", 6)] {
-            let file = File::create(quarantine.folder.join(name)).unwrap();
+            let file = File::create(quarantine.directory.join(name)).unwrap();
             file.set_modified(warren_env::time::wall() - Duration::from_secs(days * 24 * 3600)).unwrap();
         }
         quarantine.expire().unwrap();
-        let left: Vec<_> = files_in(&quarantine.folder).unwrap().iter().map(DirEntry::file_name).collect();
+        let left: Vec<_> = files_in(&quarantine.directory).unwrap().iter().map(DirEntry::file_name).collect();
         assert_eq!(left, ["new"]);
     }
 }

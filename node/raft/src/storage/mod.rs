@@ -155,7 +155,7 @@ pub struct RocksStore {
     groups: RwLock<FxHashMap<GroupId, Arc<Index>>>,
     /// Held while [`LogStore::maintain`] runs.
     upkeep: Mutex<()>,
-    on_damage: OnceLock<OnDamage>,
+    on_corruption: OnceLock<OnCorruption>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lost_writes: bool,
     db: DB,
@@ -164,7 +164,7 @@ pub struct RocksStore {
 }
 
 /// Told which group's data cannot be read, and why.
-type OnDamage = Box<dyn Fn(GroupId, &StoreError) + Send + Sync>;
+type OnCorruption = Box<dyn Fn(GroupId, &StoreError) + Send + Sync>;
 
 /// Errors of RocksDB while writing.
 fn write_error(error: rocksdb::Error) -> StoreError {
@@ -214,7 +214,7 @@ impl RocksStore {
             }),
             groups: RwLock::new(recovered.groups),
             upkeep: Mutex::new(()),
-            on_damage: OnceLock::new(),
+            on_corruption: OnceLock::new(),
             may_split: OnceLock::new(),
             lost_writes,
             db,
@@ -230,15 +230,15 @@ impl RocksStore {
 
     /// From now on `hook` hears of every group that has data which cannot be read, each time that somebody wants it. It is
     /// called from whatever thread reads and must not block. Set once.
-    pub fn on_damage(&self, hook: impl Fn(GroupId, &StoreError) + Send + Sync + 'static) {
-        let _ = self.on_damage.set(Box::new(hook));
+    pub fn on_corruption(&self, hook: impl Fn(GroupId, &StoreError) + Send + Sync + 'static) {
+        let _ = self.on_corruption.set(Box::new(hook));
     }
 
     /// What was read of a group; what is damaged is reported, and the error names the folder and the repair.
     fn of_group<T>(&self, group: GroupId, read: Result<T, StoreError>) -> Result<T, StoreError> {
         read.map_err(|error| {
             let error = with_repair(&self.path, &self.config, error);
-            if let (StoreError::Corrupt(_), Some(hook)) = (&error, self.on_damage.get()) {
+            if let (StoreError::Corrupt(_), Some(hook)) = (&error, self.on_corruption.get()) {
                 hook(group, &error);
             }
             error
@@ -280,10 +280,10 @@ impl RocksStore {
             let errors = self.db.property_int_value(properties::BACKGROUND_ERRORS).map_err(write_error)?;
             if errors.unwrap_or(0) > 0 {
                 let mut why = "a background flush or compaction failed".to_owned();
-                if let Some(damage) = self.damage_of_small_families() {
+                if let Some(corruption) = self.corruption_of_small_families() {
                     // It would fail again after each start.
-                    let marked = fs::write(self.path.join(DAMAGED), &damage);
-                    why = format!("{why}: {damage}");
+                    let marked = fs::write(self.path.join(CORRUPTED), &corruption);
+                    why = format!("{why}: {corruption}");
                     if let Err(error) = marked {
                         tracing::error!(%error, "failed to record corruption for the next start");
                     }
@@ -295,7 +295,7 @@ impl RocksStore {
     }
 
     /// What cannot be read of the families that RocksDB compacts by itself.
-    fn damage_of_small_families(&self) -> Option<String> {
+    fn corruption_of_small_families(&self) -> Option<String> {
         let all = || ([0u8; 0], vec![0xff; 32]);
         let read = |name| recovery::for_each(&self.db, name, all(), |_, _| Ok(()));
         [keys::META, keys::SNAP].into_iter().find_map(|name| match read(name) {
@@ -366,7 +366,7 @@ fn with_repair(path: &Path, config: &StoreConfig, error: StoreError) -> StoreErr
 }
 
 /// File beside those of RocksDB: what made its background work fail.
-const DAMAGED: &str = "DAMAGED";
+const CORRUPTED: &str = "DAMAGED";
 
 /// File beside those of RocksDB: locked by the process that has the database open.
 const IN_USE: &str = "IN_USE";
@@ -386,11 +386,11 @@ fn lock(path: &Path) -> Result<File, StoreError> {
 }
 
 fn open_database(path: &Path, config: &StoreConfig) -> Result<DB, StoreError> {
-    if let Ok(damage) = fs::read_to_string(path.join(DAMAGED)) {
-        return Err(values::corrupt(damage));
+    if let Ok(corruption) = fs::read_to_string(path.join(CORRUPTED)) {
+        return Err(values::corrupt(corruption));
     }
     let found = wal_tail::check(path).map_err(|e| StoreError::Read(format!("{}: {e}", path.display())))?;
-    if let Some(wal_tail::Damage { file, after }) = found {
+    if let Some(wal_tail::Corruption { file, after }) = found {
         return Err(values::corrupt(format_args!("{} is corrupt after {after} bytes", file.display())));
     }
     DB::open_cf_descriptors(&options::database(config)?, path, options::families(config)).map_err(|e| match e.kind() {

@@ -32,23 +32,23 @@ pub struct Quarantined {
 }
 
 impl RocksStore {
-    /// Writes everything of a group that can be read into a new file in `folder`, and syncs it. The store stays as it is. Gives up
+    /// Writes everything of a group that can be read into a new file in `directory`, and syncs it. The store stays as it is. Gives up
     /// where there is no room for it, which is asked now and then.
     pub fn set_aside(
         &self,
         group: GroupId,
-        folder: &Path,
+        directory: &Path,
         has_room: &dyn Fn() -> bool,
     ) -> Result<Quarantined, StoreError> {
         // Entries that are moved to another segment meanwhile would be missed.
         let _still = self.upkeep.lock();
         let now = warren_env::time::wall().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-        let file = folder.join(format!("group-{:016x}-{now}.{EXTENSION}", group.0));
+        let file = directory.join(format!("group-{:016x}-{now}.{EXTENSION}", group.0));
         // One name for all attempts: what a crash left of one is overwritten by the next.
-        let part = folder.join(format!("group-{:016x}.part", group.0));
-        let written = self.write_rows(group, folder, &part, has_room).and_then(|counts| {
+        let part = directory.join(format!("group-{:016x}.part", group.0));
+        let written = self.write_rows(group, directory, &part, has_room).and_then(|counts| {
             fs::rename(&part, &file)?;
-            fs::sync_dir(folder)?;
+            fs::sync_dir(directory)?;
             Ok(counts)
         });
         match written {
@@ -65,11 +65,11 @@ impl RocksStore {
     fn write_rows(
         &self,
         group: GroupId,
-        folder: &Path,
+        directory: &Path,
         file: &Path,
         has_room: &dyn Fn() -> bool,
     ) -> io::Result<(u64, u64)> {
-        fs::create_dir_all(folder)?;
+        fs::create_dir_all(directory)?;
         let out = BufWriter::new(File::create(file)?);
         let mut out = Rows { out, rows: 0, unreadable: 0, bytes: 0, has_room };
         out.out.write_all(MAGIC)?;

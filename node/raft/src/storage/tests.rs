@@ -170,16 +170,16 @@ fn a_process_killed_during_a_flush_leaves_two_logs_with_room_and_lost_records_ar
     let newer = newest_wal(&dir);
     assert_ne!(newer.file_name().unwrap(), older);
     fs::copy(&newer, killed.path().join(newer.file_name().unwrap())).unwrap();
-    let damaged = damage::copy_of(&killed);
+    let corrupted = damage::copy_of(&killed);
     assert_eq!(open(&killed).entries(G, 1, u64::MAX, u64::MAX).unwrap(), entries(1..=300, 1, 60));
 
-    let mut log = fs::read(damaged.path().join(&older)).unwrap();
+    let mut log = fs::read(corrupted.path().join(&older)).unwrap();
     let wal_tail::Tail::Room(end) = wal_tail::tail_of(&log) else { panic!("there is no room") };
     // Of the last record nothing but zeroes is left.
     let begin = (0..end as usize).rev().find(|at| wal_tail::tail_of(&log[..*at]) == wal_tail::Tail::Whole).unwrap();
     log[begin..].fill(0);
-    fs::write(damaged.path().join(&older), log).unwrap();
-    let error = RocksStore::open(damaged.path(), small()).err().expect("refused");
+    fs::write(corrupted.path().join(&older), log).unwrap();
+    let error = RocksStore::open(corrupted.path(), small()).err().expect("refused");
     assert!(error.to_string().contains(older.to_str().unwrap()), "{error}");
 }
 
@@ -581,7 +581,7 @@ fn append_to_new(store: &RocksStore, group: GroupId, entries: Vec<Entry>) {
 
 #[test]
 fn a_torn_last_record_is_cut_and_everything_before_it_is_there() {
-    for damage in 0..3 {
+    for corruption in 0..3 {
         let dir = TempDir::new().unwrap();
         let store = open(&dir);
         store.write(&[Write::Create(record(G))]).unwrap();
@@ -592,14 +592,14 @@ fn a_torn_last_record_is_cut_and_everything_before_it_is_there() {
         append(&store, G, entries(11..=20, 1, 500));
         drop(store);
         let mut bytes = fs::read(&wal).unwrap();
-        match damage {
+        match corruption {
             0 => bytes.truncate(whole as usize + 300),
             1 => bytes[whole as usize + 300..].fill(0),
             _ => bytes[whole as usize + 300] ^= 0x40,
         }
         fs::write(&wal, bytes).unwrap();
         let store = open(&dir);
-        assert_eq!(dump(&store, G), before, "damage {damage}");
+        assert_eq!(dump(&store, G), before, "damage {corruption}");
         append(&store, G, entries(11..=12, 2, 5));
         let before = dump(&store, G);
         drop(store);

@@ -22,7 +22,7 @@ const LAST: u8 = 4;
 
 /// A log file with damage that a power cut does not explain.
 #[derive(Debug)]
-pub(super) struct Damage {
+pub(super) struct Corruption {
     pub file: PathBuf,
     /// Where its last whole record before the damage ends.
     pub after: u64,
@@ -30,7 +30,7 @@ pub(super) struct Damage {
 
 /// Reads the log files of a database, if there are any, and cuts off what is no record: a torn one at the end of the newest,
 /// and [room](super::wal_room) for others at the end of any.
-pub(super) fn check(database: &Path) -> io::Result<Option<Damage>> {
+pub(super) fn check(database: &Path) -> io::Result<Option<Corruption>> {
     let mut cuts = Vec::new();
     // Whether no file came after this one, and what the changes in those begin with.
     let (mut newest, mut next) = (true, None);
@@ -45,7 +45,9 @@ pub(super) fn check(database: &Path) -> io::Result<Option<Damage>> {
                 cuts.push((file, end));
             }
             // The next file was begun when this one was complete.
-            Tail::Room(after) | Tail::Torn(after) | Tail::Damaged(after) => return Ok(Some(Damage { file, after })),
+            Tail::Room(after) | Tail::Torn(after) | Tail::Corrupted(after) => {
+                return Ok(Some(Corruption { file, after }));
+            }
         }
         newest = false;
         next = batches.begin.or(next);
@@ -90,7 +92,7 @@ pub(super) enum Tail {
     /// With a record that was not written in full, behind this many bytes of whole ones.
     Torn(u64),
     /// It has damage before its tail, behind this many bytes of whole records.
-    Damaged(u64),
+    Corrupted(u64),
 }
 
 fn read(file: &Path) -> io::Result<(Tail, Batches)> {
@@ -168,13 +170,13 @@ struct Scan {
     blank: bool,
     /// The torn record's last fragment was found: pages are written in any order.
     ended: bool,
-    damaged: bool,
+    corrupted: bool,
 }
 
 impl Scan {
     fn tail(&self) -> Tail {
         match self.whole {
-            whole if self.damaged => Tail::Damaged(whole),
+            whole if self.corrupted => Tail::Corrupted(whole),
             whole if whole == self.at => Tail::Whole,
             whole if self.blank => Tail::Room(whole),
             whole => Tail::Torn(whole),
@@ -195,7 +197,7 @@ impl Scan {
                         MIDDLE if self.torn && !self.ended => {}
                         LAST if self.torn && !self.ended => self.ended = true,
                         // The beginning of another record.
-                        _ if self.torn => self.damaged = true,
+                        _ if self.torn => self.corrupted = true,
                         FIRST | MIDDLE => {}
                         // Anything else is complete by itself.
                         _ => self.whole = self.at + align(end) as u64,
@@ -206,14 +208,14 @@ impl Scan {
                     let blank = is_blank(&block[at..]);
                     self.blank = blank && if self.torn { self.blank } else { self.whole == self.at + at as u64 };
                     self.torn = true;
-                    self.damaged |= !blank && self.another_begins(block, at + 1);
+                    self.corrupted |= !blank && self.another_begins(block, at + 1);
                     break;
                 }
             }
         }
         self.whole = self.whole.min(self.at + block.len() as u64);
         self.at += block.len() as u64;
-        !self.damaged
+        !self.corrupted
     }
 
     /// Whether a record begins at any offset from `from` on that was written later than the last whole one. Where a length is
@@ -265,7 +267,7 @@ fn put(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
 #[cfg(any(test, fuzzing))]
 pub(super) fn scripted(script: &[u8]) -> (Vec<u8>, Option<Tail>) {
     const FRAGMENTS: usize = 12;
-    let (mut log, mut whole, mut damaged) = (Vec::new(), 0, false);
+    let (mut log, mut whole, mut corrupted) = (Vec::new(), 0, false);
     for fragment in script.chunks_exact(4).take(FRAGMENTS) {
         let begin = log.len() / BLOCK * BLOCK + align(log.len() % BLOCK);
         if whole == log.len() {
@@ -282,11 +284,11 @@ pub(super) fn scripted(script: &[u8]) -> (Vec<u8>, Option<Tail>) {
         if fragment[3] >= 0x80 {
             let wrong = log.len() - 1 - usize::from(fragment[3] & 0x7f).min(length + HEADER - 1);
             log[wrong] ^= 1;
-            damaged = true;
+            corrupted = true;
         }
     }
     let tail = if whole == log.len() { Tail::Whole } else { Tail::Torn(whole as u64) };
-    (log, (!damaged).then_some(tail))
+    (log, (!corrupted).then_some(tail))
 }
 
 #[cfg(test)]
@@ -341,7 +343,7 @@ mod tests {
                 let mut bad = log.clone();
                 bad[at] ^= flip;
                 let whole = at / 107 * 107;
-                let expected = if at < last { Tail::Damaged(whole as u64) } else { Tail::Torn(last as u64) };
+                let expected = if at < last { Tail::Corrupted(whole as u64) } else { Tail::Torn(last as u64) };
                 assert_eq!(tail_of(&bad), expected, "{flip:#x} at {at}");
             }
         }
@@ -365,10 +367,10 @@ mod tests {
             assert_eq!(tail_of(&with_room(&log[..last + 20])), Tail::Torn(last as u64), "{room}");
             let mut bad = with_room(&log);
             bad[last - 1] ^= 1;
-            assert_eq!(tail_of(&bad), Tail::Damaged(last as u64 - 107), "{room}");
+            assert_eq!(tail_of(&bad), Tail::Corrupted(last as u64 - 107), "{room}");
             let mut followed = with_room(&log);
             put(&mut followed, FULL, &batch(11, 20));
-            assert_eq!(tail_of(&followed), Tail::Damaged(log.len() as u64), "{room}");
+            assert_eq!(tail_of(&followed), Tail::Corrupted(log.len() as u64), "{room}");
         }
     }
 
@@ -382,7 +384,7 @@ mod tests {
         for from in (0..log.len() - page).step_by(page) {
             let mut bad = log.clone();
             bad[from..from + page].fill(0);
-            assert!(matches!(tail_of(&bad), Tail::Damaged(_)), "{from}");
+            assert!(matches!(tail_of(&bad), Tail::Corrupted(_)), "{from}");
         }
         let last = log.len() / page * page;
         log[last..].fill(0);
@@ -404,7 +406,7 @@ mod tests {
             torn[at] ^= 1;
             assert_eq!(tail_of(&torn), Tail::Torn(whole), "{at}");
             put(&mut torn, FULL, &batch(3, 20));
-            assert_eq!(tail_of(&torn), Tail::Damaged(whole), "{at}");
+            assert_eq!(tail_of(&torn), Tail::Corrupted(whole), "{at}");
         }
         assert_eq!(tail_of(&log[..2 * BLOCK]), Tail::Torn(whole));
     }
@@ -439,8 +441,8 @@ mod tests {
         let database = tempfile::TempDir::new().unwrap();
         let path = |number: usize| database.path().join(format!("{number:06}.log"));
         files.iter().enumerate().for_each(|(number, log)| fs::write(path(number), log).unwrap());
-        let damage = check(database.path()).unwrap().map(|damage| damage.file.file_name().unwrap().into());
-        (damage, (0..files.len()).map(|number| fs::read(path(number)).unwrap().len()).collect())
+        let corruption = check(database.path()).unwrap().map(|corruption| corruption.file.file_name().unwrap().into());
+        (corruption, (0..files.len()).map(|number| fs::read(path(number)).unwrap().len()).collect())
     }
 
     #[test]
@@ -455,10 +457,10 @@ mod tests {
             let last = numbered(&[&[1]])[0].len();
             let end = whole[lost].len();
             files[lost][end - last..].fill(0);
-            let (damage, _) = checked(&files);
+            let (corruption, _) = checked(&files);
             // At the end of the newest nothing tells a lost record from one that was never written.
             let expected = (lost < 2).then(|| PathBuf::from(format!("{lost:06}.log")));
-            assert_eq!(damage, expected, "{lost}");
+            assert_eq!(corruption, expected, "{lost}");
         }
         // A file that was begun and has no record yet.
         let begun = [with_room[0].clone(), vec![0; 100]];
@@ -472,8 +474,8 @@ mod tests {
         let first = whole[0].len() / 2;
         assert_eq!(checked(&[torn(&whole[0])]), (None, vec![first]));
         for next in [torn(&whole[1]), whole[1].clone(), vec![0; 100]] {
-            let (damage, _) = checked(&[torn(&whole[0]), next]);
-            assert_eq!(damage, Some("000000.log".into()));
+            let (corruption, _) = checked(&[torn(&whole[0]), next]);
+            assert_eq!(corruption, Some("000000.log".into()));
         }
     }
 
@@ -482,7 +484,7 @@ mod tests {
         let (mut log, last) = records();
         log.truncate(last + 200);
         log[last - 108] ^= 1;
-        assert_eq!(tail_of(&log), Tail::Damaged(last as u64 - 2 * 107));
+        assert_eq!(tail_of(&log), Tail::Corrupted(last as u64 - 2 * 107));
         // A message that holds a log file: its records have been written long ago, or by another database.
         for number in [1, 1 << 40] {
             let (mut log, _) = records();

@@ -79,7 +79,7 @@ impl Term {
             Value::Tuple(items) => match self.pair() {
                 Some(("encrypted", secret)) => secret.name().map(|secret| format!("encrypted:{secret}")),
                 _ => integers(items)
-                    .map(|octets: [u8; 4]| Ipv4Addr::from(octets).to_string())
+                    .map(|bytes: [u8; 4]| Ipv4Addr::from(bytes).to_string())
                     .or_else(|| integers(items).map(|groups: [u16; 8]| Ipv6Addr::from(groups).to_string())),
             },
             Value::List(_) | Value::Opaque => None,

@@ -12,7 +12,7 @@ use crate::{checkpoint, removals};
 
 /// How the recovered queues differ from what the last process had.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// By queue, the durable messages that are gone. Unless `exact`, some of them may have been consumed.
     pub lost: BTreeMap<GroupId, u64>,
     /// By queue, the messages that are back because the record of their removal is gone.
@@ -23,7 +23,7 @@ pub struct Damage {
     pub exact: bool,
 }
 
-impl Damage {
+impl Corruption {
     /// Notes a segment whose records are gone, by its checkpoint if that is left.
     pub(crate) fn missing(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
         let path = directory.path(segment, Part::Records);
@@ -74,6 +74,11 @@ impl Damage {
                 |(queue, count): (&u64, &u64)| (GroupId(*queue), count.saturating_sub(*over.get(queue).unwrap_or(&0)));
             of.iter().map(more).filter(|(_, count)| *count > 0).collect()
         };
-        Damage { lost: surplus(stopped, found), returned: surplus(found, stopped), unattributed: false, exact: true }
+        Corruption {
+            lost: surplus(stopped, found),
+            returned: surplus(found, stopped),
+            unattributed: false,
+            exact: true,
+        }
     }
 }

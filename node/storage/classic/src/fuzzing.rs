@@ -51,7 +51,7 @@ fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::er
                 active.flush(false)?;
                 active = ActiveSegment::create(directory, active.id + 1)?;
             }
-            (3, &[part, offset, ref damage @ ..]) => {
+            (3, &[part, offset, ref corruption @ ..]) => {
                 let part = [Part::Records, Part::Removals, Part::Checkpoint][usize::from(part % 3)];
                 let path = directory.path(active.id, part);
                 File::options()
@@ -59,7 +59,7 @@ fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::er
                     .create(true)
                     .truncate(false)
                     .open(path)?
-                    .write_all_at(damage, offset.into())?;
+                    .write_all_at(corruption, offset.into())?;
             }
             (4, content) => fs::write(directory.path(active.id, Part::Checkpoint), sealed(content))?,
             (5, content) => fs::write(directory.clean_shutdown(), sealed(content))?,

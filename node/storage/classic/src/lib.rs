@@ -31,7 +31,7 @@ mod store;
 mod traffic;
 mod writer;
 
-pub use damage::Damage;
+pub use damage::Corruption;
 pub use error::StoreError;
 pub use reader::Reader;
 pub use record::NewMessage;

@@ -8,7 +8,7 @@ use warren_proto::ids::GroupId;
 use warren_queues::classic::Entry;
 
 use crate::checkpoint::{self, Checkpoint, CleanShutdown, MessageCounts};
-use crate::damage::Damage;
+use crate::damage::Corruption;
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::Result;
 use crate::index::{Block, Index, Usage};
@@ -41,11 +41,14 @@ struct Found {
     queues: BTreeMap<GroupId, FoundQueue>,
     bodies: FxHashMap<BodyId, Location>,
     last_body: u64,
-    damage: Damage,
+    corruption: Corruption,
 }
 
 /// Returns the index, the highest id of a body, and what is missing.
-pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'_>)) -> Result<(Index, u64, Damage)> {
+pub(crate) fn recover(
+    directory: &Directory,
+    mut restore: impl FnMut(Recovered<'_>),
+) -> Result<(Index, u64, Corruption)> {
     let mut found = Found::default();
     let (clean, counts) = match checkpoint::load::<(CleanShutdown, MessageCounts)>(&directory.clean_shutdown()) {
         Some((clean, counts)) => (Some(clean), Some(counts)),
@@ -55,7 +58,7 @@ pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'
     if clean.is_none() || counts.is_some() {
         for segment in manifest::load(directory) {
             if !warren_files::exists(directory.path(segment, Part::Records)) {
-                found.damage.missing(directory, segment)?;
+                found.corruption.missing(directory, segment)?;
             }
         }
     }
@@ -86,14 +89,15 @@ pub(crate) fn recover(directory: &Directory, mut restore: impl FnMut(Recovered<'
         blocks.shrink_to_fit();
         found.index.restore_blocks(queue, blocks);
     }
-    let damage = counts.map_or(found.damage, |counts| Damage::between(&counts, &found.index.message_counts()));
-    Ok((found.index, found.last_body, damage))
+    let corruption =
+        counts.map_or(found.corruption, |counts| Corruption::between(&counts, &found.index.message_counts()));
+    Ok((found.index, found.last_body, corruption))
 }
 
 impl Found {
     fn read_segment(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
         let checkpoint = Checkpoint::checked(directory, segment, |old, bytes| {
-            self.damage.shortened(directory, segment, old, bytes)
+            self.corruption.shortened(directory, segment, old, bytes)
         })?;
         let left = removals::load(directory, segment)?;
         self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), live: 0 });
@@ -152,7 +156,7 @@ impl Found {
             block.live != 0
         });
         let messages = before - blocks.len();
-        self.damage.lose(queue, messages as u64);
+        self.corruption.lose(queue, messages as u64);
         if messages > 0 {
             tracing::warn!(group = %queue, messages, "dropped classic queue messages whose bodies are not on disk");
         }

@@ -11,7 +11,7 @@ use warren_proto::ids::GroupId;
 use warren_queues::MsgIds;
 
 use crate::checkpoint::{self, CleanShutdown};
-use crate::damage::Damage;
+use crate::damage::Corruption;
 use crate::directory::{Directory, MANIFEST};
 use crate::driver::{Driver, Signal};
 use crate::error::{Result, StoreError, at};
@@ -87,7 +87,7 @@ pub(crate) struct State {
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     last_body: AtomicU64,
-    damage: Damage,
+    corruption: Corruption,
     writer: Mutex<Option<Driver>>,
 }
 
@@ -102,11 +102,11 @@ impl Store {
         on_failure: impl FnOnce(StoreError) + Send + 'static,
     ) -> Result<Store> {
         let directory = Directory::create(path)?;
-        let (index, last_body, damage) = recovery::recover(&directory, restore)?;
+        let (index, last_body, corruption) = recovery::recover(&directory, restore)?;
         let state = Mutex::new(State { index, ..State::default() });
         let shared = Arc::new(Shared { config, directory, state, work: Signal::default() });
         let writer = Driver::start(Arc::clone(&shared), on_failure).map_err(at(path))?;
-        Ok(Store { shared, last_body: last_body.into(), damage, writer: Mutex::new(Some(writer)) })
+        Ok(Store { shared, last_body: last_body.into(), corruption, writer: Mutex::new(Some(writer)) })
     }
 
     /// Whether `path` has the list of segments that [`open`](Self::open) leaves there.
@@ -115,8 +115,8 @@ impl Store {
     }
 
     /// What was missing when the store was opened.
-    pub fn damage(&self) -> &Damage {
-        &self.damage
+    pub fn corruption(&self) -> &Corruption {
+        &self.corruption
     }
 
     /// Adds messages, in ascending order of position. They can be read at once.

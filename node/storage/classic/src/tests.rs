@@ -174,7 +174,7 @@ proptest! {
                 _ => f.append(queue, n, n as u32 * 7 % 500, durable),
             }
             f.check();
-            prop_assert_eq!(f.store.damage(), &Damage { exact: f.store.damage().exact, ..Damage::default() });
+            prop_assert_eq!(f.store.corruption(), &Corruption { exact: f.store.corruption().exact, ..Corruption::default() });
         }
         (1..4).for_each(|queue| f.store.delete_queue(GroupId(queue)));
         f.store.close([]).unwrap();
@@ -383,23 +383,24 @@ fn by_queue<const N: usize>(counts: [(u64, u64); N]) -> BTreeMap<GroupId, u64> {
 #[test]
 fn a_missing_or_shortened_segment_is_reported_once_with_its_queues() {
     for exact in [true, false] {
-        let damage = |harm: &dyn Fn(&TempDir)| {
+        let corruption = |harm: &dyn Fn(&TempDir)| {
             let directory = two_segments();
             if !exact {
                 fs::remove_file(directory.path().join("clean")).unwrap();
             }
             harm(&directory);
             let f = Fixture::open(directory, plain());
-            assert_eq!(Fixture::open(f.crash_image(), plain()).store.damage(), &Damage::default());
-            f.store.damage().clone()
+            assert_eq!(Fixture::open(f.crash_image(), plain()).store.corruption(), &Corruption::default());
+            f.store.corruption().clone()
         };
         let remove = |directory: &TempDir, extension| fs::remove_file(first(directory, extension)).unwrap();
-        let both = Damage { lost: by_queue([(1, 2), (2, 2)]), exact, ..Damage::default() };
-        assert_eq!(damage(&|directory| remove(directory, "seg")), both);
-        let shortened = damage(&|directory| edit(&first(directory, "seg"), |data| data.truncate(data.len() - 1)));
-        assert_eq!(shortened, Damage { lost: by_queue([(2, 2)]), ..both.clone() });
-        let traceless = damage(&|directory| ["seg", "idx", "ack"].into_iter().for_each(|part| remove(directory, part)));
-        assert_eq!(traceless, if exact { both } else { Damage { unattributed: true, ..Damage::default() } });
+        let both = Corruption { lost: by_queue([(1, 2), (2, 2)]), exact, ..Corruption::default() };
+        assert_eq!(corruption(&|directory| remove(directory, "seg")), both);
+        let shortened = corruption(&|directory| edit(&first(directory, "seg"), |data| data.truncate(data.len() - 1)));
+        assert_eq!(shortened, Corruption { lost: by_queue([(2, 2)]), ..both.clone() });
+        let traceless =
+            corruption(&|directory| ["seg", "idx", "ack"].into_iter().for_each(|part| remove(directory, part)));
+        assert_eq!(traceless, if exact { both } else { Corruption { unattributed: true, ..Corruption::default() } });
     }
 }
 
@@ -407,7 +408,7 @@ fn a_missing_or_shortened_segment_is_reported_once_with_its_queues() {
 fn missing_removals_are_reported_after_an_orderly_stop() {
     let directory = two_segments();
     fs::remove_file(first(&directory, "ack")).unwrap();
-    assert_eq!(Fixture::open(directory, plain()).store.damage().returned, by_queue([(1, 1)]));
+    assert_eq!(Fixture::open(directory, plain()).store.corruption().returned, by_queue([(1, 1)]));
 }
 
 #[test]
@@ -417,7 +418,7 @@ fn a_segment_that_an_older_version_deleted_is_not_reported() {
     let read_by_older: checkpoint::CleanShutdown = checkpoint::load(&clean).unwrap();
     checkpoint::save(&clean, &read_by_older).unwrap();
     fs::remove_file(first(&directory, "seg")).unwrap();
-    assert_eq!(Fixture::open(directory, plain()).store.damage(), &Damage::default());
+    assert_eq!(Fixture::open(directory, plain()).store.corruption(), &Corruption::default());
 }
 
 #[test]

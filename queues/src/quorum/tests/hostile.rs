@@ -195,10 +195,10 @@ proptest! {
     ) {
         let mut m = busy(&ops, MV2, some_config(&config));
         let mut decoder = Decoder::new(MachineVersion(version));
-        for (command, damage) in commands {
+        for (command, corruption) in commands {
             let mut bytes = bytes::BytesMut::new();
             command.encode(MV2, &mut bytes);
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }
@@ -215,11 +215,11 @@ proptest! {
     fn a_damaged_state_is_refused_or_consistent(
         ops in vec(op(), 0..60),
         config in any::<[u8; OP_BYTES]>(),
-        damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         commands in vec((any_command(), extreme()), 1..10),
     ) {
         let mut state = busy(&ops, LATEST, some_config(&config)).queue.encode_state();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(state.len());
             state[at] = byte;
         }

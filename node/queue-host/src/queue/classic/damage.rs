@@ -1,22 +1,22 @@
 //! Reports by name the queues that the store found damaged.
 
-use warren_classic_store::Damage;
+use warren_classic_store::Corruption;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 
 /// The metadata has to be current. Queues that were deleted meanwhile are left out.
-pub fn report_damage(damage: &Damage, metadata: &Metadata, me: NodeId) {
+pub fn report_corruption(corruption: &Corruption, metadata: &Metadata, me: NodeId) {
     let named = |(group, messages): (&_, &u64)| Some((metadata.queue_of_group(*group)?, *messages));
-    for (record, messages) in damage.lost.iter().filter_map(named) {
+    for (record, messages) in corruption.lost.iter().filter_map(named) {
         let (queue, vhost) = (&*record.name, &*record.vhost);
         tracing::error!(queue, vhost, messages, "classic queue lost messages: files are missing or damaged");
     }
-    for (record, messages) in damage.returned.iter().filter_map(named) {
+    for (record, messages) in corruption.returned.iter().filter_map(named) {
         let (queue, vhost) = (&*record.name, &*record.vhost);
         tracing::warn!(queue, vhost, messages, "classic queue lost acknowledgements: messages will be redelivered");
     }
-    if damage.unattributed {
+    if corruption.unattributed {
         for record in metadata.queues() {
             if record.kind == QueueKind::Classic && record.durable && record.home == me {
                 let (queue, vhost) = (&*record.name, &*record.vhost);

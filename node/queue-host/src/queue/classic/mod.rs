@@ -14,6 +14,6 @@ mod requests;
 mod stats;
 
 pub use context::Context;
-pub use damage::report_damage;
+pub use damage::report_corruption;
 pub use host::ClassicHost;
 pub use host::{Machines, recover};

@@ -97,10 +97,10 @@ proptest! {
 
     #[test]
     fn what_was_written_and_damaged_is_read_or_refused(
-        which: Pick, damage in vec((any::<Pick>(), any::<u8>()), 0..4), cut in prop::option::of(any::<Pick>())
+        which: Pick, corruption in vec((any::<Pick>(), any::<u8>()), 0..4), cut in prop::option::of(any::<Pick>())
     ) {
         let mut bytes = which.get(&WRITTEN).clone();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             if !bytes.is_empty() {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
@@ -146,12 +146,12 @@ proptest! {
 
     #[test]
     fn a_store_with_damaged_rows_is_refused_or_works(
-        damage in vec((any::<Pick>(), any::<Pick>(), any::<u8>(), prop::bool::weighted(0.2)), 1..3)
+        corruption in vec((any::<Pick>(), any::<Pick>(), any::<u8>(), prop::bool::weighted(0.2)), 1..3)
     ) {
         static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
             rows(&open_database(copy_of(&STORE).path(), &small()).unwrap())
         });
-        let changed: Vec<_> = damage.into_iter().map(|(row, at, byte, in_key)| {
+        let changed: Vec<_> = corruption.into_iter().map(|(row, at, byte, in_key)| {
             let (name, mut key, mut value) = row.get(&ROWS).clone();
             let bytes = if in_key { &mut key } else { &mut value };
             let at = at.index(bytes.len());
@@ -182,7 +182,7 @@ fn numbers_that_no_log_reaches_are_refused() {
         let stored = db.get_cf(family(&db, keys::META).unwrap(), keys::OPEN_SEGMENT).unwrap().unwrap();
         values::parse_open_segment(&stored).unwrap()
     };
-    for damage in [
+    for corruption in [
         row(run(1, u64::MAX)),
         row(run(u64::MAX, u64::MAX)),
         row(run(0, 5)),
@@ -193,8 +193,8 @@ fn numbers_that_no_log_reaches_are_refused() {
         entry(number, 0, 9),
         entry(u32::MAX, 81, 9),
     ] {
-        let error = use_with(std::slice::from_ref(&damage)).unwrap_err();
-        assert!(names_the_repair(&error), "{damage:?}: {error}");
+        let error = use_with(std::slice::from_ref(&corruption)).unwrap_err();
+        assert!(names_the_repair(&error), "{corruption:?}: {error}");
     }
 }
 
@@ -273,10 +273,10 @@ fn a_flipped_byte_of_a_table_file_is_refused_or_of_no_consequence() {
         let length = fs::metadata(table).unwrap().len() as usize;
         for at in (0..length).step_by((length / 12).max(1)).chain([length - 60, length - 9, length - 1]) {
             let copy = copy_of(&STORE);
-            let damaged = copy.path().join(table.file_name().unwrap());
-            let mut bytes = fs::read(&damaged).unwrap();
+            let corrupted = copy.path().join(table.file_name().unwrap());
+            let mut bytes = fs::read(&corrupted).unwrap();
             bytes[at] ^= 0x10;
-            fs::write(&damaged, bytes).unwrap();
+            fs::write(&corrupted, bytes).unwrap();
             match RocksStore::open(copy.path(), small()).and_then(|store| read_all(&store)) {
                 Ok(read) => assert_eq!(read, good, "{table:?} at {at}"),
                 Err(error) => {
@@ -293,9 +293,9 @@ fn a_flipped_byte_of_a_table_file_is_refused_or_of_no_consequence() {
 fn a_missing_file_or_a_damaged_manifest_is_refused_and_names_the_repair() {
     let manifest = fs::read_to_string(STORE.path().join("CURRENT")).unwrap();
     let table = files(STORE.path(), "sst")[0].file_name().unwrap().to_owned();
-    for damage in 0..4 {
+    for corruption in 0..4 {
         let copy = copy_of(&STORE);
-        match damage {
+        match corruption {
             0 => fs::remove_file(copy.path().join(&table)).unwrap(),
             1 => fs::remove_file(copy.path().join(manifest.trim())).unwrap(),
             2 => fs::write(copy.path().join("CURRENT"), "nothing\n").unwrap(),
@@ -307,7 +307,7 @@ fn a_missing_file_or_a_damaged_manifest_is_refused_and_names_the_repair() {
             }
         }
         let error = RocksStore::open(copy.path(), small()).err().expect("refused");
-        assert!(names_the_repair(&error), "damage {damage}: {error}");
+        assert!(names_the_repair(&error), "damage {corruption}: {error}");
     }
 }
 
@@ -377,7 +377,7 @@ fn damage_of_a_closed_segment_is_told_of_its_group_and_stops_neither_writes_nor_
     let store = open(&dir);
     let told = Arc::new(Mutex::new(Vec::new()));
     let hook = told.clone();
-    store.on_damage(move |group, error| hook.lock().push((group, error.to_string())));
+    store.on_corruption(move |group, error| hook.lock().push((group, error.to_string())));
     assert!(matches!(store.read(G, &[3]), Err(StoreError::Corrupt(_))));
     assert_eq!(store.read(G, &[100]).unwrap().iter().flatten().count(), 1);
     let said = std::mem::take(&mut *told.lock());
