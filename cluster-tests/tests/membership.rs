@@ -12,7 +12,7 @@ use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
 const SOON: Duration = Duration::from_secs(60);
 
 /// Nodes that know nothing of each other.
-fn strangers(setup: Setup, count: usize) -> Cluster {
+fn unknown_peers(setup: Setup, count: usize) -> Cluster {
     let mut cluster = setup.lay_out(count);
     for node in cluster.iter_mut() {
         node.configure(|text| {
@@ -96,7 +96,7 @@ fn a_node_that_joins_while_the_metadatas_leader_stands_still_is_not_taken_for_a_
 
 #[test]
 fn a_node_whose_flags_do_not_go_together_with_the_clusters_joins_nothing_and_keeps_what_it_has() {
-    let mut cluster = strangers(Setup::new(), 2);
+    let mut cluster = unknown_peers(Setup::new(), 2);
     define_flags(&cluster, 0, &json!({"flags": [{"name": "of_the_cluster"}]}));
     define_flags(&cluster, 1, &json!({"flags": [{"name": "of_the_node"}]}));
     cluster.start_all();
@@ -199,7 +199,7 @@ fn an_app_is_stopped_and_started_again_in_one_process() {
 
 #[test]
 fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
-    let mut cluster = strangers(Setup::new().line("metadata_store.default_timeout = 3000"), 3);
+    let mut cluster = unknown_peers(Setup::new().line("metadata_store.default_timeout = 3000"), 3);
     cluster.start_all();
     let seed = reached_at(&cluster[0]);
     for (number, node) in cluster.iter().enumerate() {
@@ -269,7 +269,7 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
 
 #[test]
 fn a_node_that_is_reset_leaves_its_cluster_and_is_blank() {
-    let mut cluster = strangers(Setup::new().line("metadata_store.default_timeout = 3000"), 3);
+    let mut cluster = unknown_peers(Setup::new().line("metadata_store.default_timeout = 3000"), 3);
     cluster.start_all();
     let seed = reached_at(&cluster[0]);
     for node in &cluster[1..] {
@@ -307,7 +307,7 @@ fn a_node_that_is_reset_leaves_its_cluster_and_is_blank() {
 
 #[test]
 fn a_node_that_lost_its_disk_rejoins_the_cluster_that_calls_it_unless_it_has_left() {
-    let mut cluster = strangers(Setup::new(), 3);
+    let mut cluster = unknown_peers(Setup::new(), 3);
     cluster.start_all();
     let seed = reached_at(&cluster[0]);
     for node in &cluster[1..] {
@@ -350,7 +350,7 @@ fn a_node_that_lost_its_disk_rejoins_the_cluster_that_calls_it_unless_it_has_lef
 
 #[test]
 fn the_first_node_of_a_cluster_that_grew_by_joins_knows_the_others_without_the_metadata() {
-    let mut cluster = strangers(Setup::new(), 2);
+    let mut cluster = unknown_peers(Setup::new(), 2);
     cluster.start_all();
     let seed = reached_at(&cluster[0]);
     cluster[1].ctl_ok(&["join_cluster", &seed]);
@@ -381,7 +381,7 @@ fn the_first_node_of_a_cluster_that_grew_by_joins_knows_the_others_without_the_m
 
 #[test]
 fn nodes_that_join_at_once_all_come_in() {
-    let mut cluster = strangers(Setup::new(), 4);
+    let mut cluster = unknown_peers(Setup::new(), 4);
     cluster.start_all();
     let seed = reached_at(&cluster[0]);
     std::thread::scope(|scope| {

@@ -123,8 +123,8 @@ fn only_who_knows_the_secret_is_answered_and_keeps_the_connection() {
     let cluster = Setup::new().tested().start(1);
     runtime().block_on(async {
         for wrong in ["", "secret", &format!("{}x", cluster[0].secret())] {
-            let mut stranger = MetaKv::connect(cluster[0].peer_address(), wrong).await.unwrap();
-            let refused = stranger.get(linearizable("r")).await.unwrap_err();
+            let mut unknown_peer = MetaKv::connect(cluster[0].peer_address(), wrong).await.unwrap();
+            let refused = unknown_peer.get(linearizable("r")).await.unwrap_err();
             assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
         }
         let mut kv = service(&cluster[0]).await;

@@ -54,8 +54,8 @@ impl Cluster {
         for (index, disk) in disks.into_iter().enumerate() {
             let directory = settings.directory.join(format!("n{}", index + 1));
             std::fs::create_dir_all(directory.join("home"))?;
-            let founders = if index < initial { &names[..initial] } else { &names[index..=index] };
-            let text = configuration(index, founders, &network, &settings);
+            let initial_members = if index < initial { &names[..initial] } else { &names[index..=index] };
+            let text = configuration(index, initial_members, &network, &settings);
             std::fs::write(directory.join("warren.conf"), text)?;
             nodes.push(Arc::new(Node::new(
                 index,
@@ -136,17 +136,22 @@ fn name_of(network: &Arc<dyn Network>, index: NodeIndex) -> String {
     format!("n{}@{}", index + 1, network.address(index))
 }
 
-fn configuration(index: NodeIndex, founders: &[String], network: &Arc<dyn Network>, settings: &Settings) -> String {
+fn configuration(
+    index: NodeIndex,
+    initial_members: &[String],
+    network: &Arc<dyn Network>,
+    settings: &Settings,
+) -> String {
     let address = network.address(index);
     let mut text = format!(
         "listeners.tcp.1 = {address}:{AMQP_PORT}\npeer.ip = {address}\npeer.port = {PEER_PORT}\nloopback_users = none\n"
     );
     // An alarm would stop all publishers before a disk is full; runs are to meet that.
     text.push_str("disk_free_limit.absolute = 0\n");
-    if founders.len() > 1 {
+    if initial_members.len() > 1 {
         text.push_str("cluster_formation.peer_discovery_backend = classic_config\n");
     }
-    for (number, name) in founders.iter().enumerate().filter(|_| founders.len() > 1) {
+    for (number, name) in initial_members.iter().enumerate().filter(|_| initial_members.len() > 1) {
         let port = if number == index { PEER_PORT } else { network.between(index, number, PEER_PORT).port() };
         let _ = writeln!(text, "cluster_formation.classic_config.nodes.{} = {name}:{port}", number + 1);
     }

@@ -10,13 +10,14 @@ use libfuzzer_sys::fuzz_target;
 #[path = "../../cluster/src/membership/identity_file.rs"]
 mod identity_file;
 
-use identity_file::{Cluster, Founder, NodeIdentity};
+use identity_file::{Cluster, InitialMember, NodeIdentity};
 
 /// The file of a founder of a cluster of two.
 static WRITTEN: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let founder = |name: &str, uid| Founder { name: name.into(), incarnation: uid, uid, address: "h:1".into() };
-    let founders = vec![founder("a@h", 2), founder("b@h", 3)];
-    let cluster = Cluster { id: 1, founders, uid: 2, formed_on_legacy_store: false };
+    let initial_member =
+        |name: &str, uid| InitialMember { name: name.into(), incarnation: uid, uid, address: "h:1".into() };
+    let initial_members = vec![initial_member("a@h", 2), initial_member("b@h", 3)];
+    let cluster = Cluster { id: 1, initial_members, uid: 2, formed_on_legacy_store: false };
     let identity = NodeIdentity { name: "a@h".into(), incarnation: 2, cluster: Some(cluster), has_databases: true };
     identity.to_json().expect("an identity can be written")
 });

@@ -99,7 +99,7 @@ impl Access {
     /// Takes as long for a user that does not exist.
     fn internal_tags(&self, name: &str, password: Option<&[u8]>) -> Option<Vec<String>> {
         let user = self.metadata.user(name);
-        let record = user.as_ref().map_or(&self.stranger, |user| &user.record);
+        let record = user.as_ref().map_or(&self.decoy_user, |user| &user.record);
         let matches = password.is_none_or(|password| record.verify(password));
         user.filter(|_| matches).map(|user| user.tags.clone())
     }

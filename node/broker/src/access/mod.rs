@@ -25,7 +25,7 @@ pub struct Access {
     pub(crate) metadata: Metadata,
     pub(crate) stats: Arc<Stats>,
     /// Nobody's account, so that checking a password takes as long for unknown names.
-    pub(crate) stranger: User,
+    pub(crate) decoy_user: User,
 }
 
 impl Access {
@@ -106,7 +106,7 @@ fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {
 }
 
 /// A user that nobody is, so that checking a password takes as long for unknown names.
-pub(crate) fn stranger() -> User {
+pub(crate) fn decoy_user() -> User {
     User::with_password("", &warren_env::random::id().to_le_bytes(), salt(), Vec::new())
 }
 

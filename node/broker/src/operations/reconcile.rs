@@ -23,7 +23,7 @@ use crate::operations::members::Replicas;
 use warren_cluster::policy;
 
 /// A member that the group has and the record has not is removed when it was seen so many times in a row.
-const STRANGER: u32 = 2;
+const UNLISTED: u32 = 2;
 /// A member that the record has and the group has not goes when it was seen so many times in a row: it may be about to be
 /// added, which takes half a minute at most.
 const GHOST: u32 = 3;
@@ -45,7 +45,7 @@ impl Doubts {
             times >= limit
         };
         Differences {
-            strangers: found.strangers.into_iter().filter(|uid| often(*uid, STRANGER)).collect(),
+            unlisted: found.unlisted.into_iter().filter(|uid| often(*uid, UNLISTED)).collect(),
             ghosts: found.ghosts.into_iter().filter(|uid| often(*uid, GHOST)).collect(),
         }
     }
@@ -55,7 +55,7 @@ impl Doubts {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Differences {
     /// In the group, not in the record.
-    strangers: Vec<MemberUid>,
+    unlisted: Vec<MemberUid>,
     /// In the record, not in the group.
     ghosts: Vec<MemberUid>,
 }
@@ -69,9 +69,9 @@ fn differences(record: &Queue, membership: &Membership, is_away: impl Fn(NodeId)
         let recorded = record.members.iter().find(|m| m.node == node);
         recorded.is_some_and(|m| !in_group(m.uid)) && membership.on_node(node).is_some()
     };
-    let strangers = membership.members.iter().filter(|m| !in_record(m.uid) && !replaced(m.node));
+    let unlisted = membership.members.iter().filter(|m| !in_record(m.uid) && !replaced(m.node));
     let ghosts = record.members.iter().filter(|m| !in_group(m.uid) && !replaced(m.node) && !is_away(m.node));
-    Differences { strangers: strangers.map(|m| m.uid).collect(), ghosts: ghosts.map(|m| m.uid).collect() }
+    Differences { unlisted: unlisted.map(|m| m.uid).collect(), ghosts: ghosts.map(|m| m.uid).collect() }
 }
 
 /// Runs until the broker is gone.
@@ -119,17 +119,17 @@ impl Replicas {
             let found = differences(&queue, &status.membership, |node| self.is_away(node));
             let lasting = now.lasting(&before, queue.group, found);
             if lasting != Differences::default() || queue.leader != Some(self.me) {
-                work.push((queue, lasting.strangers, lasting.ghosts));
+                work.push((queue, lasting.unlisted, lasting.ghosts));
             }
         }
         // What this node knows of the metadata may be old: whoever cannot be sure repairs nothing.
-        let doubtful = work.iter().any(|(_, strangers, ghosts)| !strangers.is_empty() || !ghosts.is_empty());
+        let doubtful = work.iter().any(|(_, unlisted, ghosts)| !unlisted.is_empty() || !ghosts.is_empty());
         if doubtful && self.metadata.fence(REMOVE_TIME).await.is_err() {
             return now;
         }
         stream::iter(work.into_iter().take(REPAIRS))
-            .for_each_concurrent(AT_ONCE, |(queue, strangers, ghosts)| async move {
-                if let Err(error) = self.repair_record(&queue, &strangers, &ghosts).await {
+            .for_each_concurrent(AT_ONCE, |(queue, unlisted, ghosts)| async move {
+                if let Err(error) = self.repair_record(&queue, &unlisted, &ghosts).await {
                     tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to repair queue record, will retry");
                 }
             })
@@ -140,7 +140,7 @@ impl Replicas {
     async fn repair_record(
         &self,
         queue: &Queue,
-        strangers: &[MemberUid],
+        unlisted: &[MemberUid],
         ghosts: &[MemberUid],
     ) -> Result<(), MemberError> {
         let Some(target) = self.metadata.queue_target(&queue.vhost, &queue.name) else { return Ok(()) };
@@ -148,7 +148,7 @@ impl Replicas {
             return Ok(());
         }
         let listed = target.members();
-        for uid in strangers.iter().filter(|uid| !listed.iter().any(|m| m.uid == **uid)) {
+        for uid in unlisted.iter().filter(|uid| !listed.iter().any(|m| m.uid == **uid)) {
             tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %uid, "removing Raft member that is missing from the queue record");
             self.order(&target, Order::Remove { uid: uid.0 }, REMOVE_TIME).await?;
         }
@@ -267,9 +267,9 @@ mod tests {
 
     use super::*;
 
-    fn found(strangers: &[u64], ghosts: &[u64]) -> Differences {
+    fn found(unlisted: &[u64], ghosts: &[u64]) -> Differences {
         let uids = |numbers: &[u64]| numbers.iter().copied().map(MemberUid).collect();
-        Differences { strangers: uids(strangers), ghosts: uids(ghosts) }
+        Differences { unlisted: uids(unlisted), ghosts: uids(ghosts) }
     }
 
     /// What each of some looks in a row acts upon.

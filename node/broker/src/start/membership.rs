@@ -41,16 +41,21 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
     let cluster = join_or_form(boot, &own, host).await?;
     let Boot { identity, config, transport, metadata, hello, callers, .. } = boot;
     if !identity.has_databases {
-        if cluster.formed_on_legacy_store && cluster.founders.iter().any(|founder| founder.uid == cluster.uid) {
-            legacy_store::create(&config.data, cluster.founders.iter().map(|founder| founder.name.clone()).collect())?;
+        if cluster.formed_on_legacy_store
+            && cluster.initial_members.iter().any(|initial_member| initial_member.uid == cluster.uid)
+        {
+            legacy_store::create(
+                &config.data,
+                cluster.initial_members.iter().map(|initial_member| initial_member.name.clone()).collect(),
+            )?;
         }
         identity.has_databases = true;
         identity.store(&config.data)?;
     }
     // The addresses from cluster formation are the fallback.
     let is_known = |name: &str| name == own.name || config.peers.iter().any(|peer| peer.name == name);
-    for founder in cluster.founders.iter().filter(|f| !is_known(&f.name)) {
-        transport.set_peer(NodeId::of_name(&founder.name), &founder.name, &founder.address);
+    for initial_member in cluster.initial_members.iter().filter(|f| !is_known(&f.name)) {
+        transport.set_peer(NodeId::of_name(&initial_member.name), &initial_member.name, &initial_member.address);
     }
     Ok(Arc::new(LocalMember {
         me: NodeId::of_name(&own.name),
@@ -73,11 +78,11 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
     let (cluster, joined) = match known {
         Some(mut cluster) => {
             let uid = cluster.uid;
-            let founder = cluster.founders.iter_mut().find(|f| f.uid == uid);
-            let joined = founder.is_none();
-            if let Some(founder) = founder {
+            let initial_member = cluster.initial_members.iter_mut().find(|f| f.uid == uid);
+            let joined = initial_member.is_none();
+            if let Some(initial_member) = initial_member {
                 // Where it is reached may have changed since.
-                founder.address = own.address.clone();
+                initial_member.address = own.address.clone();
             }
             (cluster, joined)
         }
@@ -92,7 +97,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         )
         .await?
         {
-            Membership::Founder(cluster) => (cluster, false),
+            Membership::InitialMember(cluster) => (cluster, false),
             Membership::Joined(cluster) => (cluster, true),
         },
     };
@@ -109,12 +114,12 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
             }
         }
         let members = cluster
-            .founders
+            .initial_members
             .iter()
             .enumerate()
-            .map(|(number, founder)| Member {
-                uid: MemberUid(founder.uid),
-                node: NodeId::of_name(&founder.name),
+            .map(|(number, initial_member)| Member {
+                uid: MemberUid(initial_member.uid),
+                node: NodeId::of_name(&initial_member.name),
                 role: voters::founding_role(number),
             })
             .collect();
@@ -124,14 +129,14 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
             members,
             version: *warren_metastore::machine::Machine::VERSIONS.end(),
             init: Bytes::new(),
-            campaign: !joined && cluster.founders[0].uid == cluster.uid,
+            campaign: !joined && cluster.initial_members[0].uid == cluster.uid,
             machine: metadata.machine(),
         };
         host.create_group(spec).await.map_err(|e| StoreError::Write(e.to_string()))?;
     }
     tracing::info!(
         cluster = format!("{:016x}", cluster.id),
-        founders = ?cluster.founders.iter().map(|f| f.name.as_str()).collect::<Vec<_>>(),
+        founders = ?cluster.initial_members.iter().map(|f| f.name.as_str()).collect::<Vec<_>>(),
         joined,
         "cluster membership established"
     );

@@ -33,7 +33,7 @@ impl Broker {
             return Ok(());
         }
         let id = records::Cluster::create_internal_id(&format!("{:016x}", self.cluster().id));
-        let name = self.config.cluster_name.clone().unwrap_or_else(|| self.cluster().founders[0].name.clone());
+        let name = self.config.cluster_name.clone().unwrap_or_else(|| self.cluster().initial_members[0].name.clone());
         let founded = id.and(records::Cluster::set_name(&name));
         if self.config.loads_definitions {
             return match self.metadata.write(founded).await {

@@ -48,7 +48,7 @@ impl Boot {
             config: Arc::clone(&config),
             metadata: metadata.clone(),
             stats: Arc::clone(&router.stats),
-            stranger: access::stranger(),
+            decoy_user: access::decoy_user(),
         });
         let accounts = Arc::new(Accounts { config: Arc::clone(&config), metadata: metadata.clone() });
         let parameters = Arc::new(Parameters {

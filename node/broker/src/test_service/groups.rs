@@ -78,7 +78,7 @@ impl<'a> Names<'a> {
         let known = broker.metadata().nodes();
         let mut nodes: Vec<_> = known.iter().map(|node| (node.id, node.name.to_string())).collect();
         // Before the metadata can be read.
-        nodes.extend(broker.cluster().founders.iter().map(|f| (NodeId::of_name(&f.name), f.name.clone())));
+        nodes.extend(broker.cluster().initial_members.iter().map(|f| (NodeId::of_name(&f.name), f.name.clone())));
         Names { broker, nodes }
     }
 

@@ -9,11 +9,11 @@ use super::registry::{Properties, Stability};
 
 /// Names of flags by provider, each with a sign: `+` enabled, `-` known, `!` known and not supported here.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Card {
+pub struct AdvertisedFlags {
     flags: BTreeMap<String, Vec<String>>,
 }
 
-impl Card {
+impl AdvertisedFlags {
     /// The card of an inventory.
     pub fn of(inventory: &Inventory) -> Self {
         let mut flags: BTreeMap<String, Vec<String>> =
@@ -26,7 +26,7 @@ impl Card {
             };
             flags.entry(flag.provided_by.clone()).or_default().push(format!("{sign}{name}"));
         }
-        Card { flags }
+        AdvertisedFlags { flags }
     }
 
     /// As much of the inventory as can be told from it.
@@ -62,8 +62,8 @@ mod tests {
         let mut own = node("a", &["x", "y", "z"], &["x"]);
         own.unsupported.insert("y".into());
         own.providers.insert("plugin".into());
-        let text = serde_json::to_vec(&Card::of(&own)).unwrap();
-        let read = serde_json::from_slice::<Card>(&text).unwrap().inventory("a", "1.0.0");
+        let text = serde_json::to_vec(&AdvertisedFlags::of(&own)).unwrap();
+        let read = serde_json::from_slice::<AdvertisedFlags>(&text).unwrap().inventory("a", "1.0.0");
         assert_eq!(
             (&read.enabled, &read.unsupported, &read.providers),
             (&own.enabled, &own.unsupported, &own.providers)
@@ -74,6 +74,6 @@ mod tests {
         }
         let all = Registry::new(catalogue::core(), []).unwrap();
         let names: Vec<&str> = all.entries().map(|(_, entry)| entry.properties.name.as_str()).collect();
-        assert!(serde_json::to_vec(&Card::of(&node("a", &names, &names))).unwrap().len() < 4096);
+        assert!(serde_json::to_vec(&AdvertisedFlags::of(&node("a", &names, &names))).unwrap().len() < 4096);
     }
 }

@@ -53,7 +53,7 @@ impl Candidates<'_> {
     }
 
     /// The other initial members, if this node is to form the cluster now. All `hellos` are of blank nodes.
-    pub(super) fn cofounders<'h>(&self, me: &Peer, hellos: &'h [Hello]) -> Option<&'h [Hello]> {
+    pub(super) fn other_initial_members<'h>(&self, me: &Peer, hellos: &'h [Hello]) -> Option<&'h [Hello]> {
         if let Discovery::Seed(seed) = self.discovery {
             return (*seed == me.name).then_some(&[]);
         }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::discovery::Candidates;
-use super::identity_file::{Cluster, Founder, NodeIdentity, not_zero};
+use super::identity_file::{Cluster, InitialMember, NodeIdentity, not_zero};
 use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{FeatureFlags, FlagsError};
@@ -109,7 +109,7 @@ impl fmt::Display for NotTaken {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Membership {
     /// It is one of the founders: its member starts with the founders' configuration.
-    Founder(Cluster),
+    InitialMember(Cluster),
     /// It was admitted: its member starts empty and learns everything from the leader.
     Joined(Cluster),
 }
@@ -135,10 +135,11 @@ pub async fn find_cluster(
         let hellos = ask_all(&others, transport).await;
         let member = hellos.iter().find_map(|hello| Some((hello, hello.cluster.as_ref()?)));
         if let Some((hello, cluster)) = member {
-            let mine = cluster.founders.iter().find(|f| f.name == me.name && f.incarnation == identity.incarnation);
-            if let Some(founder) = mine {
+            let mine =
+                cluster.initial_members.iter().find(|f| f.name == me.name && f.incarnation == identity.incarnation);
+            if let Some(initial_member) = mine {
                 flags.adopt(&hello.enabled.clone().unwrap_or_default())?;
-                return Ok(Membership::Founder(Cluster { uid: founder.uid, ..cluster.clone() }));
+                return Ok(Membership::InitialMember(Cluster { uid: initial_member.uid, ..cluster.clone() }));
             }
             let uid = warren_env::random::id();
             let joined = match hold_turn(&hello.name, &others, transport, flags).await? {
@@ -158,16 +159,16 @@ pub async fn find_cluster(
             refused += 1;
         } else if let Some(why) = flags.incompatibility() {
             return Err(FlagsError::Incompatible(why));
-        } else if let Some(cofounders) = candidates.cofounders(me, &hellos) {
-            if cofounders.is_empty() && candidates.add_callers(me, transport).await {
+        } else if let Some(other_initial_members) = candidates.other_initial_members(me, &hellos) {
+            if other_initial_members.is_empty() && candidates.add_callers(me, transport).await {
                 tokio::time::sleep(pause.min(QUICK_PAUSE)).await;
                 continue;
             }
             let begin: Vec<BTreeSet<String>> = hellos.iter().map(|hello| hello.begins_with.clone()).collect();
             flags.found(forced, &begin)?;
-            let cluster = found(identity, me, &others, cofounders);
+            let cluster = found(identity, me, &others, other_initial_members);
             candidates.finish(me, &hellos, transport);
-            return Ok(Membership::Founder(Cluster {
+            return Ok(Membership::InitialMember(Cluster {
                 formed_on_legacy_store: forced.selects_legacy_store(),
                 ..cluster
             }));
@@ -291,11 +292,15 @@ pub async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
 
 fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello]) -> Cluster {
     let uid = warren_env::random::id();
-    let mut founders =
-        vec![Founder { name: me.name.clone(), incarnation: identity.incarnation, uid, address: me.address.clone() }];
+    let mut initial_members = vec![InitialMember {
+        name: me.name.clone(),
+        incarnation: identity.incarnation,
+        uid,
+        address: me.address.clone(),
+    }];
     for peer in others {
         if let Some(hello) = hellos.iter().find(|h| h.name == peer.name) {
-            founders.push(Founder {
+            initial_members.push(InitialMember {
                 name: peer.name.clone(),
                 incarnation: hello.incarnation,
                 uid: warren_env::random::id(),
@@ -303,7 +308,7 @@ fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello])
             });
         }
     }
-    Cluster { id: warren_env::random::id(), founders, uid, formed_on_legacy_store: false }
+    Cluster { id: warren_env::random::id(), initial_members, uid, formed_on_legacy_store: false }
 }
 
 pub(super) async fn join(
@@ -341,15 +346,15 @@ mod tests {
 
     #[test]
     fn an_answer_with_ids_or_a_cluster_that_cannot_be_is_not_believed() {
-        let founder = json!({ "name": "a@h", "incarnation": 1, "uid": 2, "address": "h:1" });
-        let hello = |incarnation: u64, founders: &[&serde_json::Value]| {
-            let cluster = json!({ "id": 3, "founders": founders, "uid": 2 });
+        let initial_member = json!({ "name": "a@h", "incarnation": 1, "uid": 2, "address": "h:1" });
+        let hello = |incarnation: u64, initial_members: &[&serde_json::Value]| {
+            let cluster = json!({ "id": 3, "founders": initial_members, "uid": 2 });
             from_str::<Hello>(&json!({ "name": "a@h", "incarnation": incarnation, "cluster": cluster }).to_string())
         };
-        assert!(hello(1, &[&founder]).is_ok());
-        assert!(hello(0, &[&founder]).is_err());
+        assert!(hello(1, &[&initial_member]).is_ok());
+        assert!(hello(0, &[&initial_member]).is_err());
         assert!(hello(1, &[]).is_err());
-        assert!(hello(1, &[&founder, &founder]).is_err());
+        assert!(hello(1, &[&initial_member, &initial_member]).is_err());
         let join = |uid: u64| json!({ "name": "a@h", "incarnation": 1, "uid": uid, "address": "h:1" }).to_string();
         assert!(from_str::<JoinRequest>(&join(4)).is_ok());
         assert!(from_str::<JoinRequest>(&join(0)).is_err());

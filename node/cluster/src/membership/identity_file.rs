@@ -13,7 +13,7 @@ use warren_env::random;
 
 /// A member of the metadata group as the cluster was formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct InitialMember {
     /// `name@host`.
     pub name: String,
     /// The life of its data directory that founded the cluster.
@@ -33,8 +33,8 @@ pub struct Cluster {
     #[serde(deserialize_with = "not_zero")]
     pub id: u64,
     /// Its first members: at least one, and no node or member twice.
-    #[serde(deserialize_with = "founders")]
-    pub founders: Vec<Founder>,
+    #[serde(rename = "founders", deserialize_with = "initial_members")]
+    pub initial_members: Vec<InitialMember>,
     /// This node's member of the metadata group.
     #[serde(deserialize_with = "not_zero")]
     pub uid: u64,
@@ -139,15 +139,15 @@ impl NodeIdentity {
         }
         match &identity.cluster {
             None if identity.has_databases => Err(serde_json::Error::custom("databases without a cluster")),
-            Some(cluster) if cluster.founders.iter().any(|f| f.uid == cluster.uid && !identity.is(f)) => {
+            Some(cluster) if cluster.initial_members.iter().any(|f| f.uid == cluster.uid && !identity.is(f)) => {
                 Err(serde_json::Error::custom("the node's member id belongs to another initial member"))
             }
             _ => Ok(identity),
         }
     }
 
-    fn is(&self, founder: &Founder) -> bool {
-        founder.name == self.name && founder.incarnation == self.incarnation
+    fn is(&self, initial_member: &InitialMember) -> bool {
+        initial_member.name == self.name && initial_member.incarnation == self.incarnation
     }
 
     /// Writes the identity so that a crash leaves the old or the new one.
@@ -183,17 +183,17 @@ pub(super) fn not_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64
     NonZeroU64::deserialize(deserializer).map(NonZeroU64::get)
 }
 
-fn founders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Founder>, D::Error> {
-    let founders = Vec::<Founder>::deserialize(deserializer)?;
-    if founders.is_empty() {
+fn initial_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<InitialMember>, D::Error> {
+    let initial_members = Vec::<InitialMember>::deserialize(deserializer)?;
+    if initial_members.is_empty() {
         return Err(D::Error::invalid_length(0, &"at least one initial member"));
     }
-    let names: BTreeSet<&str> = founders.iter().map(|f| f.name.as_str()).collect();
-    let uids: BTreeSet<u64> = founders.iter().map(|f| f.uid).collect();
-    if names.len() < founders.len() || uids.len() < founders.len() {
+    let names: BTreeSet<&str> = initial_members.iter().map(|f| f.name.as_str()).collect();
+    let uids: BTreeSet<u64> = initial_members.iter().map(|f| f.uid).collect();
+    if names.len() < initial_members.len() || uids.len() < initial_members.len() {
         return Err(D::Error::custom("duplicate initial member"));
     }
-    Ok(founders)
+    Ok(initial_members)
 }
 
 /// The databases of the metadata and of the queues.
@@ -212,14 +212,14 @@ mod tests {
 
     /// A founder of a cluster of three, with databases.
     fn identity() -> NodeIdentity {
-        let founder = |name: &str, uid| Founder {
+        let initial_member = |name: &str, uid| InitialMember {
             name: name.to_owned(),
             incarnation: uid << 40,
             uid,
             address: "localhost:25672".to_owned(),
         };
-        let founders = vec![founder("a@h", 11), founder("b@h", 12), founder("c@h", 13)];
-        let cluster = Cluster { id: u64::MAX, founders, uid: 12, formed_on_legacy_store: false };
+        let initial_members = vec![initial_member("a@h", 11), initial_member("b@h", 12), initial_member("c@h", 13)];
+        let cluster = Cluster { id: u64::MAX, initial_members, uid: 12, formed_on_legacy_store: false };
         NodeIdentity { name: "b@h".to_owned(), incarnation: 12 << 40, cluster: Some(cluster), has_databases: true }
     }
 

@@ -12,7 +12,7 @@ use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::formation::{self, Hello, NoHello, Peer};
 use super::identity_file::{Cluster, NodeIdentity};
-use super::next_life::NextLife;
+use super::next_life::PendingResetOrJoin;
 use super::removal::{self, Question};
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{Inventory, join_turn};
@@ -62,7 +62,7 @@ pub enum Joined {
     /// The node is a member of that cluster.
     Already,
     /// The cluster has taken it in; this is to be stored, and the process to begin anew.
-    Now(NextLife),
+    Now(PendingResetOrJoin),
 }
 
 /// Has the cluster of `member` take this node in. `alone`: the node has no cluster, or is its only node. `flags`: the
@@ -133,7 +133,7 @@ pub async fn join(
     let mut contacts = standing.nodes;
     contacts.retain(|contact| contact.name != me.name && contact.name != member.name);
     contacts.push(member.clone());
-    Ok(Joined::Now(NextLife::member(&me.name, incarnation, Cluster { uid, ..cluster }, contacts)))
+    Ok(Joined::Now(PendingResetOrJoin::member(&me.name, incarnation, Cluster { uid, ..cluster }, contacts)))
 }
 
 /// Whether this binary can read a cluster's metadata.

@@ -70,8 +70,9 @@ impl LocalMember {
 /// The configured peers and the initial members, possibly including this node.
 pub fn known_peers(configured: &[Peer], cluster: &Cluster) -> Vec<Peer> {
     let mut peers = configured.to_vec();
-    let founders = cluster.founders.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
-    peers.extend(founders);
+    let initial_members =
+        cluster.initial_members.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
+    peers.extend(initial_members);
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     peers.dedup_by(|a, b| a.name == b.name);
     peers

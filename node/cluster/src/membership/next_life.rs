@@ -17,16 +17,16 @@ use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths}
 use crate::feature_flags::file::FlagFile;
 use crate::legacy_store;
 
-const NEXT_LIFE: &str = "next-life.json";
+const PENDING_FILE: &str = "next-life.json";
 
 /// Who the node is to be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NextLife {
+pub struct PendingResetOrJoin {
     identity: NodeIdentity,
     contacts: Vec<Peer>,
 }
 
-impl NextLife {
+impl PendingResetOrJoin {
     /// A node that belongs to no cluster.
     pub fn blank(name: &str) -> Self {
         let identity = NodeIdentity {
@@ -35,14 +35,14 @@ impl NextLife {
             cluster: None,
             has_databases: false,
         };
-        NextLife { identity, contacts: Vec::new() }
+        PendingResetOrJoin { identity, contacts: Vec::new() }
     }
 
     /// A member of a cluster, which knows it by that incarnation and by the member that the cluster names.
     pub fn member(name: &str, incarnation: u64, cluster: Cluster, contacts: Vec<Peer>) -> Self {
         let identity =
             NodeIdentity { name: name.to_owned(), incarnation, cluster: Some(cluster), has_databases: false };
-        NextLife { identity, contacts }
+        PendingResetOrJoin { identity, contacts }
     }
 
     /// The life of the data directory that begins then.
@@ -52,14 +52,14 @@ impl NextLife {
 
     /// Writes it down: from now on, the next process carries it out.
     pub fn store(&self, data: &Path) -> Result<(), IdentityError> {
-        write(data, NEXT_LIFE, self)
+        write(data, PENDING_FILE, self)
     }
 }
 
 /// Carries out what the last process has written down, if it has. Deletes databases and the quarantine; a part of the data
 /// that is not there any more is no error.
 pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(), IdentityError> {
-    let path = data.join(NEXT_LIFE);
+    let path = data.join(PENDING_FILE);
     let failed = |path: &Path, error| IdentityError::Io { path: path.display().to_string(), error };
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -67,7 +67,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
         Err(error) => return Err(failed(&path, error)),
     };
     let corrupt = |error| IdentityError::Corrupt { path: path.display().to_string(), error };
-    let next: NextLife = serde_json::from_slice(&bytes).map_err(corrupt)?;
+    let next: PendingResetOrJoin = serde_json::from_slice(&bytes).map_err(corrupt)?;
     // As strict as with the file that it becomes.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
     let [metadata, queues] = database_paths(data, queues_data);
@@ -107,12 +107,12 @@ pub(super) fn write(data: &Path, name: &str, content: &impl Serialize) -> Result
 #[cfg(test)]
 mod tests {
     use super::super::contacts::contacts;
-    use super::super::identity_file::Founder;
+    use super::super::identity_file::InitialMember;
     use super::*;
 
     fn cluster() -> Cluster {
-        let founder = Founder { name: "a@h".into(), incarnation: 1, uid: 2, address: "h:25672".into() };
-        Cluster { id: 3, founders: vec![founder], uid: 9, formed_on_legacy_store: false }
+        let initial_member = InitialMember { name: "a@h".into(), incarnation: 1, uid: 2, address: "h:25672".into() };
+        Cluster { id: 3, initial_members: vec![initial_member], uid: 9, formed_on_legacy_store: false }
     }
 
     fn with_data() -> (tempfile::TempDir, NodeIdentity) {
@@ -137,11 +137,11 @@ mod tests {
     fn a_node_that_is_reset_loses_its_data_and_is_another_one() {
         let (dir, before) = with_data();
         store_contacts(dir.path(), &[Peer { name: "a@h".into(), address: "h:1".into() }]).unwrap();
-        let next = NextLife::blank("b@h");
+        let next = PendingResetOrJoin::blank("b@h");
         next.store(dir.path()).unwrap();
         assert!(dir.path().join("metadata").exists(), "the process that runs deletes nothing");
         begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
-        for gone in ["metadata", "queues", "quarantine", NEXT_LIFE] {
+        for gone in ["metadata", "queues", "quarantine", PENDING_FILE] {
             assert!(!dir.path().join(gone).exists(), "{gone}");
         }
         assert!(dir.path().join("log/file").exists());
@@ -159,7 +159,7 @@ mod tests {
     fn a_node_that_joins_is_the_member_that_the_cluster_took_in() {
         let (dir, _) = with_data();
         let seed = Peer { name: "a@h".into(), address: "h:25672".into() };
-        NextLife::member("b@h", 77, cluster(), vec![seed.clone()]).store(dir.path()).unwrap();
+        PendingResetOrJoin::member("b@h", 77, cluster(), vec![seed.clone()]).store(dir.path()).unwrap();
         // As if it had died half way.
         fs::remove_dir_all(dir.path().join("metadata")).unwrap();
         begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn a_word_that_cannot_be_read_deletes_nothing() {
         let (dir, identity) = with_data();
-        fs::write(dir.path().join(NEXT_LIFE), "{\"identity\": {}").unwrap();
+        fs::write(dir.path().join(PENDING_FILE), "{\"identity\": {}").unwrap();
         assert!(matches!(
             begin(dir.path(), dir.path(), &dir.path().join("streams")),
             Err(IdentityError::Corrupt { .. })

@@ -129,9 +129,10 @@ impl LocalMember {
     /// named to it since.
     fn peers_to_ask(&self) -> Vec<Peer> {
         let configured = self.configured.iter().cloned();
-        let founders = self.cluster.founders.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
+        let initial_members =
+            self.cluster.initial_members.iter().map(|f| Peer { name: f.name.clone(), address: f.address.clone() });
         let told = self.transport.peers().into_iter().map(|(_, name, address)| Peer { name, address });
-        let all = configured.chain(founders).chain(self.peers()).chain(told);
+        let all = configured.chain(initial_members).chain(self.peers()).chain(told);
         let mut all: Vec<Peer> = all.filter(|peer| peer.name != self.own.name).collect();
         all.sort_by(|a, b| (&a.name, &a.address).cmp(&(&b.name, &b.address)));
         all.dedup();

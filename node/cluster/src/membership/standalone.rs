@@ -7,7 +7,7 @@ use warren_raft::driver::make_alone;
 use warren_raft::log_store::{LogStore, StoreError, Write};
 use warren_raft::storage::{RocksStore, StoreConfig};
 
-use super::identity_file::{Founder, IdentityError, NodeIdentity, database_paths};
+use super::identity_file::{IdentityError, InitialMember, NodeIdentity, database_paths};
 use crate::legacy_store;
 
 /// Groups written at once.
@@ -45,8 +45,9 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
     let incarnation = identity.incarnation;
     let cluster = identity.cluster.as_mut().ok_or(StandaloneError::NoCluster)?;
     // Those that are lost are not to be waited for, nor named to whoever joins. The address is written when it starts.
-    let address = cluster.founders.iter().find(|f| f.name == name).map(|f| f.address.clone()).unwrap_or_default();
-    cluster.founders = vec![Founder { name: name.to_owned(), incarnation, uid: cluster.uid, address }];
+    let address =
+        cluster.initial_members.iter().find(|f| f.name == name).map(|f| f.address.clone()).unwrap_or_default();
+    cluster.initial_members = vec![InitialMember { name: name.to_owned(), incarnation, uid: cluster.uid, address }];
     let [metadata, queues] = databases;
     let node = NodeId::of_name(name);
     let (queues, reduced) = reduce(&RocksStore::open(&queues, StoreConfig::queues())?, node)?;

@@ -37,7 +37,7 @@ pub(crate) struct PeerIdentity {
 #[derive(Debug, Clone)]
 pub(crate) enum Standing {
     /// Nothing is proved yet; perhaps a challenge is out.
-    Stranger(Option<Box<(Hello, Nonce)>>),
+    UnknownPeer(Option<Box<(Hello, Nonce)>>),
     /// Knows the secret, is no node: the command line over TCP.
     Client,
     /// Came over the admin socket, which only the owner of the process may open.
@@ -58,8 +58,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn is_stranger(&self) -> bool {
-        matches!(*self.standing.lock(), Standing::Stranger(_))
+    pub(crate) fn is_unknown_peer(&self) -> bool {
+        matches!(*self.standing.lock(), Standing::UnknownPeer(_))
     }
 
     /// For logs.
@@ -85,7 +85,7 @@ pub(crate) struct Accepted {
 impl Accepted {
     pub(crate) fn new(socket: Socket, remote: Option<SocketAddr>, permit: OwnedSemaphorePermit) -> Self {
         let (standing, deadline) = match socket {
-            Socket::Tcp(_) => (Standing::Stranger(None), Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIME)))),
+            Socket::Tcp(_) => (Standing::UnknownPeer(None), Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIME)))),
             Socket::Unix(_) => (Standing::Local, None),
         };
         let (local, certificate) = match &socket {
@@ -109,7 +109,7 @@ impl AsyncRead for Accepted {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if let Some(deadline) = &mut this.deadline {
-            if !this.connection.is_stranger() {
+            if !this.connection.is_unknown_peer() {
                 this.deadline = None;
             } else if deadline.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "peer authentication timed out")));

@@ -133,7 +133,7 @@ impl Service<http::Request<tonic::body::Body>> for Gate {
             return Box::pin(async move { Ok(super::tested::reply(inner, request).await) });
         }
         match request.extensions().get::<Connection>() {
-            Some(connection) if !connection.is_stranger() => self.open.call(request),
+            Some(connection) if !connection.is_unknown_peer() => self.open.call(request),
             _ => {
                 let refusal = Status::unauthenticated("the connection has not passed the challenge").into_http();
                 Box::pin(std::future::ready(Ok(refusal)))
@@ -167,10 +167,10 @@ impl PeerService {
             introduction,
         };
         let mut standing = connection.standing.lock();
-        if !matches!(*standing, Standing::Stranger(_)) {
+        if !matches!(*standing, Standing::UnknownPeer(_)) {
             return Err(Status::failed_precondition("the connection has passed the challenge already"));
         }
-        *standing = Standing::Stranger(Some(Box::new((hello, nonce.clone()))));
+        *standing = Standing::UnknownPeer(Some(Box::new((hello, nonce.clone()))));
         Ok(nonce)
     }
 
@@ -195,9 +195,9 @@ impl PeerService {
     fn proof(&self, connection: &Connection, proof: &[u8]) -> Result<Bytes, Status> {
         let mut standing = connection.standing.lock();
         // A challenge is good for one try.
-        let (hello, nonce) = match std::mem::replace(&mut *standing, Standing::Stranger(None)) {
-            Standing::Stranger(Some(said)) => *said,
-            Standing::Stranger(None) => return Err(Status::failed_precondition("say hello first")),
+        let (hello, nonce) = match std::mem::replace(&mut *standing, Standing::UnknownPeer(None)) {
+            Standing::UnknownPeer(Some(said)) => *said,
+            Standing::UnknownPeer(None) => return Err(Status::failed_precondition("say hello first")),
             passed => {
                 *standing = passed;
                 return Err(Status::failed_precondition("the connection has passed the challenge already"));
@@ -374,7 +374,7 @@ impl Peer for PeerService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<Self::CallStream>, Status> {
         let connection = connection(&request)?;
         let caller = match &*connection.standing.lock() {
-            Standing::Stranger(_) => {
+            Standing::UnknownPeer(_) => {
                 return Err(Status::unauthenticated("the connection has not passed the challenge"));
             }
             Standing::Client => Caller::Client,

@@ -60,7 +60,7 @@ pub(super) async fn reply(inner: Arc<Inner>, request: http::Request<Body>) -> Re
     }
     if let Some(connection) = request.extensions().get::<Connection>() {
         let mut standing = connection.standing.lock();
-        if matches!(*standing, Standing::Stranger(_)) {
+        if matches!(*standing, Standing::UnknownPeer(_)) {
             // Otherwise it would be closed as one that never proved itself.
             *standing = Standing::Client;
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::join::{Joined, join};
-use warren_broker::membership::next_life::NextLife;
+use warren_broker::membership::next_life::PendingResetOrJoin;
 use warren_raft::transport::{CallError, CallTarget};
 
 use crate::forget::{self, LastReplica};
@@ -66,7 +66,7 @@ pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> R
         leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?;
     }
     tracing::info!(%actor, "resetting node");
-    restart_as(process, &NextLife::blank(&name))
+    restart_as(process, &PendingResetOrJoin::blank(&name))
 }
 
 /// Joins the cluster of `member`, discarding this node's data. Returns `None` if the node is in that cluster already.
@@ -99,9 +99,10 @@ pub fn known_peers(process: &dyn Process) -> Vec<Peer> {
         (Ok(broker), _) => broker.peers(),
         (Err(_), None) => return Vec::new(),
         (Err(_), Some(cluster)) => {
-            let founders = cluster.founders.iter();
-            let founders = || founders.map(|f| Peer { name: f.name.clone(), address: f.address.clone() }).collect();
-            Some(contacts(&process.data())).filter(|noted| !noted.is_empty()).unwrap_or_else(founders)
+            let initial_members = cluster.initial_members.iter();
+            let initial_members =
+                || initial_members.map(|f| Peer { name: f.name.clone(), address: f.address.clone() }).collect();
+            Some(contacts(&process.data())).filter(|noted| !noted.is_empty()).unwrap_or_else(initial_members)
         }
     };
     let own = process.own().name;
@@ -109,7 +110,7 @@ pub fn known_peers(process: &dyn Process) -> Vec<Peer> {
     known
 }
 
-fn restart_as(process: &dyn Process, next: &NextLife) -> Result<Expected> {
+fn restart_as(process: &dyn Process, next: &PendingResetOrJoin) -> Result<Expected> {
     next.store(&process.data())
         .map_err(|error| Error::internal(format!("failed to save the pending reset or join: {error}")))?;
     process.request(Transition::Restart(process.app()));

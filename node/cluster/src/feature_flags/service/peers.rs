@@ -11,7 +11,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallReplies, CallTarget, Incompatibility, Introduction, Replies, Transport};
 
 use super::FeatureFlags;
-use crate::feature_flags::card::Card;
+use crate::feature_flags::card::AdvertisedFlags;
 use crate::feature_flags::controller::Nodes;
 use crate::feature_flags::inventory::{Incompatible, Inventory, check_compatible};
 use crate::feature_flags::member::{Ask, AskError, AskReply, Member};
@@ -122,17 +122,17 @@ impl Introduction for FeatureFlags {
     }
 
     fn say(&self) -> Bytes {
-        serde_json::to_vec(&Card::of(&self.inventory())).map(Bytes::from).unwrap_or_default()
+        serde_json::to_vec(&AdvertisedFlags::of(&self.inventory())).map(Bytes::from).unwrap_or_default()
     }
 
     fn judge(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
-        let card: Card = match said {
+        let advertised: AdvertisedFlags = match said {
             // A node from before feature flags: it knows none.
-            [] => Card::default(),
+            [] => AdvertisedFlags::default(),
             said => serde_json::from_slice(said)
                 .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,
         };
-        let verdict = check_compatible(&self.inventory(), &[card.inventory(name, version)]);
+        let verdict = check_compatible(&self.inventory(), &[advertised.inventory(name, version)]);
         verdict.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
     }
 

@@ -587,8 +587,8 @@ fn who_joins_a_member_that_was_left_alone_does_not_count_those_that_are_lost() {
         }
         serves_alone(&mut c, left);
         // A node that lost its data joins as another member, and is told the founders, as the broker does.
-        let founders = c.voters(3);
-        c.start_anew(2, founders);
+        let initial_members = c.voters(3);
+        c.start_anew(2, initial_members);
         let new = Member { uid: c.nodes[2].uid, node: c.nodes[2].id, role: MemberRole::Promotable { target: 0 } };
         for _ in 0..100 {
             c.driver(left).change_members(GROUP, 7, vec![MemberChange::Add(new)]);

@@ -211,8 +211,9 @@ pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
 fn may_be_running(broker: &Broker, target: &QueueTarget) -> bool {
     let members = target.members();
     let up = members.iter().filter(|member| peers::is_up(broker, member.node)).count();
-    let founders_down = members.iter().filter(|member| !member.joined && !peers::is_up(broker, member.node)).count();
-    up > founders_down && members.iter().all(|member| member.node != broker.me())
+    let initial_members_down =
+        members.iter().filter(|member| !member.joined && !peers::is_up(broker, member.node)).count();
+    up > initial_members_down && members.iter().all(|member| member.node != broker.me())
 }
 
 async fn poll(
