@@ -294,10 +294,10 @@ fn figures_of_sockets_and_memory_are_those_of_what_clients_did() {
         }
         let columns = "recv_oct,recv_cnt,send_oct,send_cnt,send_pend";
         let traffic = node.ctl_rows(&["list_connections", columns]).unwrap().remove(0);
-        let figure = |name: &str| traffic[name].as_u64().unwrap();
-        assert!(figure("recv_oct") > 2000 && figure("send_oct") > 100, "{traffic}");
-        assert!((1..figure("recv_oct")).contains(&figure("recv_cnt")), "{traffic}");
-        assert!((1..figure("send_oct")).contains(&figure("send_cnt")) && figure("send_pend") == 0, "{traffic}");
+        let stat = |name: &str| traffic[name].as_u64().unwrap();
+        assert!(stat("recv_oct") > 2000 && stat("send_oct") > 100, "{traffic}");
+        assert!((1..stat("recv_oct")).contains(&stat("recv_cnt")), "{traffic}");
+        assert!((1..stat("send_oct")).contains(&stat("send_cnt")) && stat("send_pend") == 0, "{traffic}");
         let queues = node.ctl_rows(&["list_queues", "name,messages_ram,message_bytes_ram,memory"]).unwrap();
         let held = queues.iter().find(|queue| queue["name"] == "held").unwrap();
         assert!(held["messages_ram"] == 1 && held["memory"].as_u64() >= Some(1000), "{held}");

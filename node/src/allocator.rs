@@ -35,7 +35,7 @@ pub fn release_large_at_once() {
 
 /// Returns freed pages to the system now, if they take more than `bytes`.
 pub fn purge_above(bytes: u64) {
-    let [_, (_, active), (_, resident), _, (_, metadata)] = figures();
+    let [_, (_, active), (_, resident), _, (_, metadata)] = stats();
     if resident.saturating_sub(active + metadata) <= bytes {
         return;
     }
@@ -54,7 +54,7 @@ pub fn purge_above(bytes: u64) {
 
 /// What jemalloc says of itself, in bytes: allocated, active (whole pages of it), resident, retained (mapped without
 /// memory), metadata (its own records). 0 where it does not say.
-pub fn figures() -> [(&'static str, u64); 5] {
+pub fn stats() -> [(&'static str, u64); 5] {
     // Its figures are those of the last epoch.
     let mut epoch: u64 = 1;
     let size = size_of::<u64>();
@@ -69,16 +69,16 @@ pub fn figures() -> [(&'static str, u64); 5] {
         );
     }
     [
-        ("allocated", figure(c"stats.allocated")),
-        ("active", figure(c"stats.active")),
-        ("resident", figure(c"stats.resident")),
-        ("retained", figure(c"stats.retained")),
-        ("metadata", figure(c"stats.metadata")),
+        ("allocated", stat(c"stats.allocated")),
+        ("active", stat(c"stats.active")),
+        ("resident", stat(c"stats.resident")),
+        ("retained", stat(c"stats.retained")),
+        ("metadata", stat(c"stats.metadata")),
     ]
 }
 
 /// A figure of type `size_t`.
-fn figure(name: &CStr) -> u64 {
+fn stat(name: &CStr) -> u64 {
     let mut value: usize = 0;
     let mut size = size_of::<usize>();
     // SAFETY: reads a size_t into one, and no more than its size.
@@ -110,7 +110,7 @@ pub static MALLOC_CONF: Settings = Settings(SETTINGS.as_ptr().cast());
 mod tests {
     #[test]
     fn what_is_allocated_shows() {
-        let of = |kind: &str| super::figures().into_iter().find(|(name, _)| *name == kind).map(|(_, bytes)| bytes);
+        let of = |kind: &str| super::stats().into_iter().find(|(name, _)| *name == kind).map(|(_, bytes)| bytes);
         let before = of("allocated").unwrap();
         let held = vec![1u8; 64 << 20];
         let after = of("allocated").unwrap();

@@ -12,8 +12,8 @@ pub fn resident() -> Option<u64> {
 
 /// Bytes that the process has allocated and not freed; `None` where the allocator does not say.
 fn allocated() -> Option<u64> {
-    let figures = allocator::figures();
-    figures.iter().find(|(name, bytes)| *name == "allocated" && *bytes > 0).map(|(_, bytes)| *bytes)
+    let stats = allocator::stats();
+    stats.iter().find(|(name, bytes)| *name == "allocated" && *bytes > 0).map(|(_, bytes)| *bytes)
 }
 
 /// Returns freed memory to the system if the process is larger than `target`, and tells its size before that.

@@ -128,7 +128,7 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
         println!("seed {} failed: {wrong}\n  {}", report.seed, how.replay(report.seed));
     });
     let seconds = began.elapsed().as_secs_f64();
-    let f = &summary.figures;
+    let f = &summary.stats;
     println!(
         "{} seeds in {seconds:.1} s ({:.0} a minute), {} failed; {} events, {} virtual s, {} confirms, {} answers, {} reads, {} calls on registers ({} histories given up), {} process starts, {} snapshots, {} member changes, {} lost disks, {} lies of disks ({} found out), {} late copies, {} messages that died",
         summary.runs,
@@ -166,7 +166,7 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
 
 fn replay(seed: u64, trace: bool, how: How) -> ExitCode {
     let report = run(seed, how.profile, how.defect, how.watch(trace));
-    println!("seed {seed}: digest {:016x}, {:?}", report.digest, report.figures);
+    println!("seed {seed}: digest {:016x}, {:?}", report.digest, report.stats);
     match report.wrong {
         Some(wrong) => {
             println!("failed: {wrong}");

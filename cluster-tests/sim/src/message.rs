@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_proto::peer::RaftMessage;
-use warren_queues::quorum::{Command, Reply, Traits};
+use warren_queues::quorum::{Attributes, Command, Reply};
 use warren_queues::{ConsumerId, ConsumerKey, MsgIds};
 use warren_raft::driver::Lane;
 
@@ -45,7 +45,7 @@ pub enum Ask {
         /// The first message's number.
         first_seq: u64,
         /// What the queue is told of each, and its body.
-        messages: Vec<(Traits, Bytes)>,
+        messages: Vec<(Attributes, Bytes)>,
     },
     /// A queue: bodies of messages that died in another one, published once.
     DeadLetters(Vec<Bytes>),

@@ -45,12 +45,12 @@ pub struct Report {
     /// Digest of everything that happened.
     pub digest: u64,
     /// What was done.
-    pub figures: Figures,
+    pub stats: RunStats,
 }
 
 /// How much a run did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Figures {
+pub struct RunStats {
     /// Events.
     pub events: u64,
     /// Virtual time in ms.
@@ -95,9 +95,9 @@ pub struct Figures {
     pub slowest_rest_ms: u64,
 }
 
-impl Figures {
+impl RunStats {
     /// Adds another run's.
-    pub fn add(&mut self, other: &Figures) {
+    pub fn add(&mut self, other: &RunStats) {
         self.events += other.events;
         self.virtual_ms += other.virtual_ms;
         self.confirms += other.confirms;
@@ -146,7 +146,7 @@ pub fn run(seed: u64, profile: Profile, defect: Defect, watch: Watch) -> Report 
     ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("?");
-        Report { seed, wrong: Some(format!("panic: {text}")), digest: 0, figures: Figures::default() }
+        Report { seed, wrong: Some(format!("panic: {text}")), digest: 0, stats: RunStats::default() }
     })
 }
 
@@ -366,7 +366,7 @@ impl World {
         let mut judge = self.judge.lock();
         let registers = judge.registers();
         let (register_calls, register_unknown) = (registers.len(), registers.unknown);
-        let mut figures = Figures {
+        let mut stats = RunStats {
             register_calls,
             register_unknown,
             events: self.journal.events(),
@@ -382,21 +382,21 @@ impl World {
             slowest_service_ms: self.service.slowest_us / 1000,
             slowest_service_share: self.service.slowest_us * 1000 / self.plan.serves_within_us(),
             slowest_rest_ms: self.slowest_rest_us / 1000,
-            ..Figures::default()
+            ..RunStats::default()
         };
         for (_, book) in judge.queues() {
-            figures.confirms += book.confirms();
-            figures.settlements += book.settlements();
-            figures.late_copies += book.late_copies;
-            figures.deaths += book.deaths();
+            stats.confirms += book.confirms();
+            stats.settlements += book.settlements();
+            stats.late_copies += book.late_copies;
+            stats.deaths += book.deaths();
         }
         for group in &self.plan.groups {
             let raised = self.leader(group.group).is_some_and(|(_, status)| status.version.0 > group.version);
-            figures.raises += u64::from(raised);
+            stats.raises += u64::from(raised);
             let has = |n: &&crate::node::Node| n.disk.snapshot_size(group.group).0 > 0;
-            figures.snapshots += self.nodes.iter().filter(has).count() as u64;
+            stats.snapshots += self.nodes.iter().filter(has).count() as u64;
         }
-        let digest = mix(&[self.journal.digest(), figures.confirms, figures.settlements, figures.events]);
-        Report { seed, wrong: judge.verdict().map(str::to_owned), digest, figures }
+        let digest = mix(&[self.journal.digest(), stats.confirms, stats.settlements, stats.events]);
+        Report { seed, wrong: judge.verdict().map(str::to_owned), digest, stats }
     }
 }

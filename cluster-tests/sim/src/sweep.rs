@@ -7,7 +7,7 @@ use std::thread;
 use parking_lot::Mutex;
 
 use crate::plan::{Defect, Profile};
-use crate::run::{Figures, Report, Watch, run};
+use crate::run::{Report, RunStats, Watch, run};
 
 /// Of so many seeds one is run twice.
 const TWICE: u64 = 100;
@@ -35,7 +35,7 @@ pub struct Summary {
     /// How many seeds were run.
     pub runs: u64,
     /// Sums.
-    pub figures: Figures,
+    pub stats: RunStats,
     /// What failed, by seed.
     pub failures: Vec<Report>,
 }
@@ -58,7 +58,7 @@ pub fn sweep(what: &Sweep, each: &(dyn Fn(&Report) + Sync)) -> Summary {
                     }
                     let mut summary = summary.lock();
                     summary.runs += 1;
-                    summary.figures.add(&report.figures);
+                    summary.stats.add(&report.stats);
                     if report.wrong.is_some() {
                         summary.failures.push(report);
                     }

@@ -81,7 +81,7 @@ pub struct ConnectionInfo {
 
 /// How a channel stands.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ChannelFigures {
+pub struct ChannelStats {
     /// Whether its publishes are confirmed.
     pub confirm: bool,
     /// Whether it is in transaction mode.
@@ -109,7 +109,7 @@ pub struct Channel {
     pub number: u16,
     /// Its session.
     pub session: SessionRef,
-    figures: Mutex<ChannelFigures>,
+    stats: Mutex<ChannelStats>,
     session_state: Mutex<Option<Box<SessionState>>>,
 }
 
@@ -125,13 +125,13 @@ impl Channel {
     }
 
     /// How it stands, a moment ago.
-    pub fn figures(&self) -> ChannelFigures {
-        *self.figures.lock()
+    pub fn stats(&self) -> ChannelStats {
+        *self.stats.lock()
     }
 
     /// To be kept true by the frontend.
-    pub fn set_figures(&self, figures: ChannelFigures) {
-        *self.figures.lock() = figures;
+    pub fn set_stats(&self, stats: ChannelStats) {
+        *self.stats.lock() = stats;
     }
 }
 
@@ -206,7 +206,7 @@ impl Connection {
 
     /// Adds a channel.
     pub fn open_channel(&self, number: u16, session: SessionRef) -> Arc<Channel> {
-        let channel = Arc::new(Channel { number, session, figures: Mutex::default(), session_state: Mutex::default() });
+        let channel = Arc::new(Channel { number, session, stats: Mutex::default(), session_state: Mutex::default() });
         self.stats.node().add(Metric::ChannelCreated, 1);
         self.report_channel(EventKind::ChannelCreated, number);
         self.channels.lock().insert(number, Arc::clone(&channel));

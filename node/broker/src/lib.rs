@@ -32,7 +32,7 @@ pub mod uri_cipher;
 
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Limits, NodeConfig};
-pub use connections::{Channel, ChannelFigures, Connection, ConnectionInfo, Hold, ProtocolState, Traffic};
+pub use connections::{Channel, ChannelStats, Connection, ConnectionInfo, Hold, ProtocolState, Traffic};
 pub use fault_injection::{Fault, FaultInjection};
 pub use node::Broker;
 pub use publisher::Publisher;
@@ -43,7 +43,7 @@ pub use warren_cluster::{
 };
 pub use warren_queue_host::capabilities::Capabilities;
 pub use warren_queue_host::error::BrokerError;
-pub use warren_queue_host::queue::protocol::{ConsumerStatus, QueuedMessage, Settlement, Traits};
+pub use warren_queue_host::queue::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
 pub use warren_queue_host::queue_rpc::router::QueueRouter;
 pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};

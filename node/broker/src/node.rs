@@ -15,7 +15,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_queue_host::error::BrokerError;
-use warren_raft::log_store::{LogStore, StoreFigures};
+use warren_raft::log_store::{LogStore, LogStoreStats};
 use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
 
@@ -231,9 +231,9 @@ impl Broker {
     }
 
     /// What the databases of the metadata and of the queues take.
-    pub async fn store_figures(&self) -> [StoreFigures; 2] {
+    pub async fn store_stats(&self) -> [LogStoreStats; 2] {
         let stores = self.stores.clone();
-        let asked = warren_env::blocking::spawn(move || stores.map(|store| store.figures()));
+        let asked = warren_env::blocking::spawn(move || stores.map(|store| store.stats()));
         asked.await.unwrap_or_default()
     }
 

@@ -70,7 +70,7 @@ impl Broker {
         let micros = |operations: &Operations| operations.elapsed().as_micros() as u64;
         for (metric, value) in [
             (Metric::MemoryUsed, (self.config().alarms.memory_used)().unwrap_or_default()),
-            (Metric::DiskFree, self.alarms().figures().disk_free.unwrap_or_default()),
+            (Metric::DiskFree, self.alarms().stats().disk_free.unwrap_or_default()),
             (Metric::Descriptors, open_descriptors()),
             (Metric::Tasks, runtime.num_alive_tasks() as u64),
             (Metric::ContextSwitches, parks),

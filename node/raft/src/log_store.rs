@@ -164,7 +164,7 @@ pub enum StoreError {
 
 /// What a store takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct StoreFigures {
+pub struct LogStoreStats {
     /// Bytes of its files, all together.
     pub disk_bytes: u64,
     /// Bytes of what it keeps in memory: tables not yet written out, index, cache.
@@ -206,8 +206,8 @@ pub trait LogStore: Send + Sync + 'static {
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError>;
 
     /// What the store takes, for whoever watches the node.
-    fn figures(&self) -> StoreFigures {
-        StoreFigures::default()
+    fn stats(&self) -> LogStoreStats {
+        LogStoreStats::default()
     }
 
     /// The number of segments with entries of a group; 0 in a store without segments.

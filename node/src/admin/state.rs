@@ -226,7 +226,7 @@ impl Process for NodeState {
     }
 
     fn allocator_stats(&self) -> Vec<(&'static str, u64)> {
-        allocator::figures().to_vec()
+        allocator::stats().to_vec()
     }
 
     fn require_client_listeners(&self) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use super::{
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::effects::DeliverSlot;
 use crate::message::StoredMessage;
-use crate::quorum::Traits;
+use crate::quorum::Attributes;
 
 /// A [`Machine`] together with the content of its messages, driven by [`Command`]s.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Queue {
             Command::Enqueue { origin, message } => {
                 let content =
                     Content { head_size: message.meta_size(), body_size: message.body_size(), durable: false };
-                match machine.publish(now_ms, origin, content, &Traits::default(), fx) {
+                match machine.publish(now_ms, origin, content, &Attributes::default(), fx) {
                     Published::Enqueued(entry) => drop(self.content.insert(entry.position, message)),
                     Published::Duplicate => {}
                     Published::OutOfSequence { expected } => return Response::OutOfSequence { expected },

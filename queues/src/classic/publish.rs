@@ -11,7 +11,7 @@ use super::entry::Entry;
 use super::event::Events;
 use super::state::Machine;
 use crate::enqueuer::{Admission, Origin};
-use crate::quorum::{DeadReason, Traits};
+use crate::quorum::{Attributes, DeadReason};
 use crate::retention;
 
 /// Runs of rejected publishes that are remembered exactly, per session.
@@ -84,7 +84,7 @@ impl Machine {
         now_ms: u64,
         origin: Option<Origin>,
         content: Content,
-        attributes: &Traits,
+        attributes: &Attributes,
         fx: &mut Events,
     ) -> Published {
         if let Some(origin) = origin {
@@ -125,7 +125,7 @@ impl Machine {
         &mut self,
         now_ms: u64,
         Content { head_size, body_size, durable }: Content,
-        attributes: &Traits,
+        attributes: &Attributes,
     ) -> Entry {
         let position = self.next_position;
         self.next_position += 1;

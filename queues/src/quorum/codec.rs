@@ -43,7 +43,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use warren_proto::ids::{MachineVersion, NodeId};
 
-use super::command::{Attach, Command, Enqueue, Mode, Modify, Traits};
+use super::command::{Attach, Attributes, Command, Enqueue, Mode, Modify};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 use super::effects::TimerKey;
 use super::version::{MV2, MV3};
@@ -236,7 +236,7 @@ impl Decoder {
     /// Reads an enqueue after its tag.
     fn enqueue(&self, mut bytes: Bytes) -> Result<Enqueue, DecodeError> {
         let mut r = Reader::new(&bytes);
-        let Head { source, traits, meta_size } = enqueue_head(&mut r)?;
+        let Head { source, attributes, meta_size } = enqueue_head(&mut r)?;
         let head = r.position();
         bytes.advance(head);
         let message = StoredMessage::new(meta_size, bytes).ok_or(DecodeError::Truncated)?;
@@ -251,7 +251,7 @@ impl Decoder {
                 Some(Origin { seq: last.seq.wrapping_add(1), ..last })
             }
         };
-        let Traits { delivery_count, priority, ttl_ms } = traits;
+        let Attributes { delivery_count, priority, ttl_ms } = attributes;
         Ok(Enqueue { origin, delivery_count, priority, ttl_ms, message })
     }
 }
@@ -345,21 +345,21 @@ impl Source {
 
 pub(super) fn put_enqueue(out: &mut BytesMut, source: Source, enqueue: &Enqueue) {
     let Enqueue { delivery_count, priority, ttl_ms, message, .. } = enqueue;
-    let traits = Traits { delivery_count: *delivery_count, priority: *priority, ttl_ms: *ttl_ms };
-    put_head(out, source, &traits, message.meta_size(), message.container().len());
+    let attributes = Attributes { delivery_count: *delivery_count, priority: *priority, ttl_ms: *ttl_ms };
+    put_head(out, source, &attributes, message.meta_size(), message.container().len());
     out.extend_from_slice(message.container());
 }
 
 /// Writes an enqueue whose container is in two parts.
-pub(super) fn put_publish(out: &mut BytesMut, source: Source, traits: &Traits, meta: &[u8], body: &[u8]) {
-    put_head(out, source, traits, meta.len() as u32, meta.len() + body.len());
+pub(super) fn put_publish(out: &mut BytesMut, source: Source, attributes: &Attributes, meta: &[u8], body: &[u8]) {
+    put_head(out, source, attributes, meta.len() as u32, meta.len() + body.len());
     out.extend_from_slice(meta);
     out.extend_from_slice(body);
 }
 
 /// Writes what comes before the container.
-fn put_head(out: &mut BytesMut, source: Source, traits: &Traits, meta_size: u32, container: usize) {
-    let Traits { delivery_count, priority, ttl_ms } = *traits;
+fn put_head(out: &mut BytesMut, source: Source, attributes: &Attributes, meta_size: u32, container: usize) {
+    let Attributes { delivery_count, priority, ttl_ms } = *attributes;
     out.reserve(ENQUEUE_OVERHEAD + container);
     out.put_u8(ENQUEUE);
     let flag = |present: bool, flag: u8| if present { flag } else { 0 };
@@ -389,7 +389,7 @@ fn put_head(out: &mut BytesMut, source: Source, traits: &Traits, meta_size: u32,
 /// What comes before the container.
 struct Head {
     source: Source,
-    traits: Traits,
+    attributes: Attributes,
     meta_size: u32,
 }
 
@@ -408,8 +408,8 @@ fn enqueue_head(r: &mut Reader<'_>) -> Result<Head, DecodeError> {
     let delivery_count = if with(WITH_DELIVERY_COUNT) { r.u32("delivery count")? } else { 0 };
     let priority = if with(WITH_PRIORITY) { Some(r.u8()?) } else { None };
     let ttl_ms = if with(WITH_TTL) { Some(r.varint()?) } else { None };
-    let traits = Traits { delivery_count, priority, ttl_ms };
-    Ok(Head { source, traits, meta_size: r.u32("meta size")? })
+    let attributes = Attributes { delivery_count, priority, ttl_ms };
+    Ok(Head { source, attributes, meta_size: r.u32("meta size")? })
 }
 
 fn put_modify(out: &mut BytesMut, modify: &Modify) {

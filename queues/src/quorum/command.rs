@@ -171,7 +171,7 @@ pub struct Enqueue {
 /// What a publish tells the queue besides the message: fields of the enqueue, read from the message once by the session's
 /// node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Traits {
+pub struct Attributes {
     /// See [`Enqueue::delivery_count`].
     pub delivery_count: u32,
     /// See [`Enqueue::priority`].
@@ -179,6 +179,9 @@ pub struct Traits {
     /// See [`Enqueue::ttl_ms`].
     pub ttl_ms: Option<u64>,
 }
+
+/// Another name of [`Attributes`].
+pub type Traits = Attributes;
 
 /// An outcome that changes its messages.
 #[derive(Debug, Clone, PartialEq, Eq)]

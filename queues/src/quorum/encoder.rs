@@ -4,7 +4,7 @@ use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;
 
 use super::codec::{MAX_ANNOTATIONS, Source, put_enqueue, put_publish};
-use super::command::{Command, Request, Traits};
+use super::command::{Attributes, Command, Request};
 use super::version::{MV1, MV2};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
@@ -81,7 +81,7 @@ impl Encoder {
     pub fn encode_publish(
         &self,
         origin: Origin,
-        traits: &Traits,
+        attributes: &Attributes,
         meta: &[u8],
         body: &[u8],
         out: &mut BatchBuilder,
@@ -90,6 +90,6 @@ impl Encoder {
             return Err(EncodeError::BatchFull);
         }
         let source = self.source(origin, out);
-        Ok(out.push(MV1, |bytes| put_publish(bytes, source, traits, meta, body))?)
+        Ok(out.push(MV1, |bytes| put_publish(bytes, source, attributes, meta, body))?)
     }
 }

@@ -36,7 +36,7 @@ mod time;
 mod version;
 
 pub use codec::{Decoder, stored_message};
-pub use command::{Attach, Command, Enqueue, Mode, Modify, Request, Traits};
+pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
-use warren_queues::quorum::{Command, Reply, Traits};
+use warren_queues::quorum::{Attributes, Command, Reply};
 
 use super::aim::Aim;
 use super::{Next, Turn};
@@ -34,7 +34,7 @@ pub struct Publisher {
     session: SessionRef,
     /// Number of the first pending message.
     first_seq: u64,
-    pending: VecDeque<(Traits, Bytes)>,
+    pending: VecDeque<(Attributes, Bytes)>,
     /// How many of them, from the back, were never sent.
     unsent: usize,
     /// Whether the queue is over its limit, as far as it was told.
@@ -115,25 +115,25 @@ impl Publisher {
     fn add(&mut self, turn: &Turn<'_>) {
         let seq = self.first_seq + self.pending.len() as u64;
         let uid = uid(self.session.id, seq);
-        let traits = self.traits();
-        turn.judge.lock().seen(self.group, |book| book.published(uid, traits.priority));
+        let attributes = self.attributes();
+        turn.judge.lock().seen(self.group, |book| book.published(uid, attributes.priority));
         let padding = self.random.below(self.body_bytes) as usize;
         let mut body = BytesMut::with_capacity(8 + padding);
         body.put_u64_le(uid);
         body.put_bytes(seq as u8, padding);
-        self.pending.push_back((traits, body.freeze()));
+        self.pending.push_back((attributes, body.freeze()));
         self.unsent += 1;
     }
 
     /// What the queue is told of a message. A queue for which the plan has one choice costs no draw.
-    fn traits(&mut self) -> Traits {
+    fn attributes(&mut self) -> Attributes {
         let priority = match self.queue.priorities.as_slice() {
             [] => None,
             [only] => *only,
             several => self.random.pick(several),
         };
         let ttl_ms = self.queue.ttl_ms.filter(|_| self.random.chance(300)).map(|most| self.random.below(most + 1));
-        Traits { priority, ttl_ms, ..Traits::default() }
+        Attributes { priority, ttl_ms, ..Attributes::default() }
     }
 
     /// The program publishes, and is told at once that it may not.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, SessionRef};
 use warren_queues::MsgIds;
-use warren_queues::quorum::{Command, DeadReason, Delivered, Traits};
+use warren_queues::quorum::{Attributes, Command, DeadReason, Delivered};
 use warren_raft::machine::GroupCx;
 
 use super::Said;
@@ -68,7 +68,7 @@ impl QueueMember {
             let Some(uid) = self.body(message, cx) else { break };
             let body = Bytes::copy_from_slice(&uid.to_le_bytes());
             worker.pending.push_back((message.msg_id, body.clone()));
-            messages.push((Traits::default(), body));
+            messages.push((Attributes::default(), body));
             worker.unread.pop_front();
         }
         if self.desk.defect == Defect::DeadLettersForgotten && !messages.is_empty() {
@@ -100,7 +100,7 @@ impl QueueMember {
         }
         worker.sent_ms = cx.now_ms;
         let (from, target, first_seq) = (worker.session, worker.target, worker.first_seq);
-        let messages = worker.pending.iter().map(|(_, body)| (Traits::default(), body.clone())).collect();
+        let messages = worker.pending.iter().map(|(_, body)| (Attributes::default(), body.clone())).collect();
         self.ask_leader(target, Ask::Publish { from, first_seq, messages });
     }
 

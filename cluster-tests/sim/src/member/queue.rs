@@ -7,8 +7,8 @@ use bytes::Bytes;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference, SessionRef};
 use warren_queues::quorum::{
-    Command, ConsumerStatus, Decoder, Delivered, Effect, Effects, Encoder, Enqueue, MV1, Meta, Queue, Reply, TimerKey,
-    Traits, stored_message,
+    Attributes, Command, ConsumerStatus, Decoder, Delivered, Effect, Effects, Encoder, Enqueue, MV1, Meta, Queue,
+    Reply, TimerKey, stored_message,
 };
 use warren_queues::{ConsumerId, ConsumerRef, Deliver, MsgIds, Origin, SessionLoss, StoredMessage};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
@@ -254,10 +254,10 @@ impl QueueMember {
         self.say(session, QueueEvent::Deliver { key, messages, again: true });
     }
 
-    fn publish(&mut self, from: SessionRef, first_seq: u64, messages: &[(Traits, Bytes)], out: &mut BatchBuilder) {
+    fn publish(&mut self, from: SessionRef, first_seq: u64, messages: &[(Attributes, Bytes)], out: &mut BatchBuilder) {
         let encoder = Encoder::for_group(out.effective());
-        for (seq, (traits, body)) in (first_seq..).zip(messages) {
-            if encoder.encode_publish(Origin { session: from, seq }, traits, HEAD, body, out).is_err() {
+        for (seq, (attributes, body)) in (first_seq..).zip(messages) {
+            if encoder.encode_publish(Origin { session: from, seq }, attributes, HEAD, body, out).is_err() {
                 self.say(from, QueueEvent::NotLeader { leader: None, busy: true });
                 return;
             }
@@ -270,7 +270,7 @@ impl QueueMember {
         for body in bodies {
             let container = Bytes::from([HEAD, body].concat());
             let Some(message) = StoredMessage::new(HEAD.len() as u32, container) else { continue };
-            let Traits { delivery_count, priority, ttl_ms } = Traits::default();
+            let Attributes { delivery_count, priority, ttl_ms } = Attributes::default();
             let enqueue = Enqueue { origin: None, delivery_count, priority, ttl_ms, message };
             self.append(&Command::Enqueue(enqueue), out);
         }

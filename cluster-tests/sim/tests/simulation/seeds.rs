@@ -5,10 +5,10 @@ use std::ops::Range;
 use warren_sim::crash_points::POINTS;
 use warren_sim::plan::{Defect, Profile};
 use warren_sim::regressions;
-use warren_sim::run::{Figures, Watch, replay, run};
+use warren_sim::run::{RunStats, Watch, replay, run};
 use warren_sim::sweep::{Sweep, sweep};
 
-fn nothing_goes_wrong(profile: Profile, seeds: Range<u64>) -> Figures {
+fn nothing_goes_wrong(profile: Profile, seeds: Range<u64>) -> RunStats {
     let watch = Watch::default();
     let count = seeds.end - seeds.start;
     let what = Sweep { seeds, profile, defect: Defect::None, watch, jobs: 1, most_failures: 3 };
@@ -18,14 +18,14 @@ fn nothing_goes_wrong(profile: Profile, seeds: Range<u64>) -> Figures {
     });
     assert!(summary.failures.is_empty(), "{} seeds failed", summary.failures.len());
     assert_eq!(summary.runs, count);
-    assert!(summary.figures.confirms > 0 && summary.figures.lives > 3 * count, "{:?}", summary.figures);
-    summary.figures
+    assert!(summary.stats.confirms > 0 && summary.stats.lives > 3 * count, "{:?}", summary.stats);
+    summary.stats
 }
 
 /// Of the range that every change goes through, each part has nodes that die at every point.
 fn nothing_goes_wrong_at_any_point(seeds: Range<u64>) {
-    let figures = nothing_goes_wrong(Profile::Ci, seeds);
-    for (point, count) in POINTS.iter().zip(figures.crash_points) {
+    let stats = nothing_goes_wrong(Profile::Ci, seeds);
+    for (point, count) in POINTS.iter().zip(stats.crash_points) {
         assert!(count > 0, "no node died at {}", point.name());
     }
 }
@@ -62,8 +62,8 @@ fn wild_seeds_0_to_24() {
 
 #[test]
 fn groups_get_a_newer_machine_version_while_nodes_of_two_work_together() {
-    let figures = nothing_goes_wrong(Profile::Versions, 0..40);
-    assert!(figures.raises >= 40, "{figures:?}");
+    let stats = nothing_goes_wrong(Profile::Versions, 0..40);
+    assert!(stats.raises >= 40, "{stats:?}");
 }
 
 #[test]

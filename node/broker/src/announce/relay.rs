@@ -7,7 +7,7 @@ use warren_cluster::events::Backlog;
 use warren_env::time::Instant;
 use warren_metastore::projections::{HeaderLookup, Routed};
 use warren_proto::message::Message;
-use warren_queue_host::queue_rpc::protocol::{QueuedMessage, Traits};
+use warren_queue_host::queue_rpc::protocol::{Attributes, QueuedMessage};
 use warren_queue_host::queue_rpc::registry::{SessionEvent, Sessions};
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::Session;
@@ -68,6 +68,6 @@ fn publish(router: &QueueRouter, session: &mut Session, vhost: &str, message: &M
     let routed = queues.len();
     queues.retain(|queue| !session.is_blocked_at(queue.group));
     let (head, body) = (message.head().clone(), message.body().clone());
-    session.publish(&queues, QueuedMessage { head, body, traits: Traits::default() });
+    session.publish(&queues, QueuedMessage { head, body, attributes: Attributes::default() });
     queues.len() == routed
 }

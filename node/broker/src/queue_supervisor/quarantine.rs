@@ -92,7 +92,7 @@ impl Replicas {
             return false;
         }
         let (store, directory) = (Arc::clone(&self.quarantine.store), self.quarantine.directory.clone());
-        let least = self.alarms.figures().disk_limit.saturating_add(ROOM);
+        let least = self.alarms.stats().disk_limit.saturating_add(ROOM);
         let has_room = move || disk::free(&[store.path().to_owned()]).is_ok_and(|free| free >= least);
         if !has_room() {
             tracing::warn!(%group, "not enough disk space to quarantine replica data; left in place");

@@ -32,7 +32,7 @@ use state::{Change, State};
 
 /// What this node measured last, and what it may come to.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Figures {
+pub struct ResourceStats {
     /// The watermark as it was set.
     pub memory_setting: MemoryLimit,
     /// The same in bytes.
@@ -57,7 +57,7 @@ pub struct Alarms {
     now: AtomicU8,
     changes: watch::Sender<Resources>,
     /// This node's figures, and what it is short of by them.
-    own: Mutex<(Figures, Resources)>,
+    own: Mutex<(ResourceStats, Resources)>,
     state: Mutex<State>,
     /// The next look at the disk may be due sooner.
     disk_limit_changed: Notify,
@@ -67,7 +67,7 @@ impl Alarms {
     /// No alarm is set yet. Free disk space is watched in `directories`.
     pub fn new(transport: Transport, name: &str, settings: AlarmSettings, directories: Vec<PathBuf>) -> Self {
         let available = memory::available(settings.total_memory);
-        let figures = Figures {
+        let stats = ResourceStats {
             memory_setting: settings.memory,
             memory_limit: settings.memory.bytes(available),
             disk_setting: settings.disk,
@@ -82,7 +82,7 @@ impl Alarms {
             directories,
             now: AtomicU8::new(0),
             changes: watch::Sender::new(Resources::NONE),
-            own: Mutex::new((figures, Resources::NONE)),
+            own: Mutex::new((stats, Resources::NONE)),
             state: Mutex::default(),
             disk_limit_changed: Notify::new(),
         }
@@ -109,7 +109,7 @@ impl Alarms {
     }
 
     /// What this node measured.
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> ResourceStats {
         self.own.lock().0
     }
 
@@ -117,7 +117,7 @@ impl Alarms {
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.own.lock().0.memory_setting = limit;
         self.look_at_memory();
-        tracing::info!(bytes = self.figures().memory_limit, "memory high watermark set");
+        tracing::info!(bytes = self.stats().memory_limit, "memory high watermark set");
     }
 
     /// Sets the disk space that must be free until this node starts the next time, and looks at once.
@@ -125,7 +125,7 @@ impl Alarms {
         self.own.lock().0.disk_setting = limit;
         self.look_at_disk().await;
         self.disk_limit_changed.notify_one();
-        tracing::info!(bytes = self.figures().disk_limit, "free disk space limit set");
+        tracing::info!(bytes = self.stats().disk_limit, "free disk space limit set");
     }
 
     /// Returns the time until the next check.
@@ -134,15 +134,15 @@ impl Alarms {
         // Asked each time: a container may be given more, or less, while it runs.
         let available = memory::available(self.settings.total_memory);
         {
-            let (figures, short) = &mut *self.own.lock();
-            figures.memory_limit = figures.memory_setting.bytes(available);
+            let (stats, short) = &mut *self.own.lock();
+            stats.memory_limit = stats.memory_setting.bytes(available);
             // What cannot be told changes nothing.
             if let Some(used) = used {
-                *short = short.with(Resource::Memory, used > figures.memory_limit);
+                *short = short.with(Resource::Memory, used > stats.memory_limit);
             }
         }
         self.compare();
-        memory::pause(used.unwrap_or(0), self.figures().memory_limit).min(self.settings.memory_interval)
+        memory::pause(used.unwrap_or(0), self.stats().memory_limit).min(self.settings.memory_interval)
     }
 
     async fn look_at_disk(&self) {
@@ -152,16 +152,16 @@ impl Alarms {
         let free = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
         let available = memory::available(self.settings.total_memory);
         {
-            let (figures, short) = &mut *self.own.lock();
-            figures.disk_limit = figures.disk_setting.bytes(available);
+            let (stats, short) = &mut *self.own.lock();
+            stats.disk_limit = stats.disk_setting.bytes(available);
             match &free {
-                Ok(free) => *short = short.with(Resource::Disk, *free < figures.disk_limit),
-                Err(error) if figures.disk_free.is_some() => {
+                Ok(free) => *short = short.with(Resource::Disk, *free < stats.disk_limit),
+                Err(error) if stats.disk_free.is_some() => {
                     tracing::warn!(%error, "failed to read free disk space; disk alarm unchanged");
                 }
                 Err(_) => {}
             }
-            figures.disk_free = free.ok();
+            stats.disk_free = free.ok();
         }
         self.compare();
     }

@@ -57,8 +57,7 @@ async fn watch_memory(alarms: Weak<Alarms>) {
 async fn trim_memory(alarms: Weak<Alarms>) {
     while let Some(alarms) = alarms.upgrade() {
         let (trim, interval) = (alarms.settings.trim_memory, alarms.settings.memory_interval);
-        let target =
-            memory::trim_target(alarms.figures().memory_limit, memory::available(alarms.settings.total_memory));
+        let target = memory::trim_target(alarms.stats().memory_limit, memory::available(alarms.settings.total_memory));
         drop(alarms);
         let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
         tokio::time::sleep(memory::pause(resident.min(target), target).min(interval)).await;
@@ -67,8 +66,8 @@ async fn trim_memory(alarms: Weak<Alarms>) {
 
 async fn watch_disk(alarms: Weak<Alarms>) {
     while let Some(alarms) = alarms.upgrade() {
-        let figures = alarms.figures();
-        let pause = figures.disk_free.map_or(disk::SELDOM, |free| disk::pause(free, figures.disk_limit));
+        let stats = alarms.stats();
+        let pause = stats.disk_free.map_or(disk::SELDOM, |free| disk::pause(free, stats.disk_limit));
         // Ended by a new limit, which was compared with what is free already.
         if tokio::time::timeout(pause, alarms.disk_limit_changed.notified()).await.is_err() {
             alarms.look_at_disk().await;

@@ -115,7 +115,7 @@ impl Environment for NodeEnvironment {
 
     fn spare_disk(&self) -> u64 {
         let free = alarms::disk::free(std::slice::from_ref(&self.data)).unwrap_or(0);
-        free.saturating_sub(self.alarms.figures().disk_limit)
+        free.saturating_sub(self.alarms.stats().disk_limit)
     }
 
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use warren_broker::{Broker, ChannelFigures, Connection};
+use warren_broker::{Broker, ChannelStats, Connection};
 use warren_management::Pid;
 
 use crate::page::{Column, Page};
@@ -19,7 +19,7 @@ const CONNECTIONS: &[Column<Arc<Connection>>] = &[
     ("connection_pending_packets", "Bytes that wait to be written.", |c| c.info.traffic.pending.load(Relaxed)),
     ("connection_channels", "Open channels.", |c| c.channel_count() as u64),
 ];
-const CHANNELS: &[Column<ChannelFigures>] = &[
+const CHANNELS: &[Column<ChannelStats>] = &[
     ("channel_consumers", "Consumers.", |c| c.consumers.into()),
     ("channel_messages_unacked", "Deliveries not yet acknowledged.", |c| c.unacknowledged.into()),
     ("channel_messages_unconfirmed", "Publishes not yet confirmed.", |c| c.unconfirmed.into()),
@@ -28,7 +28,7 @@ const CHANNELS: &[Column<ChannelFigures>] = &[
     ("consumer_prefetch", "Prefetch limit of new consumers.", |c| c.prefetch.into()),
     ("channel_prefetch", "Prefetch limit of all consumers together.", |c| c.global_prefetch.into()),
 ];
-const PROCESSES: &[Column<ChannelFigures>] =
+const PROCESSES: &[Column<ChannelStats>] =
     &[("channel_process_reductions_total", "Always 0: only Erlang counts reductions.", |_| 0)];
 
 /// The label of a connection or channel of this node.
@@ -44,8 +44,7 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
     selection.write(page, "connection_metrics", CONNECTIONS, &connections);
 
     let channels: Vec<_> = connections.iter().flat_map(|(_, connection)| connection.channels()).collect();
-    let rows: Vec<_> =
-        channels.iter().map(|channel| (label("channel", channel.session.id), channel.figures())).collect();
+    let rows: Vec<_> = channels.iter().map(|channel| (label("channel", channel.session.id), channel.stats())).collect();
     selection.write(page, "channel_metrics", CHANNELS, &rows);
     selection.write(page, "channel_process_metrics", PROCESSES, &rows);
 }

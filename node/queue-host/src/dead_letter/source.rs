@@ -8,7 +8,7 @@ use warren_metastore::projections::Routed;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
-use warren_queues::quorum::{DeadLetter, DeadReason, Traits};
+use warren_queues::quorum::{Attributes, DeadLetter, DeadReason};
 
 use super::DeadLetters;
 use super::deaths::{Rewritten, rewrite};
@@ -172,8 +172,8 @@ impl Source {
 
 /// The dead message as it goes to a queue. `failed`: deliveries that failed before.
 pub(super) fn queued(message: &Message, failed: u32) -> QueuedMessage {
-    let traits = Traits { delivery_count: failed, priority: message.priority(), ttl_ms: None };
-    QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits }
+    let attributes = Attributes { delivery_count: failed, priority: message.priority(), ttl_ms: None };
+    QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes }
 }
 
 /// The body of a loaded message; `None` if it is no longer stored.

@@ -8,7 +8,7 @@ use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::message::Message;
 use warren_queues::quorum::Annotations;
-pub use warren_queues::quorum::{ConsumerStatus, Traits};
+pub use warren_queues::quorum::{Attributes, ConsumerStatus};
 use warren_queues::{CreditState, MsgIds};
 use warren_raft::machine::EntryReader;
 
@@ -259,7 +259,7 @@ pub struct QueuedMessage {
     /// The body.
     pub body: Bytes,
     /// What quorum queues have to know of it.
-    pub traits: Traits,
+    pub attributes: Attributes,
 }
 
 impl QueuedMessage {

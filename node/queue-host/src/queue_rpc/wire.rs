@@ -6,8 +6,8 @@ use warren_proto::peer;
 use warren_queues::{CreditState, MsgIds, Run};
 
 use super::protocol::{
-    Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, Modification, QueueEvent, QueueItem, QueueReply,
-    QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession, Traits,
+    Attributes, Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, Modification, QueueEvent, QueueItem,
+    QueueReply, QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession,
 };
 
 /// A message of a peer that this binary does not understand. It is dropped and logged; the sender's resend rules apply.
@@ -55,14 +55,14 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
 }
 
 fn encode_publish(message: QueuedMessage) -> peer::Publish {
-    let QueuedMessage { head, body, traits: Traits { delivery_count, priority, ttl_ms } } = message;
+    let QueuedMessage { head, body, attributes: Attributes { delivery_count, priority, ttl_ms } } = message;
     peer::Publish { head, body, delivery_count, priority: priority.map(u32::from), ttl_ms }
 }
 
 fn decode_publish(p: peer::Publish) -> QueuedMessage {
     let priority = p.priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX));
-    let traits = Traits { delivery_count: p.delivery_count, priority, ttl_ms: p.ttl_ms };
-    QueuedMessage { head: p.head, body: p.body, traits }
+    let attributes = Attributes { delivery_count: p.delivery_count, priority, ttl_ms: p.ttl_ms };
+    QueuedMessage { head: p.head, body: p.body, attributes }
 }
 
 fn encode_runs(ids: &MsgIds) -> Vec<u64> {

@@ -9,7 +9,7 @@ use crate::machine::{Role, StateMachine};
 
 /// Sums over the groups of a driver. Each has its bound in [`DriverConfig`](super::DriverConfig).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DriverFigures {
+pub struct DriverStats {
     /// Local members.
     pub groups: u64,
     /// Those that do not sleep.
@@ -46,7 +46,7 @@ pub struct DriverFigures {
     pub commit_latency_ms: u64,
 }
 
-impl AddAssign for DriverFigures {
+impl AddAssign for DriverStats {
     fn add_assign(&mut self, other: Self) {
         self.groups += other.groups;
         self.awake += other.awake;
@@ -81,14 +81,14 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// What the groups hold now. Looks at each of them.
-    pub fn figures(&self) -> DriverFigures {
-        let mut sum = DriverFigures { writes_in_flight: self.in_flight.len() as u64, ..DriverFigures::default() };
+    pub fn stats(&self) -> DriverStats {
+        let mut sum = DriverStats { writes_in_flight: self.in_flight.len() as u64, ..DriverStats::default() };
         sum.read_bytes = (self.shared.append_reads.used() + self.shared.transfer_reads.used()) as u64;
         for group in self.groups.iter().flatten() {
-            let (sending, sending_bytes) = group.sending_figures();
+            let (sending, sending_bytes) = group.sending_stats();
             let receiving = group.receiving.as_ref().map(|r| r.bytes());
             let active = group.role == Role::Leader && !group.sleep.asleep;
-            sum += DriverFigures {
+            sum += DriverStats {
                 groups: 1,
                 awake: u64::from(!group.sleep.asleep),
                 leading: u64::from(group.role == Role::Leader),

@@ -48,7 +48,7 @@ pub use config::DriverConfig;
 pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
 pub use fault::Fault;
-pub use figures::DriverFigures;
+pub use figures::DriverStats;
 #[cfg(any(test, fuzzing))]
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
@@ -273,7 +273,7 @@ impl<M: StateMachine> Driver<M> {
         self.shared.transfer_budget = self.shared.config.snapshot_tick_bytes.max(1);
         let awake = self.awake.iter().filter_map(|slot| self.groups.get(*slot)?.as_ref());
         let (count, bytes) = awake.fold((0, 0), |(count, bytes), g| {
-            let (more, state) = g.sending_figures();
+            let (more, state) = g.sending_stats();
             (count + more, bytes + state)
         });
         (self.shared.sending, self.shared.sending_bytes) = (count, bytes);

@@ -122,7 +122,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Transfers under way from here, and the bytes of their states.
-    pub fn sending_figures(&self) -> (usize, u64) {
+    pub fn sending_stats(&self) -> (usize, u64) {
         (self.sending.len(), self.sending.iter().map(|s| s.meta.state_len).sum())
     }
 

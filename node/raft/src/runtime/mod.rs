@@ -33,7 +33,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    ChangeError, Counters, Driver, DriverConfig, DriverFigures, EntryCache, Event, GroupSpec, GroupStatus, Lane,
+    ChangeError, Counters, Driver, DriverConfig, DriverStats, EntryCache, Event, GroupSpec, GroupStatus, Lane,
     MemberChange, MemberStatus, OpenError, Output, shard_of,
 };
 use crate::histogram::Histogram;
@@ -192,9 +192,9 @@ pub struct HostStats {
 
 /// What a host holds and has under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct HostFigures {
+pub struct RuntimeStats {
     /// Of all groups together.
-    pub groups: DriverFigures,
+    pub groups: DriverStats,
     /// Bytes of recent entries in memory.
     pub cache_bytes: u64,
     /// What they may be.
@@ -561,22 +561,22 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// What the host holds now. Every shard looks at each of its groups.
-    pub async fn figures(&self) -> HostFigures {
-        let (mut groups, mut counters, mut replies) = (DriverFigures::default(), Counters::default(), 0);
+    pub async fn runtime_stats(&self) -> RuntimeStats {
+        let (mut groups, mut counters, mut replies) = (DriverStats::default(), Counters::default(), 0);
         let waiting_mail = self.inner.mailboxes.iter().map(|m| m.len() as u64).sum();
         for mailbox in &self.inner.mailboxes {
             let (send, receive) = oneshot::channel();
             // A shard whose mailbox is full has no time for this.
-            if mailbox.try_send(Mail::Figures(send)).is_ok()
-                && let Ok((figures, counted)) = receive.await
+            if mailbox.try_send(Mail::Stats(send)).is_ok()
+                && let Ok((stats, counted)) = receive.await
             {
-                groups += figures;
+                groups += stats;
                 counters += counted;
                 replies += 1;
             }
         }
         let (cache_bytes, cache_limit) = self.inner.cache.bytes();
-        HostFigures {
+        RuntimeStats {
             groups,
             cache_bytes: cache_bytes as u64,
             cache_limit: cache_limit as u64,

@@ -20,8 +20,8 @@ use super::registry::Registry;
 use super::writer::{self, Handed};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
-    ChangeError, Counters, Driver, DriverFigures, Event, GroupSpec, Lane, MemberChange, MemberStatus, OpenError,
-    Output, Work, WorkDone,
+    ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, Lane, MemberChange, MemberStatus, OpenError, Output,
+    Work, WorkDone,
 };
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
@@ -47,7 +47,7 @@ pub(super) enum Mail<M: StateMachine> {
     Snapshot(GroupId),
     Campaign(GroupId),
     Abstain(bool),
-    Figures(oneshot::Sender<(DriverFigures, Counters)>),
+    Stats(oneshot::Sender<(DriverStats, Counters)>),
     Inspect(super::inspect::Inspection<M>),
     Digest(GroupId, oneshot::Sender<Option<(u64, u64)>>),
     Alone(GroupId, oneshot::Sender<Result<(), ChangeError>>),
@@ -342,8 +342,8 @@ impl<M: StateMachine> Core<M> {
                 let _ = reply.send(self.driver.members(group));
             }
             Mail::Snapshot(group) => self.driver.force_snapshot(group),
-            Mail::Figures(reply) => {
-                let _ = reply.send((self.driver.figures(), self.driver.counters()));
+            Mail::Stats(reply) => {
+                let _ = reply.send((self.driver.stats(), self.driver.counters()));
             }
             Mail::Inspect(inspection) => inspection(&self.driver),
             Mail::Digest(group, reply) => {

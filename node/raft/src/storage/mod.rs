@@ -47,7 +47,7 @@ use warren_env::time::Instant;
 use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
-use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, StoreFigures, Write};
+use crate::log_store::{Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
 use index::Index;
 pub use quarantine::Quarantined;
 pub use wal_loss::lacks_wal;
@@ -457,8 +457,8 @@ impl LogStore for RocksStore {
         self.stage_entries(group, snapshot_index, entries)
     }
 
-    fn figures(&self) -> StoreFigures {
-        self.read_figures()
+    fn stats(&self) -> LogStoreStats {
+        self.read_stats()
     }
 
     fn segments_of(&self, group: GroupId) -> u64 {

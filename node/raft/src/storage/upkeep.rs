@@ -13,7 +13,7 @@ use super::index::Run;
 use super::keys::{self, GroupKey, LOG, META, SNAP};
 use super::recovery::for_each;
 use super::{RocksStore, Segment, Writer, read_error, values, write_error};
-use crate::log_store::{Entry, StoreError, StoreFigures};
+use crate::log_store::{Entry, LogStoreStats, StoreError};
 
 /// An open segment smaller than this is left open however idle it is.
 const IDLE_WORTH: usize = 1 << 20;
@@ -45,7 +45,7 @@ struct OnDisk {
 
 impl RocksStore {
     /// Looks at the folder's files and asks the database; waits for a write that is under way.
-    pub(super) fn read_figures(&self) -> StoreFigures {
+    pub(super) fn read_stats(&self) -> LogStoreStats {
         let files: Vec<_> = std::fs::read_dir(&self.path).into_iter().flatten().flatten().collect();
         let wal_files =
             files.iter().filter(|file| file.path().extension().is_some_and(|end| end == "log")).count() as u64;
@@ -63,7 +63,7 @@ impl RocksStore {
         let cache = of_log(properties::BLOCK_CACHE_USAGE);
         let mem_tables = 1 + of_log(properties::NUM_IMMUTABLE_MEM_TABLE).unwrap_or_default();
         let segments = self.writer.lock().segments.values().filter(|s| s.entries > 0).count() as u64;
-        StoreFigures { disk_bytes, memory_bytes: tables + cache.unwrap_or_default(), segments, wal_files, mem_tables }
+        LogStoreStats { disk_bytes, memory_bytes: tables + cache.unwrap_or_default(), segments, wal_files, mem_tables }
     }
 
     pub(super) fn run_upkeep(&self) -> Result<(), StoreError> {

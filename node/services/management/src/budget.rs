@@ -17,8 +17,8 @@ pub struct Usage {
 
 /// The parts by name. A buffer that several parts hold counts in each.
 pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
-    let [_, store] = broker.store_figures().await;
-    let host = broker.queues().figures().await;
+    let [_, store] = broker.store_stats().await;
+    let host = broker.queues().runtime_stats().await;
     let budget = broker.sessions().budget();
     let used = |part| match part {
         Part::LogStore => store.memory_bytes,

@@ -181,7 +181,7 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
 }
 
 pub(crate) fn channel_info(broker: &Broker, connection: &Connection, channel: &Channel) -> ChannelInfo {
-    let stats = channel.figures();
+    let stats = channel.stats();
     ChannelInfo {
         pid: Pid::new(broker.name(), channel.session.incarnation, channel.session.id),
         connection: pid(broker, connection),

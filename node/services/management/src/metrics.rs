@@ -7,8 +7,8 @@ use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
 use warren_broker::identity::queue_type;
 use warren_metastore::records::QueueKind;
-use warren_raft::log_store::StoreFigures;
-use warren_raft::runtime::HostFigures;
+use warren_raft::log_store::LogStoreStats;
+use warren_raft::runtime::RuntimeStats;
 use warren_raft::transport::Lane;
 
 use crate::{Process, Result, peers};
@@ -40,9 +40,9 @@ pub struct Database {
     /// Its label.
     pub name: &'static str,
     /// Its groups and their log writer.
-    pub host: HostFigures,
+    pub host: RuntimeStats,
     /// Its files.
-    pub store: StoreFigures,
+    pub store: LogStoreStats,
 }
 
 type Family = (&'static str, &'static str, fn(&Database) -> u64);
@@ -82,14 +82,14 @@ const FAMILIES: &[Family] = &[
 
 /// The databases of the metadata and of the queues. Looks at every group.
 pub async fn databases(broker: &Broker) -> [Database; 2] {
-    let [metadata_store, queues_store] = broker.store_figures().await;
+    let [metadata_store, queues_store] = broker.store_stats().await;
     let metadata = match broker.metadata().host() {
-        Some(host) => host.figures().await,
-        None => HostFigures::default(),
+        Some(host) => host.runtime_stats().await,
+        None => RuntimeStats::default(),
     };
     [
         Database { name: "metadata", host: metadata, store: metadata_store },
-        Database { name: "queues", host: broker.queues().figures().await, store: queues_store },
+        Database { name: "queues", host: broker.queues().runtime_stats().await, store: queues_store },
     ]
 }
 
@@ -141,7 +141,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
 
 /// This node's alarms and what they go by, under RabbitMQ's names. What cannot be told has no sample.
 fn alarms(page: &mut Page, broker: &Broker) {
-    let (short, figures) = (broker.alarms().own(), broker.alarms().figures());
+    let (short, stats) = (broker.alarms().own(), broker.alarms().stats());
     for (name, help, resource) in [
         ("rabbitmq_alarms_memory_used_watermark", "Whether the memory alarm of this node is set.", Resource::Memory),
         ("rabbitmq_alarms_free_disk_space_watermark", "Whether the disk alarm of this node is set.", Resource::Disk),
@@ -149,12 +149,12 @@ fn alarms(page: &mut Page, broker: &Broker) {
         page.family(name, help, one(u64::from(short.contains(resource))));
     }
     for (name, help, bytes) in [
-        ("rabbitmq_resident_memory_limit_bytes", "Memory above which the alarm is set.", Some(figures.memory_limit)),
-        ("rabbitmq_disk_space_available_bytes", "Free disk space.", figures.disk_free),
+        ("rabbitmq_resident_memory_limit_bytes", "Memory above which the alarm is set.", Some(stats.memory_limit)),
+        ("rabbitmq_disk_space_available_bytes", "Free disk space.", stats.disk_free),
         (
             "rabbitmq_disk_space_available_limit_bytes",
             "Free disk space below which the alarm is set.",
-            Some(figures.disk_limit),
+            Some(stats.disk_limit),
         ),
     ] {
         page.family(name, help, bytes.map(|bytes| (String::new(), bytes)));

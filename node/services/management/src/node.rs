@@ -106,7 +106,7 @@ pub async fn status(process: &dyn Process) -> NodeStatus {
         None => Vec::new(),
     };
     let view = broker.map(|broker| broker.metadata().projections().load());
-    let limits = broker.map(|broker| broker.alarms().figures());
+    let limits = broker.map(|broker| broker.alarms().stats());
     NodeStatus {
         node: process.own().name,
         product_name: identity::PRODUCT,
@@ -197,7 +197,7 @@ const CATEGORIES: &[&str] = &[
 
 /// Attributes resident memory to the databases, other allocations, the allocator and the system.
 pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> {
-    let [metadata, queues] = process.broker()?.store_figures().await;
+    let [metadata, queues] = process.broker()?.store_stats().await;
     let stats = process.allocator_stats();
     let stat = |name: &str| stats.iter().find(|(known, _)| *known == name).map_or(0, |(_, bytes)| *bytes);
     let (rss, allocated) = (process.resident_memory().unwrap_or_default(), stat("allocated"));

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::quorum::DeadReason::{self, Expired, MaxLen, Rejected};
-use crate::quorum::{DeadLetter, Traits};
+use crate::quorum::{Attributes, DeadLetter};
 
 struct Host {
     machine: Machine,
@@ -38,7 +38,7 @@ impl Host {
                 now,
                 None,
                 Content { head_size: 9, body_size: size, durable: size > 5 },
-                &Traits { priority, ttl_ms, delivery_count: 0 },
+                &Attributes { priority, ttl_ms, delivery_count: 0 },
                 fx,
             )
         })
@@ -115,7 +115,7 @@ fn a_resend_of_a_rejected_publish_is_never_confirmed() {
     let mut h = Host::new(Config { max_length: Some(1), overflow: Overflow::RejectPublish, ..Config::default() });
     let send = |h: &mut Host, seq| {
         h.act(|m, now, fx| {
-            m.publish(now, Some(Origin { session: session(1, 1), seq }), Content::default(), &Traits::default(), fx)
+            m.publish(now, Some(Origin { session: session(1, 1), seq }), Content::default(), &Attributes::default(), fx)
         })
     };
     for seq in (1..2000).step_by(2) {

@@ -87,10 +87,10 @@ fn any_outcome() -> impl Strategy<Value = Command> {
 }
 
 fn any_enqueue() -> impl Strategy<Value = Command> {
-    let traits = (any::<u32>(), any::<Option<u8>>(), maybe());
-    (any::<Option<()>>(), any_session(), extreme(), traits).prop_map(|(tracked, session, seq, traits)| {
+    let attributes = (any::<u32>(), any::<Option<u8>>(), maybe());
+    (any::<Option<()>>(), any_session(), extreme(), attributes).prop_map(|(tracked, session, seq, attributes)| {
         let Command::Enqueue(mut e) = publish(tracked.map(|()| (session, seq)), 3) else { unreachable!() };
-        (e.delivery_count, e.priority, e.ttl_ms) = traits;
+        (e.delivery_count, e.priority, e.ttl_ms) = attributes;
         Command::Enqueue(e)
     })
 }

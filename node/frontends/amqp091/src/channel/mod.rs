@@ -15,7 +15,7 @@ mod wait;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use warren_broker::{Broker, ChannelFigures, Connection, Delivered, EventSender, Publisher, Session};
+use warren_broker::{Broker, ChannelStats, Connection, Delivered, EventSender, Publisher, Session};
 use warren_proto::amqp091::{
     Assembly, BasicPublish, ChannelOpenOk, ContentHeader, Egress, Frame, FrameKind, FrameSink, Method, ProtocolError,
     ReplyCode, ShortStr, method_ids,
@@ -284,7 +284,7 @@ impl Channel {
         }
         let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
         let (messages, acks) = self.session.uncommitted();
-        self.listed.set_figures(ChannelFigures {
+        self.listed.set_stats(ChannelStats {
             transactional: self.session.is_transactional(),
             messages_uncommitted: count(messages),
             acks_uncommitted: count(acks),

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 use warren_broker::direct_reply::REPLY_TO;
-use warren_broker::{PublishOptions, QueuedMessage, Traits};
+use warren_broker::{Attributes, PublishOptions, QueuedMessage};
 use warren_proto::amqp091::{
     BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
     RawPublish, ReplyCode, TableRef, write_raw_return,
@@ -40,7 +40,8 @@ impl Channel {
         if content.method.repeats
             && let Some((last, variant)) = self.cache.hit(&content.properties, &self.publisher)
         {
-            let message = QueuedMessage { head: variant.head.clone(), body: content.body, traits: variant.traits };
+            let message =
+                QueuedMessage { head: variant.head.clone(), body: content.body, attributes: variant.attributes };
             let options = PublishOptions { token: self.session.next_token(), mandatory: last.mandatory };
             return self.session.submit(&last.route, message, options).map_err(from_broker);
         }
@@ -65,7 +66,7 @@ impl Channel {
             _ => self.publisher.route(publish.exchange, &keys, Some(&properties)).map_err(from_broker)?,
         };
         let ttl_ms = properties.lossy(Property::Expiration).as_deref().map(expiry).transpose()?;
-        let traits = Traits { delivery_count: 0, priority: properties.priority(), ttl_ms };
+        let attributes = Attributes { delivery_count: 0, priority: properties.priority(), ttl_ms };
         if let Some(claimed) = properties.bytes(Property::UserId) {
             self.publisher.check_user_id(claimed).map_err(from_broker)?;
         }
@@ -78,7 +79,7 @@ impl Channel {
             let variant = Variant {
                 block: Bytes::copy_from_slice(&content.properties),
                 head: Bytes::copy_from_slice(message.head()),
-                traits,
+                attributes,
             };
             self.cache.insert(CachedPublish {
                 payload: Bytes::copy_from_slice(&content.method.payload),
@@ -89,7 +90,7 @@ impl Channel {
                 by_key,
             });
         }
-        let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits };
+        let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes };
         let options = PublishOptions { token: self.session.next_token(), mandatory: publish.mandatory };
         self.session.submit(&route, message, options).map_err(from_broker)
     }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use warren_broker::{Publisher, Route, Traits};
+use warren_broker::{Attributes, Publisher, Route};
 
 /// Method frames cached for one channel.
 const METHODS: usize = 8;
@@ -45,7 +45,7 @@ pub struct Variant {
     pub block: Bytes,
     /// The stored message's head.
     pub head: Bytes,
-    pub traits: Traits,
+    pub attributes: Attributes,
 }
 
 impl CachedPublish {
@@ -137,10 +137,10 @@ mod tests {
 
     fn cached(key: &'static [u8], priority: u8, generation: u64) -> CachedPublish {
         let block = Properties { priority: Some(priority), ..Properties::default() }.to_bytes();
-        let traits = Traits { priority: Some(priority), ..Traits::default() };
+        let attributes = Attributes { priority: Some(priority), ..Attributes::default() };
         CachedPublish {
             payload: Bytes::from_static(key),
-            variants: SmallVec::from_buf([Variant { block, head: Bytes::new(), traits }]),
+            variants: SmallVec::from_buf([Variant { block, head: Bytes::new(), attributes }]),
             at: 0,
             route: Route { generation, ..Route::default() },
             mandatory: false,
@@ -152,7 +152,7 @@ mod tests {
         let block = Properties { priority: Some(priority), ..Properties::default() }.to_bytes();
         let known = cache.knows(&block);
         let last = cache.last()?;
-        known.then(|| last.variants[last.at].traits.priority)?
+        known.then(|| last.variants[last.at].attributes.priority)?
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use warren_broker::publisher::adopt_deaths;
-use warren_broker::{PublishOptions, QueuedMessage, Traits};
+use warren_broker::{Attributes, PublishOptions, QueuedMessage};
 use warren_proto::amqp091::{ExchangeDeclare, ExchangeDeclareOk, Original, PropertiesRef, ProtocolError, ReplyCode};
 use warren_proto::message::Message;
 
@@ -26,8 +26,9 @@ impl Channel {
         self.publisher.check_readable(routing_key, &PropertiesRef::locate(properties)?).map_err(from_broker)?;
         let format = self.publisher.format();
         let message = adopt_deaths(Message::published(format, arena, exchange, routing_key, properties, false, body))?;
-        let traits = Traits { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
-        let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits };
+        let attributes =
+            Attributes { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
+        let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes };
         let options = PublishOptions { token: self.session.next_token(), mandatory: false };
         self.session.submit(&route, message, options).map_err(from_broker)
     }

@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::FxHashMap;
-use warren_broker::{Channel, ChannelFigures, Output, Publisher};
+use warren_broker::{Channel, ChannelStats, Output, Publisher};
 use warren_connection::Transport;
 use warren_proto::amqp10::{Begin, Encode, Flow, Performative, Role, condition, write_frame};
 use warren_proto::egress::FrameSink;
@@ -252,12 +252,12 @@ impl Session {
         }
         self.listing.set_session_state(state);
 
-        self.listing.set_figures(ChannelFigures {
+        self.listing.set_stats(ChannelStats {
             confirm: true,
             consumers: self.queues.consumer_count() as u32,
             unacknowledged: self.queues.unacknowledged() as u32,
             unconfirmed: self.queues.unconfirmed() as u32,
-            ..ChannelFigures::default()
+            ..ChannelStats::default()
         });
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
-use warren_broker::{PublishOptions, Publisher, QueuedMessage, Route, Traits};
+use warren_broker::{Attributes, PublishOptions, Publisher, QueuedMessage, Route};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
 use warren_proto::amqp10::{Binary, Rejected, Sections, Symbol, Transfer, Value, condition};
 use warren_proto::message::{CC_ANNOTATION, Message};
@@ -26,7 +26,7 @@ pub struct Prepared {
     cached: bool,
     prefix: Vec<u8>,
     head: Bytes,
-    traits: Traits,
+    attributes: Attributes,
     route: Route,
 }
 
@@ -51,7 +51,8 @@ impl Prepared {
         let sections = Sections::parse(payload)?;
         (self.head, self.route) = route(&sections, to, publisher, cx, arena)?;
         let header = sections.header;
-        self.traits = Traits { delivery_count: 0, priority: header.priority, ttl_ms: header.ttl.map(u64::from) };
+        self.attributes =
+            Attributes { delivery_count: 0, priority: header.priority, ttl_ms: header.ttl.map(u64::from) };
         let len = payload.len() - sections.body.len();
         self.cached = len <= MAX_CACHED_PREFIX;
         if self.cached {
@@ -141,7 +142,7 @@ impl Session {
             return self.refuse(handle, delivery, anonymous, fault, io);
         }
         // Settled messages are confirmed too: that is what paces the link's credit.
-        let message = QueuedMessage { head: prepared.head.clone(), body, traits: prepared.traits };
+        let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
         let token = Some(self.confirms.track(link.id, delivery, message.len()));
         link.unconfirmed += 1;
         let options = PublishOptions { token, mandatory: !delivery.settled };

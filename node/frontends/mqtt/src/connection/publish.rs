@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_broker::clock::now_ms;
-use warren_broker::{PublishOptions, QueuedMessage, Route, Traits};
+use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
 use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
 use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, topic};
@@ -21,16 +21,16 @@ pub struct Prepared {
     properties: Vec<u8>,
     attributes: MqttAttributes,
     message: Message,
-    traits: Traits,
+    queue_attributes: Attributes,
     route: Route,
 }
 
-fn traits(message: &Message) -> Traits {
-    Traits { ttl_ms: message.expiration_ms(), ..Traits::default() }
+fn queue_attributes(message: &Message) -> Attributes {
+    Attributes { ttl_ms: message.expiration_ms(), ..Attributes::default() }
 }
 
 pub fn queued(message: &Message) -> QueuedMessage {
-    QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits: traits(message) }
+    QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes: queue_attributes(message) }
 }
 
 /// Checks a publish or a will against the settings. Only MQTT 5 clients are told of those for QoS and RETAIN.
@@ -78,10 +78,15 @@ impl Connection {
         if publish.retain && !partial && self.mqtt.settings.retain {
             self.staged.retain(prepared.message.clone(), token);
         }
-        let message = QueuedMessage { head: prepared.message.head().clone(), body: payload, traits: prepared.traits };
+        let message = QueuedMessage {
+            head: prepared.message.head().clone(),
+            body: payload,
+            attributes: prepared.queue_attributes,
+        };
         self.submit(&prepared.route, message, PublishOptions { token, mandatory: token.is_some() })?;
         // The head of a message that expires has the time of its arrival.
-        self.last_publish = Some(prepared).filter(|prepared| !publish.retain && prepared.traits.ttl_ms.is_none());
+        self.last_publish =
+            Some(prepared).filter(|prepared| !publish.retain && prepared.queue_attributes.ttl_ms.is_none());
         Ok(())
     }
 
@@ -165,13 +170,13 @@ impl Connection {
         let retained_payload = if publish.retain { payload.clone() } else { Bytes::new() };
         let message =
             Message::from_mqtt(&self.envelope(publish.topic, attributes, publish.properties), retained_payload, now_ms);
-        let (route, traits) = (self.route(&message)?, traits(&message));
+        let (route, queue_attributes) = (self.route(&message)?, queue_attributes(&message));
         Ok(Box::new(Prepared {
             topic: publish.topic.to_owned(),
             properties: publish.properties.0.to_vec(),
             attributes,
             message,
-            traits,
+            queue_attributes,
             route,
         }))
     }

@@ -22,10 +22,10 @@ impl ClassicQueue {
         // Until the flag is enabled the node may be rolled back to a release that does not read the store.
         let durable_queue = self.record.durable && self.cx.flags.has_warren_0_2();
         let (mut outcomes, mut content) = (Outcomes::new(), Vec::with_capacity(messages.len()));
-        for (seq, QueuedMessage { head, body, traits }) in (first.seq..).zip(messages) {
+        for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (origin, durable) = (Some(Origin { seq, ..first }), durable_queue && head_is_durable(head));
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
-            let outcome = match state.machine.publish(now_ms, origin, message, traits, &mut state.events) {
+            let outcome = match state.machine.publish(now_ms, origin, message, attributes, &mut state.events) {
                 Published::Enqueued(entry) => {
                     content.push(NewMessage { entry, head, body });
                     EnqueueOutcome::Enqueued

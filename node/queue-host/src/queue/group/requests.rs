@@ -68,7 +68,7 @@ impl QuorumMachine {
                 for (seq, message) in (first_seq..).zip(&messages) {
                     let origin = Origin { session: from, seq };
                     if let Err(error) =
-                        encoder.encode_publish(origin, &message.traits, &message.head, &message.body, out)
+                        encoder.encode_publish(origin, &message.attributes, &message.head, &message.body, out)
                     {
                         // The session resends from here on.
                         tracing::debug!(%error, "a publish was not appended");

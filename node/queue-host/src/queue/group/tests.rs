@@ -115,7 +115,7 @@ impl Fixture {
         for seq in 1..=count {
             let origin = Origin { session: publisher, seq };
             Encoder::for_group(VERSION)
-                .encode_publish(origin, &message.traits, &message.head, &message.body, &mut batch)
+                .encode_publish(origin, &message.attributes, &message.head, &message.body, &mut batch)
                 .unwrap();
         }
         self.apply(&mut batch);

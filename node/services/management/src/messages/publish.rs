@@ -8,7 +8,7 @@ use serde_json::Value;
 use warren_broker::operations::Context;
 use warren_broker::session::confirms::{Cause, Resolved};
 use warren_broker::{
-    Broker, EventReceiver, PublishOptions, Publisher, QueuedMessage, Route, Session, SessionEvent, Traits,
+    Attributes, Broker, EventReceiver, PublishOptions, Publisher, QueuedMessage, Route, Session, SessionEvent,
 };
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{KeysHeader, Message, keys_in, parse_expiration};
@@ -67,11 +67,11 @@ fn prepare(broker: &Arc<Broker>, caller: &Context, publication: Publication<'_>)
     }
     let ttl_ms = properties.expiration().map(parse_expiration).transpose();
     let ttl_ms = ttl_ms.map_err(|error| invalid(format!("properties.expiration: {error}")))?;
-    let traits = Traits { delivery_count: 0, priority: properties.priority(), ttl_ms };
+    let attributes = Attributes { delivery_count: 0, priority: properties.priority(), ttl_ms };
     let has_bcc = properties.headers().is_some_and(|headers| headers.get(KeysHeader::Bcc.name()).is_some());
     let message =
         Message::published(publisher.format(), &mut BytesMut::new(), exchange, keys[0], &block, has_bcc, payload);
-    Ok((route, QueuedMessage { head: message.head().clone(), body: message.body().clone(), traits }))
+    Ok((route, QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes }))
 }
 
 async fn outcome(session: &mut Session, events: &mut EventReceiver) -> Resolved {

@@ -96,7 +96,7 @@ pub fn client_sockets() -> (usize, usize) {
 }
 
 fn usage(process: &dyn Process, broker: &Broker) -> Value {
-    let (limits, sockets) = (broker.alarms().figures(), ConnectionLimit::clients());
+    let (limits, sockets) = (broker.alarms().stats(), ConnectionLimit::clients());
     let alarm = |wanted| broker.alarms().own().iter().any(|resource| resource == wanted);
     let runtime = tokio::runtime::Handle::current().metrics();
     json!({

@@ -14,8 +14,8 @@ use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
 use warren_broker::{
-    Broker, BrokerError, ConsumerSpec, EventReceiver, EventSender, Output, PublishOptions, Publisher, QueuedMessage,
-    Route, Session, SessionEvent, Settlement, Traits,
+    Attributes, Broker, BrokerError, ConsumerSpec, EventReceiver, EventSender, Output, PublishOptions, Publisher,
+    QueuedMessage, Route, Session, SessionEvent, Settlement,
 };
 use warren_client::Uri;
 use warren_metastore::records::DestinationKind::{self, Exchange, Queue};
@@ -63,7 +63,7 @@ pub struct Local {
     consumer: Option<Bytes>,
     publisher: Publisher,
     /// The latest message's head, and what follows from it.
-    cached: (Bytes, Route, Traits),
+    cached: (Bytes, Route, Attributes),
     max_message_size: usize,
     mandatory: bool,
     /// The queue of [`Sink::Put`].
@@ -129,8 +129,9 @@ impl Local {
         if self.mandatory && route.is_empty() {
             return Err(Error::Unroutable);
         }
-        let traits = Traits { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
-        self.cached = (message.head().clone(), route, traits);
+        let attributes =
+            Attributes { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
+        self.cached = (message.head().clone(), route, attributes);
         Ok(())
     }
 
@@ -323,9 +324,9 @@ impl End for Local {
             self.publisher.check_readable(message.routing_key(), &message.properties())?;
             self.route(message)?;
         }
-        let (head, route, traits) = &self.cached;
+        let (head, route, attributes) = &self.cached;
         self.published += 1;
-        let queued = QueuedMessage { head: head.clone(), body: message.body().clone(), traits: *traits };
+        let queued = QueuedMessage { head: head.clone(), body: message.body().clone(), attributes: *attributes };
         self.session.submit(route, queued, PublishOptions { token: Some(self.published), mandatory: false })?;
         Ok(Some(self.published))
     }
