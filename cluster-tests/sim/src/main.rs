@@ -146,7 +146,7 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
         f.changes,
         f.wipes,
         f.lies,
-        f.amnesias,
+        f.lost_writes,
         f.late_copies,
         f.deaths,
     );

@@ -80,7 +80,7 @@ pub struct RunStats {
     /// Crashes after which a disk had forgotten what it said was synced.
     pub lies: u64,
     /// Members that found out that their disk had.
-    pub amnesias: u64,
+    pub lost_writes: u64,
     /// Snapshots that were being received when their receiver died, by the last step before.
     pub cut_installs: [u64; STEPS.len()],
     /// Nodes that died at a chosen point, by the point.
@@ -112,7 +112,7 @@ impl RunStats {
         self.changes += other.changes;
         self.wipes += other.wipes;
         self.lies += other.lies;
-        self.amnesias += other.amnesias;
+        self.lost_writes += other.lost_writes;
         for (sum, more) in self.cut_installs.iter_mut().zip(other.cut_installs) {
             *sum += more;
         }
@@ -376,7 +376,7 @@ impl World {
             changes: self.directory.changed(),
             wipes: self.wipes,
             lies: self.lies_told,
-            amnesias: self.amnesias,
+            lost_writes: self.lost_writes,
             cut_installs: self.installs.cut,
             crash_points: self.crash_points.hit,
             slowest_service_ms: self.service.slowest_us / 1000,

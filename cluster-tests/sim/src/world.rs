@@ -133,7 +133,7 @@ pub struct World {
     lies: Random,
     /// How often a disk forgot something, and how often a member found that out.
     pub(crate) lies_told: u64,
-    pub(crate) amnesias: u64,
+    pub(crate) lost_writes: u64,
     chance: Random,
     queue: BinaryHeap<Reverse<Due>>,
     seq: u64,
@@ -173,7 +173,7 @@ impl World {
             disks: Random::part(seed, "disks"),
             lies: Random::part(seed, "lies told"),
             lies_told: 0,
-            amnesias: 0,
+            lost_writes: 0,
             chance: Random::part(seed, "world"),
             queue: BinaryHeap::new(),
             seq: 0,
@@ -596,7 +596,7 @@ impl World {
 
     /// A member has found out that its disk lied. Often its leader dies then, so that votes are asked for.
     fn found_loss(&mut self, node: usize, group: GroupId, commit: u64, last_index: u64) {
-        self.amnesias += 1;
+        self.lost_writes += 1;
         self.journal.note(self.now_us, &[13, node as u64, group.0, commit], || {
             format!("node {node} finds that it lost entries {last_index}..{commit} of group {group}")
         });
@@ -851,7 +851,7 @@ impl World {
     fn event(&mut self, node: usize, event: Event) {
         match event {
             Event::Read { ctx, index, .. } => self.read_done(node, ctx, index),
-            Event::Amnesia { group, commit, last_index } => self.found_loss(node, group, commit, last_index),
+            Event::LostWrites { group, commit, last_index } => self.found_loss(node, group, commit, last_index),
             Event::Undecodable { group, index } => {
                 self.wrong(|| format!("node {node} cannot read entry {index} of group {group}"));
             }

@@ -61,12 +61,12 @@ fn judge(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
     let mut paths = subkeys.iter().map(|key| [&path[..], std::slice::from_ref(key)].concat()).chain([path.clone()]);
     let protective = || PROTECTIVE.iter().chain(crate::frontends::rows(|frontend| frontend.protective_terms));
     let row = paths.find_map(|path| protective().find(|(known, ..)| pattern::matches(known, &path).is_some()));
-    let verdict = match row {
+    let checked = match row {
         Some((_, open, _)) if twin.value.split(',').any(|value| open.contains(&value)) => protective::Ignored::Harmless,
         Some((.., cure)) => protective::Ignored::Refused(format!("Warren cannot apply it; {cure} instead")),
         None => protective::judge(twin),
     };
-    let (list, text) = match (verdict, &twin.origin) {
+    let (list, text) = match (checked, &twin.origin) {
         (protective::Ignored::Harmless, _) => (&mut findings.warnings, format!("{name} has no effect in Warren")),
         (protective::Ignored::Misspelt(why), _) => (&mut findings.warnings, format!("{name} has no effect: {why}")),
         (protective::Ignored::Refused(why), Origin::Environment(_)) => {

@@ -124,12 +124,12 @@ impl NodeRemoval {
             }
             None => false,
         };
-        responded || self.gives_signs_of_life(node).await
+        responded || self.sends_heartbeats(node).await
     }
 
     /// Whether another node still gives signs of life to this one. The last ones of a process that has just ended count for
     /// a moment: that is waited for.
-    pub async fn gives_signs_of_life(&self, node: NodeId) -> bool {
+    pub async fn sends_heartbeats(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + LAST_SIGNS;
         while self.links.is_up(node) {
             if Instant::now() >= deadline {

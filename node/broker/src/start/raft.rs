@@ -107,7 +107,7 @@ fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
                     std::process::exit(EXIT_INTERNAL);
                 }
             }
-            Event::Amnesia { group, commit, last_index } => {
+            Event::LostWrites { group, commit, last_index } => {
                 tracing::error!(%group, commit, last_index, "the disk lost synced writes: the member does not vote until it has caught up");
             }
             Event::Undecodable { group, index } => {

@@ -73,7 +73,7 @@ impl<M: StateMachine> Group<M> {
         self.alone = true;
         self.state.membership = next.clone();
         // There is nobody left from whom it could have what its disk lost.
-        if self.amnesia.take().is_some() {
+        if self.lost_writes.take().is_some() {
             self.remember_commit(shared);
         }
         self.receiving = None;

@@ -128,7 +128,7 @@ impl<M: StateMachine> Group<M> {
         let sole = raft.prs().is_singleton();
         let durable = raft.raft_log.persisted == raft.raft_log.last_index();
         self.stop.is_none()
-            && self.amnesia.is_none()
+            && self.lost_writes.is_none()
             && self.installing.is_none()
             && !shared.stalled
             // Raft asks this only where an election times out.

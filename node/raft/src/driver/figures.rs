@@ -21,7 +21,7 @@ pub struct DriverStats {
     /// Those that stopped: faulted, or blocked on a version.
     pub stopped: u64,
     /// Those whose log lost what it had acknowledged, and that do not vote until they have it again.
-    pub amnesia: u64,
+    pub lost_writes: u64,
     /// Entries appended by leaders and not committed, and their bytes.
     pub uncommitted_entries: u64,
     /// See [`uncommitted_entries`](Self::uncommitted_entries).
@@ -53,7 +53,7 @@ impl AddAssign for DriverStats {
         self.leading += other.leading;
         self.candidates += other.candidates;
         self.stopped += other.stopped;
-        self.amnesia += other.amnesia;
+        self.lost_writes += other.lost_writes;
         self.uncommitted_entries += other.uncommitted_entries;
         self.uncommitted_bytes += other.uncommitted_bytes;
         self.waiting_requests += other.waiting_requests;
@@ -94,7 +94,7 @@ impl<M: StateMachine> Driver<M> {
                 leading: u64::from(group.role == Role::Leader),
                 candidates: u64::from(group.is_candidate()),
                 stopped: u64::from(group.stop.is_some()),
-                amnesia: u64::from(group.amnesia.is_some()),
+                lost_writes: u64::from(group.lost_writes.is_some()),
                 uncommitted_entries: group.uncommitted.len() as u64,
                 uncommitted_bytes: group.uncommitted_bytes as u64,
                 waiting_requests: group.queue.len() as u64,

@@ -25,7 +25,7 @@ use super::snapshot_receive::{Installing, Receiving};
 use super::snapshot_send::Sending;
 use super::snapshot_take::Snapshots;
 use super::versions::Ranges;
-use super::vouch::Vouched;
+use super::vouch::VerifiedPrefix;
 use super::{membership, wire};
 use crate::log_store::{Entry, HardState, Write};
 use crate::machine::{GroupCx, Role, StateMachine};
@@ -45,8 +45,8 @@ pub(crate) struct Group<M: StateMachine> {
     /// Why the group stopped here.
     pub stop: Option<StopReason>,
     /// The log lost entries up to this index that were acknowledged.
-    pub amnesia: Option<u64>,
-    pub vouched: Vouched,
+    pub lost_writes: Option<u64>,
+    pub verified: VerifiedPrefix,
     /// Where to answer a leader that the membership does not list yet, and a candidate.
     contact: Option<(u64, NodeId)>,
     candidate: Option<(u64, NodeId)>,
@@ -141,8 +141,8 @@ impl<M: StateMachine> Group<M> {
             leader: None,
             role_term: 0,
             stop: None,
-            amnesia: None,
-            vouched: Vouched::default(),
+            lost_writes: None,
+            verified: VerifiedPrefix::default(),
             contact: None,
             candidate: None,
             queue: VecDeque::new(),
@@ -423,7 +423,7 @@ impl<M: StateMachine> Group<M> {
         let to = message.to;
         let Some(mut message) = wire::message_to_wire(self.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
-            self.vouch_or_doubt(&mut message);
+            self.flag_unverified_commit(&mut message);
             // It acknowledges the term and no entry. Held behind a large write, it would make the leader step down.
             if shared.congested && !shared.stalled && !message.reject {
                 after = self.vote_write;

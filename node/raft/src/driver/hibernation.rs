@@ -158,7 +158,7 @@ impl<M: StateMachine> Group<M> {
         let log = &self.raw.raft.raft_log;
         let last = log.last_index();
         self.stop.is_none()
-            && self.amnesia.is_none()
+            && self.lost_writes.is_none()
             && !self.alone
             && (log.committed, log.persisted, self.state.applied) == (last, last, last)
             && self.queue.is_empty()

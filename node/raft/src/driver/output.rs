@@ -205,7 +205,7 @@ pub enum Event {
     },
     /// The local member's log is shorter than what it once acknowledged: the disk lost synced writes. It does not vote
     /// until a leader has covered the gap.
-    Amnesia {
+    LostWrites {
         /// The group.
         group: GroupId,
         /// Index known to be committed.

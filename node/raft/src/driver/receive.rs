@@ -8,7 +8,7 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind};
 use super::group::Group;
 use super::output::StopReason;
 use super::shared::Shared;
-use super::vouch::Vouched;
+use super::vouch::VerifiedPrefix;
 use super::{Driver, wire};
 use crate::machine::StateMachine;
 
@@ -72,11 +72,11 @@ impl<M: StateMachine> Group<M> {
             _ => {}
         }
         let acknowledges = message.get_msg_type() == MessageType::MsgAppendResponse;
-        let appends = Vouched::by(&message);
+        let appends = VerifiedPrefix::by(&message);
         // Raft refuses what does not fit its state; nothing follows from it.
         let _ = self.raw.step(message);
         self.settle_election(shared);
-        self.vouch(appends);
+        self.extend_verified_prefix(appends);
         if acknowledges {
             self.maybe_promote();
         }
@@ -95,13 +95,13 @@ impl<M: StateMachine> Group<M> {
         match message.kind() {
             // A leader may have joined after everything that this member knows; its term decides.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
-            RaftMessageKind::RaftTimeoutNow => member.is_some() && !blocked && self.amnesia.is_none(),
+            RaftMessageKind::RaftTimeoutNow => member.is_some() && !blocked && self.lost_writes.is_none(),
             // So may a candidate have, and this member's vote may be the one that it lacks; its log decides. The removed
             // and the unknown do not push a leader aside, though.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
                 let able = message.supported.is_some_and(|range| self.may_lead(range));
                 let polite = member.is_some() || message.context.is_empty();
-                polite && able && self.amnesia.is_none()
+                polite && able && self.lost_writes.is_none()
             }
             RaftMessageKind::RaftAppendResponse
             | RaftMessageKind::RaftVoteResponse

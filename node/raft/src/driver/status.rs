@@ -41,7 +41,7 @@ pub struct GroupStatus {
     /// Whether it sleeps: its group has nothing to do.
     pub asleep: bool,
     /// The disk lost entries up to this index that the member had acknowledged: it neither votes nor stands.
-    pub amnesia: Option<u64>,
+    pub lost_writes: Option<u64>,
     /// Why it is stopped, if it is.
     pub stopped: Option<StopReason>,
 }
@@ -90,7 +90,7 @@ impl<M: StateMachine> Driver<M> {
             supported: (*supported.start(), *supported.end()),
             membership: group.state.membership.clone(),
             asleep: group.sleep.asleep,
-            amnesia: group.amnesia,
+            lost_writes: group.lost_writes,
             stopped: group.stop.clone(),
         })
     }

@@ -22,7 +22,7 @@ use crate::machine::StateMachine;
 
 /// How far this process has matched its log with a leader's.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Vouched {
+pub(crate) struct VerifiedPrefix {
     /// The leader's term.
     term: u64,
     index: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Vouched {
 /// The end of what an append brings: the leader's term, index and term of the last entry.
 pub(crate) type Brought = (u64, u64, u64);
 
-impl Vouched {
+impl VerifiedPrefix {
     /// What a message brings, if it is an append.
     pub fn by(message: &eraftpb::Message) -> Option<Brought> {
         let last = message.entries.last().map_or((message.index, message.log_term), |e| (e.index, e.term));
@@ -47,25 +47,25 @@ impl Vouched {
 
 impl<M: StateMachine> Group<M> {
     /// An append was handed to Raft: if the log holds all of it, it is matched so far.
-    pub fn vouch(&mut self, brought: Option<Brought>) {
+    pub fn extend_verified_prefix(&mut self, brought: Option<Brought>) {
         let Some((term, index, entry_term)) = brought else { return };
         let raft = &self.raw.raft;
         if raft.term != term || !raft.raft_log.match_term(index, entry_term) {
             return;
         }
-        if self.vouched.term != term {
-            self.vouched = Vouched { term, ..Vouched::default() };
+        if self.verified.term != term {
+            self.verified = VerifiedPrefix { term, ..VerifiedPrefix::default() };
         }
-        if index >= self.vouched.index {
-            self.vouched.index = index;
-            self.vouched.doubted = false;
+        if index >= self.verified.index {
+            self.verified.index = index;
+            self.verified.doubted = false;
         }
         self.covered_to(index);
     }
 
     /// The leader's log or snapshot covers what was lost up to this index.
     pub fn covered_to(&mut self, index: u64) {
-        if let Some(lost) = self.amnesia.take_if(|lost| *lost <= index) {
+        if let Some(lost) = self.lost_writes.take_if(|lost| *lost <= index) {
             tracing::info!(group = self.id.0, lost, "lost writes recovered from the leader");
         }
     }
@@ -78,14 +78,14 @@ impl<M: StateMachine> Group<M> {
         if message.commit > self.last_index() {
             self.lost_entries(message.commit, shared);
         }
-        let vouched = self.vouched.in_term(message.term).max(self.commit());
-        self.vouched.doubted = message.commit > vouched;
-        message.commit = message.commit.min(vouched);
+        let verified = self.verified.in_term(message.term).max(self.commit());
+        self.verified.doubted = message.commit > verified;
+        message.commit = message.commit.min(verified);
     }
 
     /// A heartbeat's response says whether the leader's commit index is believed.
-    pub fn vouch_or_doubt(&self, response: &mut RaftMessage) {
-        if self.vouched.doubted {
+    pub fn flag_unverified_commit(&self, response: &mut RaftMessage) {
+        if self.verified.doubted {
             response.reject = true;
             response.reject_hint = self.last_index();
         }
@@ -110,20 +110,20 @@ impl<M: StateMachine> Group<M> {
 
     /// The log ends before something that this member once acknowledged.
     pub fn lost_entries(&mut self, commit: u64, shared: &mut Shared) {
-        if self.amnesia.is_some_and(|known| known >= commit) {
+        if self.lost_writes.is_some_and(|known| known >= commit) {
             return;
         }
         let last_index = self.last_index();
         tracing::error!(group = self.id.0, commit, last_index, "the disk lost acknowledged entries");
-        shared.events.push(Event::Amnesia { group: self.id, commit, last_index });
+        shared.events.push(Event::LostWrites { group: self.id, commit, last_index });
         if !shared.config.injects(Fault::VoteAfterLostWrites) {
-            self.amnesia = Some(commit);
+            self.lost_writes = Some(commit);
             self.remember_commit(shared);
         }
     }
 
     /// The commit index to be written: one that the log does not reach lets a restarted member know what it lost.
     pub fn commit_to_remember(&self) -> u64 {
-        self.commit().max(self.amnesia.unwrap_or(0))
+        self.commit().max(self.lost_writes.unwrap_or(0))
     }
 }

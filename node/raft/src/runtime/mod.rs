@@ -44,7 +44,7 @@ use bulk::BulkWorker;
 pub use bulk::perform;
 use mailbox::{Inbox, Mailbox, SharedCore, Waker};
 use registry::Registry;
-use shard::{Core, Mail, Outbox, Pace, Verdicts, Waiting};
+use shard::{Core, Mail, Outbox, Pace, PeerStatuses, Waiting};
 use workers::{Running, Workers};
 use writer::{Notified, Writer, WriterStats};
 
@@ -158,7 +158,7 @@ impl<M: StateMachine> Clone for Host<M> {
 struct Inner<M: StateMachine> {
     node: NodeId,
     mailboxes: Vec<Mailbox<M>>,
-    verdicts: Vec<(Arc<Verdicts>, Arc<dyn Waker>)>,
+    peer_statuses: Vec<(Arc<PeerStatuses>, Arc<dyn Waker>)>,
     registry: Arc<Registry>,
     cache: Arc<EntryCache>,
     backlog: Backlog,
@@ -248,11 +248,11 @@ impl<M: StateMachine> Host<M> {
                     registry.insert(&status, number);
                 }
             }
-            let (persisted, verdicts) = (Arc::new(AtomicU64::new(0)), Arc::new(Verdicts::default()));
+            let (persisted, peer_statuses) = (Arc::new(AtomicU64::new(0)), Arc::new(PeerStatuses::default()));
             let core = Core {
                 number,
                 driver,
-                verdicts: verdicts.clone(),
+                peer_statuses: peer_statuses.clone(),
                 persisted: persisted.clone(),
                 writer: write_to.clone(),
                 held: VecDeque::new(),
@@ -270,13 +270,13 @@ impl<M: StateMachine> Host<M> {
             let core = Arc::new(Mutex::new(Some(core)));
             let (inbox, mailbox) = mailbox::mailbox(&core, config.in_place);
             let waker: Arc<dyn Waker> = Arc::new(mailbox.clone());
-            start.verdicts.push((verdicts, waker.clone()));
+            start.peer_statuses.push((peer_statuses, waker.clone()));
             start.notified.push(Notified { persisted, waker });
             start.mailboxes.push(mailbox);
             start.shards.push((inbox, core));
         }
         drop((write_to, bulk_to));
-        let (mailboxes, verdicts) = (start.mailboxes.clone(), std::mem::take(&mut start.verdicts));
+        let (mailboxes, peer_statuses) = (start.mailboxes.clone(), std::mem::take(&mut start.peer_statuses));
         let fatal: Fatal = Arc::new(move |error| (hooks.on_fatal)(error));
         let workers = Workers {
             shards: start.shards,
@@ -286,7 +286,7 @@ impl<M: StateMachine> Host<M> {
         };
         let running = workers.start(&config)?;
         let node = config.driver.node;
-        let inner = Inner { node, mailboxes, verdicts, registry, cache, backlog, unopened, stats, running };
+        let inner = Inner { node, mailboxes, peer_statuses, registry, cache, backlog, unopened, stats, running };
         Ok(Host { inner: Arc::new(inner) })
     }
 
@@ -544,8 +544,8 @@ impl<M: StateMachine> Host<M> {
     }
 
     fn tell_all(&self, node: NodeId, up: bool) {
-        for (verdicts, shard) in &self.inner.verdicts {
-            verdicts.push(node, up);
+        for (peer_statuses, shard) in &self.inner.peer_statuses {
+            peer_statuses.push(node, up);
             shard.wake();
         }
     }
@@ -645,11 +645,11 @@ struct Starting<M: StateMachine> {
     shards: Vec<(Inbox<M>, SharedCore<M>)>,
     mailboxes: Vec<Mailbox<M>>,
     notified: Vec<Notified>,
-    verdicts: Vec<(Arc<Verdicts>, Arc<dyn Waker>)>,
+    peer_statuses: Vec<(Arc<PeerStatuses>, Arc<dyn Waker>)>,
 }
 
 impl<M: StateMachine> Default for Starting<M> {
     fn default() -> Self {
-        Starting { shards: Vec::new(), mailboxes: Vec::new(), notified: Vec::new(), verdicts: Vec::new() }
+        Starting { shards: Vec::new(), mailboxes: Vec::new(), notified: Vec::new(), peer_statuses: Vec::new() }
     }
 }

@@ -79,9 +79,9 @@ fn may_start_catch_up(message: &RaftMessage) -> bool {
 /// Verdicts about nodes on their way to a shard, in order. Unlike mail they always find room: groups that sleep have
 /// nothing else to learn of a dead leader by.
 #[derive(Default)]
-pub(super) struct Verdicts(Mutex<Vec<(NodeId, bool)>>);
+pub(super) struct PeerStatuses(Mutex<Vec<(NodeId, bool)>>);
 
-impl Verdicts {
+impl PeerStatuses {
     /// Adds one. Of each node the last two are enough to tell a restart.
     pub fn push(&self, node: NodeId, up: bool) {
         let mut waiting = self.0.lock();
@@ -103,7 +103,7 @@ pub(super) struct Bulk {
 pub(super) struct Core<M: StateMachine> {
     pub number: usize,
     pub driver: Driver<M>,
-    pub verdicts: Arc<Verdicts>,
+    pub peer_statuses: Arc<PeerStatuses>,
     /// Writes up to this number are durable.
     pub persisted: Arc<AtomicU64>,
     pub writer: Sender<Handed>,
@@ -234,7 +234,7 @@ impl<M: StateMachine> Core<M> {
 
     /// Whether the shard's thread is to go on, or to wake sooner than it would.
     pub fn needs_thread(&self) -> bool {
-        self.pace.more || self.wake_at() < self.pace.sleeps_until || !self.verdicts.0.lock().is_empty()
+        self.pace.more || self.wake_at() < self.pace.sleeps_until || !self.peer_statuses.0.lock().is_empty()
     }
 
     /// Does what follows from what was delivered and became durable; on the shard's thread also what time brings.
@@ -243,7 +243,7 @@ impl<M: StateMachine> Core<M> {
         self.driver.persisted(durable);
         self.driver.set_congested(self.backlog.used() >= CONGESTED_BYTES);
         if on_thread {
-            self.take_verdicts();
+            self.take_peer_statuses();
         }
         let now = Instant::now();
         let ticks = on_thread && now >= self.pace.next_tick;
@@ -280,9 +280,9 @@ impl<M: StateMachine> Core<M> {
         timer.unwrap_or(Duration::MAX).clamp(self.pace.tick, self.pace.tick * RESTING_TICKS)
     }
 
-    fn take_verdicts(&mut self) {
-        let verdicts = std::mem::take(&mut *self.verdicts.0.lock());
-        for (node, up) in verdicts {
+    fn take_peer_statuses(&mut self) {
+        let peer_statuses = std::mem::take(&mut *self.peer_statuses.0.lock());
+        for (node, up) in peer_statuses {
             if up {
                 self.driver.peer_up(node);
             } else {

@@ -40,7 +40,7 @@ pub(super) struct Published {
 #[derive(PartialEq)]
 struct Slow {
     membership: Membership,
-    amnesia: Option<u64>,
+    lost_writes: Option<u64>,
     stopped: Option<StopReason>,
 }
 
@@ -64,7 +64,7 @@ impl Published {
             version: AtomicU64::new(0),
             asleep: AtomicBool::new(false),
             supported: status.supported,
-            slow: ArcSwap::from_pointee(Slow { membership: Membership::default(), amnesia: None, stopped: None }),
+            slow: ArcSwap::from_pointee(Slow { membership: Membership::default(), lost_writes: None, stopped: None }),
             lowest_wait: AtomicU64::new(u64::MAX),
             waiters: Mutex::new(Vec::new()),
             changed: Notify::new(),
@@ -92,11 +92,11 @@ impl Published {
         self.version.store(status.version.0.into(), Ordering::Release);
         self.asleep.store(status.asleep, Ordering::Release);
         let slow = self.slow.load();
-        let same =
-            slow.membership == status.membership && (slow.amnesia, &slow.stopped) == (status.amnesia, &status.stopped);
+        let same = slow.membership == status.membership
+            && (slow.lost_writes, &slow.stopped) == (status.lost_writes, &status.stopped);
         if !same {
             let (membership, stopped) = (status.membership.clone(), status.stopped.clone());
-            let next = Slow { membership, amnesia: status.amnesia, stopped };
+            let next = Slow { membership, lost_writes: status.lost_writes, stopped };
             self.slow.store(Arc::new(next));
             changed = true;
         }
@@ -178,7 +178,7 @@ impl Published {
             supported: self.supported,
             membership: slow.membership.clone(),
             asleep: self.asleep.load(Ordering::Acquire),
-            amnesia: slow.amnesia,
+            lost_writes: slow.lost_writes,
             stopped: slow.stopped.clone(),
         }
     }

@@ -67,7 +67,7 @@ pub async fn forwarded(broker: &Arc<Broker>, name: &str, last: LastReplica, prog
 
 /// Whether this node receives heartbeats from the named one.
 pub async fn sees(broker: &Broker, name: &str) -> bool {
-    broker.node_removal().gives_signs_of_life(NodeId::of_name(name)).await
+    broker.node_removal().sends_heartbeats(NodeId::of_name(name)).await
 }
 
 async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId, ForgetError> {

@@ -272,7 +272,7 @@ pub fn local_member(broker: &Broker, group: GroupId) -> Option<MemberInfo> {
         snapshot_index: status.snapshot_index,
         term: status.term,
         machine_version: status.version.0,
-        lost_up_to: status.amnesia,
+        lost_up_to: status.lost_writes,
         supported_machine_version: status.supported.1.0,
     };
     Some(MemberInfo { node: broker.name().to_owned(), state: RaftState::of(&status), log: Some(log), counts: None })

@@ -54,7 +54,7 @@ const FAMILIES: &[Family] = &[
     ("warren_raft_groups_led", "Groups that are led here.", |d| d.host.groups.leading),
     ("warren_raft_groups_standing", "Groups whose member here is a candidate.", |d| d.host.groups.candidates),
     ("warren_raft_groups_stopped", "Groups whose member here stopped; its log is kept.", |d| d.host.groups.stopped),
-    ("warren_raft_groups_amnesia", "Groups whose log here lost acknowledged writes.", |d| d.host.groups.amnesia),
+    ("warren_raft_groups_amnesia", "Groups whose log here lost acknowledged writes.", |d| d.host.groups.lost_writes),
     ("warren_raft_uncommitted_entries", "Entries appended here and not committed.", |d| {
         d.host.groups.uncommitted_entries
     }),

@@ -132,8 +132,8 @@ impl Introduction for FeatureFlags {
             said => serde_json::from_slice(said)
                 .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,
         };
-        let verdict = check_compatible(&self.inventory(), &[advertised.inventory(name, version)]);
-        verdict.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
+        let checked = check_compatible(&self.inventory(), &[advertised.inventory(name, version)]);
+        checked.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
     }
 
     fn refused(&self, reason: &str) {

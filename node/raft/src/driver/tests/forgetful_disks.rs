@@ -28,9 +28,9 @@ fn about_to_forget(seed: u64, config: fn(&mut DriverConfig)) -> (Cluster, usize,
     (c, leader, follower, then)
 }
 
-fn amnesia(c: &Cluster, node: usize) -> Option<u64> {
+fn lost_writes(c: &Cluster, node: usize) -> Option<u64> {
     c.nodes[node].events.iter().find_map(|e| match e {
-        Event::Amnesia { commit, .. } => Some(*commit),
+        Event::LostWrites { commit, .. } => Some(*commit),
         _ => None,
     })
 }
@@ -59,8 +59,8 @@ fn a_commit_beyond_the_log_is_amnesia_and_no_panic() {
     c.driver(follower).step(from, heartbeat);
     c.poll(follower);
     let status = c.status(follower).unwrap();
-    assert_eq!((status.stopped, status.amnesia), (None, Some(1_000)));
-    assert_eq!(amnesia(&c, follower), Some(1_000));
+    assert_eq!((status.stopped, status.lost_writes), (None, Some(1_000)));
+    assert_eq!(lost_writes(&c, follower), Some(1_000));
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn a_member_that_lost_entries_gets_them_again_from_the_leader_that_counted_on_it
     forgets(&mut c, follower, &then);
     assert!(c.status(follower).unwrap().last_index < last);
     c.wait_equal();
-    assert_eq!(amnesia(&c, follower), Some(last));
+    assert_eq!(lost_writes(&c, follower), Some(last));
     let status = c.status(follower).unwrap();
-    assert_eq!((status.amnesia, status.term, c.leader()), (None, term, Some(leader)), "under the same leader");
+    assert_eq!((status.lost_writes, status.term, c.leader()), (None, term, Some(leader)), "under the same leader");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_member_that_lost_entries_below_the_leaders_log_gets_the_snapshot() {
     forgets(&mut c, follower, &then);
     c.wait_equal();
     assert_eq!(c.status(follower).unwrap().snapshot_index, snapshot);
-    assert_eq!(c.status(follower).unwrap().amnesia, None);
+    assert_eq!(c.status(follower).unwrap().lost_writes, None);
 }
 
 /// The leader's heartbeat gets through, its entries do not.
@@ -113,11 +113,11 @@ fn a_member_in_amnesia_neither_votes_nor_stands_also_after_a_restart() {
     c.driver(follower).step(from, heartbeat);
     c.poll(follower);
     c.run(500);
-    assert_eq!(c.status(follower).unwrap().amnesia, Some(last));
+    assert_eq!(c.status(follower).unwrap().lost_writes, Some(last));
     c.crash(follower);
     c.crash(leader);
     c.start(follower);
-    assert_eq!(c.status(follower).unwrap().amnesia, Some(last), "it is written");
+    assert_eq!(c.status(follower).unwrap().lost_writes, Some(last), "it is written");
     c.heal();
     c.record_sent = true;
     c.run(10_000);
@@ -131,7 +131,7 @@ fn a_member_in_amnesia_neither_votes_nor_stands_also_after_a_restart() {
     assert!(c.status(third).is_some() && c.leader().is_none(), "the third alone is no majority");
     c.start(leader);
     c.wait_equal();
-    assert_eq!(c.status(follower).unwrap().amnesia, None);
+    assert_eq!(c.status(follower).unwrap().lost_writes, None);
 }
 
 /// The lost write had replaced entries of a deposed leader: the log is as long as the leader says, but another one.
@@ -156,7 +156,7 @@ fn entries_that_a_forgotten_write_had_replaced_are_not_taken_for_committed() {
     c.wait_equal();
     forgets(&mut c, old, &then);
     let garbage = c.status(old).unwrap();
-    assert!(garbage.last_index > c.status(leader).unwrap().commit && garbage.amnesia.is_none());
+    assert!(garbage.last_index > c.status(leader).unwrap().commit && garbage.lost_writes.is_none());
     c.wait_equal();
     assert_eq!(c.leader(), Some(leader));
     assert_eq!(c.machine(old).digest, c.machine(if leader == second { third } else { second }).digest);
@@ -174,7 +174,7 @@ fn an_honest_member_that_restarts_is_compared_once_and_learns_what_is_committed(
     let doubts = |m: &RaftMessage| m.kind() == RaftMessageKind::RaftHeartbeatResponse && m.reject;
     let doubts = c.sent.iter().filter(|(from, _, _, m)| *from == id && doubts(m)).count();
     assert!((1..=3).contains(&doubts), "{doubts}");
-    assert_eq!((amnesia(&c, follower), c.leader()), (None, Some(leader)));
+    assert_eq!((lost_writes(&c, follower), c.leader()), (None, Some(leader)));
 }
 
 #[test]
