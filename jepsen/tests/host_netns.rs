@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use warren_jepsen::host::netns::NetnsNetwork;
 use warren_jepsen::host::runs::{Claim, RunId};
-use warren_jepsen::host::{Cut, Links, Network, Wanted, clean, open};
+use warren_jepsen::host::{Cut, Network, NetworkState, Wanted, clean, open};
 use warren_jepsen::options::{DiskKind, NetKind};
 
 use crate::place::{Run, failing};
@@ -50,7 +50,7 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
     let run = Run(Claim::take().unwrap());
     let network = NetnsNetwork::create(run.0.run, 3).unwrap();
     for how in [Cut::Drop, Cut::Reject] {
-        let mut links = Links::default();
+        let mut links = NetworkState::default();
         links.cut(0, 1, how);
         let began = Instant::now();
         network.apply(&links).await.unwrap();
@@ -63,9 +63,9 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
         let client = TcpStream::connect_timeout(&SocketAddr::new(network.address(1), 7), Duration::from_millis(500));
         assert!(client.is_ok(), "clients are cut off: {client:?} after {:?}", began.elapsed());
     }
-    network.apply(&Links::default()).await.unwrap();
+    network.apply(&NetworkState::default()).await.unwrap();
     assert_eq!(failing(&network.probe().await.unwrap()), []);
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.no_clients.insert(1);
     network.apply(&links).await.unwrap();
     let client = TcpStream::connect_timeout(&SocketAddr::new(network.address(1), 7), Duration::from_millis(500));
@@ -90,7 +90,7 @@ async fn two_nodes_that_refuse_each_other_get_connection_refused() {
     let run = Run(Claim::take().unwrap());
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     assert_eq!(connect_from(&network, 0, 1).0, "");
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.cut_both(0, 1, Cut::Reject);
     network.apply(&links).await.unwrap();
     for (from, to) in [(0, 1), (1, 0)] {
@@ -105,7 +105,7 @@ async fn loss_bandwidth_and_resets_have_their_effects() {
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     let listener = TcpListener::bind((run.0.run.harness(), 0)).unwrap();
     let at = listener.local_addr().unwrap();
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.bandwidth.insert(0, 4_000_000);
     network.apply(&links).await.unwrap();
     let script = format!("head -c 1000000 /dev/zero >/dev/tcp/{}/{}", at.ip(), at.port());
@@ -120,7 +120,7 @@ async fn loss_bandwidth_and_resets_have_their_effects() {
     // Two seconds, by the rate.
     assert!(bytes == 1_000_000 && (1.6..12.0).contains(&took), "{bytes} bytes took {took} s");
 
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.between.entry((0, 1)).or_default().shape.loss = 0.5;
     network.apply(&links).await.unwrap();
     let mut ping = Command::new("bash");
@@ -135,7 +135,7 @@ async fn loss_bandwidth_and_resets_have_their_effects() {
     let dropped = table.lines().find(|line| line.contains("statistic")).unwrap();
     let dropped: u32 = dropped.split_whitespace().next().unwrap().parse().unwrap();
     assert!((140..260).contains(&dropped), "{dropped} of 400 lost");
-    network.apply(&Links::default()).await.unwrap();
+    network.apply(&NetworkState::default()).await.unwrap();
 
     let mut client = TcpStream::connect((network.address(1), 7)).unwrap();
     network.reset_connections(1).await.unwrap();

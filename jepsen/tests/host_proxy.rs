@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use warren_jepsen::host::proxy::ProxyNetwork;
 use warren_jepsen::host::runs::Claim;
-use warren_jepsen::host::{Ability, Cut, Link, Links, Network, Shape, Wanted, open};
+use warren_jepsen::host::{Ability, Cut, Network, NetworkState, PathState, Shape, Wanted, open};
 use warren_jepsen::options::{DiskKind, NetKind};
 
 use crate::place::{Run, failing};
@@ -43,7 +43,7 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
     let (_run, network) = network(3);
     assert_eq!(failing(&network.probe().await.unwrap()), []);
     for how in [Cut::Drop, Cut::Reject] {
-        let mut links = Links::default();
+        let mut links = NetworkState::default();
         links.cut(0, 1, how);
         network.apply(&links).await.unwrap();
         assert_eq!(failing(&network.probe().await.unwrap()), [(0, 1)], "{how:?}");
@@ -51,7 +51,7 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
         network.apply(&links).await.unwrap();
         assert_eq!(failing(&network.probe().await.unwrap()), [(0, 1), (1, 2), (2, 1)], "{how:?}");
     }
-    network.apply(&Links::default()).await.unwrap();
+    network.apply(&NetworkState::default()).await.unwrap();
     // What earlier probes left behind arrives now and is not taken for this one.
     assert_eq!(failing(&network.probe().await.unwrap()), []);
 }
@@ -60,13 +60,13 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
 async fn a_cut_holds_back_one_direction_and_its_end_delivers_what_was_held_back() {
     let (_run, network) = network(2);
     let (mut near, mut far) = connection(&network, 0, 1);
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.cut(0, 1, Cut::Drop);
     network.apply(&links).await.unwrap();
     near.write_all(b"there").unwrap();
     far.write_all(b"back").unwrap();
     assert!(is_silent(&mut far) && hears(&mut near, b"back"));
-    network.apply(&Links::default()).await.unwrap();
+    network.apply(&NetworkState::default()).await.unwrap();
     assert!(hears(&mut far, b"there"));
     // Who dials during a cut reaches nobody until it is over.
     network.apply(&links).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_cut_holds_back_one_direction_and_its_end_delivers_what_was_held_back(
     let _dialled = TcpStream::connect(network.between(0, 1, listener.local_addr().unwrap().port())).unwrap();
     std::thread::sleep(Duration::from_millis(200));
     assert!(listener.accept().is_err());
-    network.apply(&Links::default()).await.unwrap();
+    network.apply(&NetworkState::default()).await.unwrap();
     std::thread::sleep(Duration::from_millis(200));
     assert!(listener.accept().is_ok());
     // An end is passed on as what was sent is.
@@ -88,7 +88,7 @@ async fn who_is_refused_or_reset_is_told() {
     let (_run, network) = network(3);
     let (mut near, mut far) = connection(&network, 0, 1);
     let (mut other, mut end) = connection(&network, 0, 2);
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.cut(1, 0, Cut::Reject);
     network.apply(&links).await.unwrap();
     let is_reset = |stream: &mut TcpStream| {
@@ -116,15 +116,15 @@ async fn who_is_refused_or_reset_is_told() {
 async fn delay_and_bandwidth_are_as_asked_for() {
     let (_run, network) = network(2);
     let (mut near, mut far) = connection(&network, 0, 1);
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     let shape = Shape { delay: Duration::from_millis(100), ..Shape::default() };
-    links.between.insert((0, 1), Link { cut: None, shape });
+    links.between.insert((0, 1), PathState { cut: None, shape });
     network.apply(&links).await.unwrap();
     let began = Instant::now();
     near.write_all(b"late").unwrap();
     assert!(hears(&mut far, b"late"));
     assert!(began.elapsed() >= Duration::from_millis(90), "{:?}", began.elapsed());
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.bandwidth.insert(1, 4_000_000);
     network.apply(&links).await.unwrap();
     let began = Instant::now();

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use warren_jepsen::host::runs::Claim;
 use warren_jepsen::host::tap::TapNetwork;
-use warren_jepsen::host::{Cut, Link, Links, Network, Shape, clean};
+use warren_jepsen::host::{Cut, Network, NetworkState, PathState, Shape, clean};
 
 use crate::place::{Run, failing};
 
-fn shaped(pairs: &[(usize, usize)], shape: Shape) -> Links {
-    let mut links = Links::default();
-    links.between.extend(pairs.iter().map(|pair| (*pair, Link { cut: None, shape })));
+fn shaped(pairs: &[(usize, usize)], shape: Shape) -> NetworkState {
+    let mut links = NetworkState::default();
+    links.between.extend(pairs.iter().map(|pair| (*pair, PathState { cut: None, shape })));
     links
 }
 
@@ -96,13 +96,13 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
     let network = TapNetwork::create(run.0.run, 5).unwrap();
     assert_eq!(failing(&network.probe().await.unwrap()), []);
     for how in [Cut::Drop, Cut::Reject] {
-        let mut links = Links::default();
+        let mut links = NetworkState::default();
         links.cut(0, 1, how);
         links.cut_both(2, 3, how);
         network.apply(&links).await.unwrap();
         assert_eq!(failing(&network.probe().await.unwrap()), [(0, 1), (2, 3), (3, 2)], "{how:?}");
     }
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     links.no_clients.insert(4);
     network.apply(&links).await.unwrap();
     let connect = |node| {

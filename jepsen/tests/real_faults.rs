@@ -15,7 +15,7 @@ use warren_jepsen::cluster::tls::require_peer_tls;
 use warren_jepsen::cluster::{Cluster, Settings};
 use warren_jepsen::context::Context;
 use warren_jepsen::history::{Actor, Recorder};
-use warren_jepsen::host::{self, Cut, Host, Links, Wanted};
+use warren_jepsen::host::{self, Cut, Host, NetworkState, Wanted};
 use warren_jepsen::nemesis::{
     self, Aim, Blip, Change, ClockStep, Driver, Effect, Fault, Form, Partition, Planned, SPARE, Target,
 };
@@ -374,7 +374,7 @@ async fn a_node_cut_from_the_metadata_leader_is_served_through_a_relay_until_the
     for how in [Cut::Drop, Cut::Reject] {
         let leader = cluster.leader("metadata").await.unwrap();
         let (relay, cut_off) = (cluster.node((leader + 1) % 3), cluster.node((leader + 2) % 3));
-        let mut links = Links::default();
+        let mut links = NetworkState::default();
         links.cut_both(leader, cut_off.index(), how);
         cluster.network.apply(&links).await.unwrap();
         let (a, b, via) = (cluster.node(leader).name(), cut_off.name(), relay.name());
@@ -390,7 +390,7 @@ async fn a_node_cut_from_the_metadata_leader_is_served_through_a_relay_until_the
         assert!(shown("ctl", &["cluster_status"]).await.contains(&format!("Node {b} reaches {a} through {via}")));
         assert!(shown("diagnostics", &["metrics"]).await.contains(&format!("warren_peer_relayed{{peer=\"{a}\"}} 1")));
 
-        cluster.network.apply(&Links::default()).await.unwrap();
+        cluster.network.apply(&NetworkState::default()).await.unwrap();
         await_relayed(json!({})).await;
     }
 }

@@ -43,7 +43,7 @@ pub struct Packet {
 }
 
 #[derive(Default)]
-struct Link {
+struct PathState {
     /// When the last message arrives.
     last_us: u64,
     epoch: u64,
@@ -60,7 +60,7 @@ pub type Arrivals = Vec<(u64, Packet)>;
 pub struct Network {
     plan: NetworkPlan,
     random: Random,
-    links: BTreeMap<(usize, usize, Stream), Link>,
+    links: BTreeMap<(usize, usize, Stream), PathState>,
     /// Directed pairs between which nothing passes.
     cut: Vec<(usize, usize)>,
     /// Whether faults are over.

@@ -16,7 +16,7 @@ use super::image::{FileSystem, ImageDisk};
 use super::netns::NetnsNetwork;
 use super::probe::PROBE_PORT;
 use super::runs::{Claim, RunId};
-use super::{Cut, Disk, DiskFault, Links, Network, Probes, clean, fault, sys, tool};
+use super::{Cut, Disk, DiskFault, Network, NetworkState, Probes, clean, fault, sys, tool};
 use crate::nemesis::clock;
 
 /// How long a write to a frozen disk is given to prove that it does not wait.
@@ -113,11 +113,11 @@ impl Ground {
     }
 
     /// Whether exactly these pairs fail while the network is so.
-    async fn fails(&self, links: Links, pairs: &[(usize, usize)]) -> Tried {
+    async fn fails(&self, links: NetworkState, pairs: &[(usize, usize)]) -> Tried {
         let network = self.network()?;
         network.apply(&links).await?;
         let probes = network.probe().await;
-        network.apply(&Links::default()).await?;
+        network.apply(&NetworkState::default()).await?;
         must(failing(&probes?) == pairs, "it has no effect")
     }
 
@@ -144,17 +144,17 @@ fn failing(probes: &Probes) -> Vec<(usize, usize)> {
     probes.iter().filter(|(_, works)| !**works).map(|(pair, _)| *pair).collect()
 }
 
-fn cut(pairs: &[(usize, usize)], how: Cut) -> Links {
-    let mut links = Links::default();
+fn cut(pairs: &[(usize, usize)], how: Cut) -> NetworkState {
+    let mut links = NetworkState::default();
     pairs.iter().for_each(|(from, to)| links.cut(*from, *to, how));
     links
 }
 
 async fn network_rows(ground: &Ground) -> Vec<Row> {
     let both = [(0, 1), (1, 0)];
-    let mut loss = Links::default();
+    let mut loss = NetworkState::default();
     both.iter().for_each(|pair| loss.between.entry(*pair).or_default().shape.loss = 1.0);
-    let mut bandwidth = Links::default();
+    let mut bandwidth = NetworkState::default();
     bandwidth.bandwidth.insert(0, 256_000);
     let isolate = |on| ["link", "set", "dev", "port1", "isolated", on];
     let isolated = async {
@@ -169,7 +169,7 @@ async fn network_rows(ground: &Ground) -> Vec<Row> {
     let netem = ["qdisc", "add", "dev", "eth0", "root", "netem", "delay", "1ms"];
     let queue = "*filter\n-A INPUT -p udp --dport 9 -j NFQUEUE --queue-num 1\nCOMMIT\n";
     vec![
-        row("separate networks", "netns, veth, bridge", ground.fails(Links::default(), &[])).await,
+        row("separate networks", "netns, veth, bridge", ground.fails(NetworkState::default(), &[])).await,
         row("cut, both directions", "iptables DROP", ground.fails(cut(&both, Cut::Drop), &both)).await,
         row("one-way cut", "iptables DROP on one side", ground.fails(cut(&both[..1], Cut::Drop), &both[..1])).await,
         row("cut with an answer", "iptables REJECT", ground.fails(cut(&both, Cut::Reject), &both)).await,

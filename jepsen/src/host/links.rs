@@ -39,7 +39,7 @@ pub struct Shape {
 /// What happens to packets from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Link {
+pub struct PathState {
     /// Whether they are kept from arriving.
     pub cut: Option<Cut>,
     /// What happens to the others.
@@ -48,16 +48,16 @@ pub struct Link {
 
 /// The state of a network: what is not named works.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Links {
+pub struct NetworkState {
     /// Packets from a node to another one.
-    pub between: BTreeMap<(NodeIndex, NodeIndex), Link>,
+    pub between: BTreeMap<(NodeIndex, NodeIndex), PathState>,
     /// Nodes that clients and the harness cannot reach.
     pub no_clients: BTreeSet<NodeIndex>,
     /// Bandwidth of everything that a node sends, in bits a second.
     pub bandwidth: BTreeMap<NodeIndex, u64>,
 }
 
-impl Links {
+impl NetworkState {
     /// Cuts one direction.
     pub fn cut(&mut self, from: NodeIndex, to: NodeIndex, how: Cut) {
         self.between.entry((from, to)).or_default().cut = Some(how);
@@ -70,7 +70,7 @@ impl Links {
     }
 
     /// What happens to packets from a node to another one.
-    pub fn link(&self, from: NodeIndex, to: NodeIndex) -> Link {
+    pub fn link(&self, from: NodeIndex, to: NodeIndex) -> PathState {
         self.between.get(&(from, to)).copied().unwrap_or_default()
     }
 
@@ -82,7 +82,7 @@ impl Links {
     /// What a network must be able to do to be so.
     pub fn needs(&self) -> BTreeSet<Ability> {
         let mut needs = BTreeSet::new();
-        for Link { cut, shape } in self.between.values() {
+        for PathState { cut, shape } in self.between.values() {
             needs.extend(cut.map(|cut| if cut == Cut::Drop { Ability::Cut } else { Ability::Reject }));
             needs.extend((shape.loss > 0.0).then_some(Ability::Loss));
             needs.extend((shape.delay + shape.jitter > Duration::ZERO).then_some(Ability::Delay));
@@ -104,7 +104,7 @@ impl Links {
     }
 
     /// Both at once: each packet suffers the worse of the two.
-    pub fn with(mut self, other: &Links) -> Links {
+    pub fn with(mut self, other: &NetworkState) -> NetworkState {
         for (pair, link) in &other.between {
             let own = self.between.entry(*pair).or_default();
             own.cut = own.cut.max(link.cut);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn of_two_states_at_once_the_worse_counts() {
-        let (mut a, mut b) = (Links::default(), Links::default());
+        let (mut a, mut b) = (NetworkState::default(), NetworkState::default());
         a.cut(0, 1, Cut::Drop);
         a.bandwidth.insert(2, 100);
         b.cut_both(0, 1, Cut::Reject);

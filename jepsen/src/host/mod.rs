@@ -27,7 +27,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-pub use links::{Cut, Link, Links, Shape};
+pub use links::{Cut, NetworkState, PathState, Shape};
 
 use crate::options::{DiskKind, NetKind};
 use folder::DirectoryDisk;
@@ -88,7 +88,7 @@ pub trait Network: Send + Sync {
     fn enter(&self, node: NodeIndex, command: &mut Command) -> io::Result<()>;
 
     /// Makes the network so; what is not named works. Connections that stand are not closed by it.
-    async fn apply(&self, links: &Links) -> io::Result<()>;
+    async fn apply(&self, links: &NetworkState) -> io::Result<()>;
 
     /// Tries every ordered pair of different nodes, for at most a second.
     async fn probe(&self) -> io::Result<Probes>;

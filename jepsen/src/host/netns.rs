@@ -9,7 +9,7 @@ use async_trait::async_trait;
 
 use super::runs::RunId;
 use super::spaces::Spaces;
-use super::{Ability, Links, Network, NodeIndex, Probes, clean, tool};
+use super::{Ability, Network, NetworkState, NodeIndex, Probes, clean, tool};
 
 /// What namespaces can do. Nothing in the kernel of every host delays packets: that takes a switch of our own.
 const ABILITIES: [Ability; 5] = [Ability::Cut, Ability::CutClients, Ability::Reject, Ability::Loss, Ability::Bandwidth];
@@ -63,7 +63,7 @@ impl Network for NetnsNetwork {
         Ok(())
     }
 
-    async fn apply(&self, links: &Links) -> io::Result<()> {
+    async fn apply(&self, links: &NetworkState) -> io::Result<()> {
         links.must_be_within(|ability| self.can(ability))?;
         self.spaces.apply(links).await
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::probe::PROBE_LIMIT;
 use super::runs::{MARK, NETWORKS, RunId};
-use super::{Ability, Cut, Links, Network, NodeIndex, Probes};
+use super::{Ability, Cut, Network, NetworkState, NodeIndex, Probes};
 
 /// What proxies can do. Packets are the kernel's: none is lost, damaged or overtaken.
 const ABILITIES: [Ability; 4] = [Ability::Cut, Ability::Reject, Ability::Bandwidth, Ability::Delay];
@@ -51,7 +51,7 @@ struct Proxy {
 
 /// What every connection looks at.
 struct Shared {
-    links: watch::Sender<Arc<Links>>,
+    links: watch::Sender<Arc<NetworkState>>,
     /// When what each node sends has all gone out, at the bandwidth that it has.
     free: Mutex<BTreeMap<NodeIndex, Instant>>,
     /// Counts resets of each node's connections.
@@ -134,7 +134,7 @@ impl Network for ProxyNetwork {
         Ok(())
     }
 
-    async fn apply(&self, links: &Links) -> io::Result<()> {
+    async fn apply(&self, links: &NetworkState) -> io::Result<()> {
         links.must_be_within(|ability| self.can(ability))?;
         self.shared.links.send_replace(Arc::new(links.clone()));
         Ok(())
@@ -227,7 +227,7 @@ struct Flow {
     from: NodeIndex,
     to: NodeIndex,
     shared: Arc<Shared>,
-    links: watch::Receiver<Arc<Links>>,
+    links: watch::Receiver<Arc<NetworkState>>,
 }
 
 async fn serve(listener: TcpListener, wire: Wire) {
@@ -300,7 +300,7 @@ async fn pass_both(near: TcpStream, wire: &Wire, ends: Arc<Mutex<Ends>>) -> Resu
 }
 
 /// Waits until a node refuses what another one sends.
-async fn refusal(mut links: watch::Receiver<Arc<Links>>, from: NodeIndex, to: NodeIndex) {
+async fn refusal(mut links: watch::Receiver<Arc<NetworkState>>, from: NodeIndex, to: NodeIndex) {
     if links.wait_for(|links| links.link(from, to).cut == Some(Cut::Reject)).await.is_err() {
         std::future::pending().await
     }

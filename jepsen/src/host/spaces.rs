@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::probe::Prober;
 use super::runs::{MARK, RunId};
-use super::{Cut, Links, NodeIndex, sys, tool};
+use super::{Cut, NetworkState, NodeIndex, sys, tool};
 
 /// The namespaces of a run's nodes.
 pub struct Spaces {
@@ -61,7 +61,7 @@ impl Spaces {
     }
 
     /// Brings the rules of all nodes in line with the links; of the links only what the filter is to do.
-    pub async fn apply(&self, links: &Links) -> io::Result<()> {
+    pub async fn apply(&self, links: &NetworkState) -> io::Result<()> {
         let wanted: Vec<Rules> = (0..self.spaces.len()).map(|node| self.rules(node, links)).collect();
         let mut changes = Vec::new();
         for (node, wanted) in wanted.iter().enumerate() {
@@ -90,7 +90,7 @@ impl Spaces {
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn rules(&self, node: NodeIndex, links: &Links) -> Rules {
+    fn rules(&self, node: NodeIndex, links: &NetworkState) -> Rules {
         let mut filter = String::new();
         for from in (0..self.spaces.len()).filter(|from| *from != node) {
             let (link, source) = (links.link(from, node), self.run.address(from));

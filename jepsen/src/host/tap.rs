@@ -20,7 +20,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::runs::RunId;
 use super::spaces::Spaces;
-use super::{Ability, Cut, Link, Links, Network, NodeIndex, Probes, clean, sys, tool};
+use super::{Ability, Cut, Network, NetworkState, NodeIndex, PathState, Probes, clean, sys, tool};
 
 /// What the switch, and with it the rest of the namespaces, can do.
 const ABILITIES: [Ability; 7] = [
@@ -55,7 +55,7 @@ pub struct TapNetwork {
 /// What the switch is told.
 #[derive(Default)]
 struct Wires {
-    links: Mutex<Arc<Links>>,
+    links: Mutex<Arc<NetworkState>>,
     ends: AtomicBool,
 }
 
@@ -168,14 +168,14 @@ impl Switch {
     }
 
     /// Takes in a frame: for one port, or for all others if it is for everybody.
-    fn take(&mut self, from: usize, frame: &[u8], links: &Links) {
+    fn take(&mut self, from: usize, frame: &[u8], links: &NetworkState) {
         let everybody = frame[0] & 1 == 1;
         let target = usize::from(frame[5]).wrapping_sub(1);
         for to in (0..self.ports.len()).filter(|to| *to != from && (everybody || *to == target)) {
             let harness = self.ports.len() - 1;
             if [from, to].contains(&harness) {
                 if !links.no_clients.contains(&from) && !links.no_clients.contains(&to) {
-                    self.send(from, to, frame, &Link::default());
+                    self.send(from, to, frame, &PathState::default());
                 }
             } else {
                 self.send(from, to, frame, &links.link(from, to));
@@ -184,7 +184,7 @@ impl Switch {
     }
 
     /// Sends a frame from one port to another, as their link is.
-    fn send(&mut self, from: usize, to: usize, frame: &[u8], link: &Link) {
+    fn send(&mut self, from: usize, to: usize, frame: &[u8], link: &PathState) {
         // Refusing is the filters' task, who can answer.
         if link.cut == Some(Cut::Drop) || self.happens(link.shape.loss) {
             return;
@@ -230,9 +230,9 @@ impl Switch {
 }
 
 /// What the filters of the namespaces are to do beside the switch: what has to be answered, and the rate of what is sent.
-fn for_filters(links: &Links) -> Links {
+fn for_filters(links: &NetworkState) -> NetworkState {
     let refused = links.between.iter().filter(|(_, link)| link.cut == Some(Cut::Reject));
-    let mut own = Links { bandwidth: links.bandwidth.clone(), ..Links::default() };
+    let mut own = NetworkState { bandwidth: links.bandwidth.clone(), ..NetworkState::default() };
     refused.for_each(|((from, to), _)| own.cut(*from, *to, Cut::Reject));
     own
 }
@@ -256,7 +256,7 @@ impl Network for TapNetwork {
         Ok(())
     }
 
-    async fn apply(&self, links: &Links) -> io::Result<()> {
+    async fn apply(&self, links: &NetworkState) -> io::Result<()> {
         links.must_be_within(|ability| self.can(ability))?;
         *self.wires.links.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(links.clone());
         self.spaces.apply(&for_filters(links)).await

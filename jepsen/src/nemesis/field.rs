@@ -15,7 +15,7 @@ use super::journal::Journal;
 use super::member::Membership;
 use crate::cluster::Node;
 use crate::context::Context;
-use crate::host::{Ability, Links, NodeIndex, Probes};
+use crate::host::{Ability, NetworkState, NodeIndex, Probes};
 use crate::workload::{self, METADATA};
 
 /// Longest time that a leader is looked for when a fault is meant for one.
@@ -63,7 +63,7 @@ pub(super) struct Field {
     /// The group that the first workload is about.
     pub(super) group: String,
     /// What each active fault asks of the network.
-    links: Mutex<BTreeMap<String, Links>>,
+    links: Mutex<BTreeMap<String, NetworkState>>,
     turns: Vec<Arc<Mutex<()>>>,
     pub(super) membership: Mutex<Membership>,
     /// How many faults are under way.
@@ -183,7 +183,7 @@ impl Field {
     pub(super) async fn set_links(
         &self,
         id: &str,
-        wanted: Option<Links>,
+        wanted: Option<NetworkState>,
         probe: bool,
     ) -> io::Result<(Instant, Option<Probed>)> {
         let mut active = self.links.lock().await;
@@ -191,7 +191,7 @@ impl Field {
             Some(wanted) => active.insert(id.to_owned(), wanted),
             None => active.remove(id),
         };
-        let all = active.values().fold(Links::default(), Links::with);
+        let all = active.values().fold(NetworkState::default(), NetworkState::with);
         self.context.cluster.network.apply(&all).await?;
         let applied = Instant::now();
         if !probe {
@@ -201,10 +201,10 @@ impl Field {
     }
 
     /// Takes a fault's rules away behind its back, and looks whether the network does as those rules say.
-    pub(super) async fn probe_after_flush(&self, id: &str, expected: &Links) -> io::Result<Probed> {
+    pub(super) async fn probe_after_flush(&self, id: &str, expected: &NetworkState) -> io::Result<Probed> {
         let mut active = self.links.lock().await;
         active.remove(id);
-        let all = active.values().fold(Links::default(), Links::with);
+        let all = active.values().fold(NetworkState::default(), NetworkState::with);
         self.context.cluster.network.apply(&all).await?;
         self.probe(&all.with(expected)).await
     }
@@ -213,12 +213,12 @@ impl Field {
     pub(super) async fn clear_links(&self) -> io::Result<Probed> {
         let mut active = self.links.lock().await;
         active.clear();
-        let none = Links::default();
+        let none = NetworkState::default();
         self.context.cluster.network.apply(&none).await?;
         self.probe(&none).await
     }
 
-    async fn probe(&self, links: &Links) -> io::Result<Probed> {
+    async fn probe(&self, links: &NetworkState) -> io::Result<Probed> {
         let is_lossy = links.needs().contains(&Ability::Loss);
         let deadline = Instant::now() + if is_lossy { LOSSY_PROBES_LIMIT } else { PROBES_LIMIT };
         let mut probes = Probes::new();
@@ -233,7 +233,7 @@ impl Field {
 }
 
 /// Adds a round of probes. One success proves that an open link works; a cut one is judged by the last round.
-fn merge(probes: &mut Probes, round: Probes, links: &Links) {
+fn merge(probes: &mut Probes, round: Probes, links: &NetworkState) {
     for ((from, to), passes) in round {
         let known = probes.entry((from, to)).or_default();
         *known = passes || (*known && links.passes(from, to));
@@ -245,7 +245,7 @@ fn matrix(probes: &Probes) -> Value {
 }
 
 /// The pairs of nodes whose probes did not do as the links say. A connection needs both directions.
-pub(super) fn difference(probes: &Probes, links: &Links) -> Option<String> {
+pub(super) fn difference(probes: &Probes, links: &NetworkState) -> Option<String> {
     let wrong: Vec<String> = probes
         .iter()
         .filter(|((from, to), passes)| **passes != links.passes(*from, *to))
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn an_open_link_must_pass_once_and_a_cut_one_fail_last() {
-        let (mut links, mut probes) = (Links::default(), Probes::new());
+        let (mut links, mut probes) = (NetworkState::default(), Probes::new());
         links.cut(0, 3, Cut::Drop);
         let mut after = |round: [bool; 3]| {
             merge(&mut probes, [(0, 1), (0, 2), (0, 3)].into_iter().zip(round).collect(), &links);

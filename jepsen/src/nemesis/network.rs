@@ -10,20 +10,20 @@ use super::action::{Action, Seen};
 use super::fault::{Blip, Form, Partition, Target};
 use super::field::{Field, Probed, Stop};
 use super::shapes;
-use crate::host::{Cut, Links, NodeIndex, Shape};
+use crate::host::{Cut, NetworkState, NodeIndex, Shape};
 
 /// A client that does not get a connection within this time is cut off.
 const CLIENT_LIMIT: Duration = Duration::from_millis(700);
 
 /// The links that a partition cuts, of the members and leaders of now, and the nodes in its order.
-async fn resolve(field: &Field, partition: &Partition) -> Result<(Links, Vec<NodeIndex>), Stop> {
+async fn resolve(field: &Field, partition: &Partition) -> Result<(NetworkState, Vec<NodeIndex>), Stop> {
     let mut order = field.members(&partition.order);
     if let Some(front) = &partition.front {
         let leader = field.leader(front).await?;
         order.retain(|node| *node != leader);
         order.insert(0, leader);
     }
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     for (from, to) in shapes::pairs(partition.form, &order) {
         links.cut(from, to, partition.how);
     }
@@ -34,8 +34,8 @@ async fn resolve(field: &Field, partition: &Partition) -> Result<(Links, Vec<Nod
 }
 
 /// One member alone.
-pub(super) fn alone(field: &Field, node: NodeIndex) -> Links {
-    let mut links = Links::default();
+pub(super) fn alone(field: &Field, node: NodeIndex) -> NetworkState {
+    let mut links = NetworkState::default();
     for (from, to) in shapes::pairs(Form::Alone, &field.members(&[node])) {
         links.cut(from, to, Cut::Drop);
     }
@@ -53,7 +53,7 @@ fn apart(partition: &Partition, order: &[NodeIndex]) -> Vec<NodeIndex> {
     order[..count].to_vec()
 }
 
-pub(super) fn seen(probed: Option<Probed>, links: &Links) -> Seen {
+pub(super) fn seen(probed: Option<Probed>, links: &NetworkState) -> Seen {
     let mut seen = Seen::well();
     if let Some(probed) = probed {
         seen.expect(probed.wrong.is_none(), || probed.wrong.unwrap_or_default());
@@ -67,7 +67,7 @@ pub(super) fn seen(probed: Option<Probed>, links: &Links) -> Seen {
 }
 
 /// Makes the network so until the fault ends.
-async fn keep(action: &mut Action, targets: &[NodeIndex], links: Links) -> Result<(), Stop> {
+async fn keep(action: &mut Action, targets: &[NodeIndex], links: NetworkState) -> Result<(), Stop> {
     let id = action.planned.id.clone();
     let (_, probed) = action.field.set_links(&id, Some(links.clone()), true).await?;
     action.started(targets, seen(probed, &links))?;
@@ -79,7 +79,7 @@ async fn lift(action: &mut Action) -> Result<(), Stop> {
     action.now();
     let id = action.planned.id.clone();
     let (_, probed) = action.field.set_links(&id, None, true).await?;
-    action.stopped(seen(probed, &Links::default()))
+    action.stopped(seen(probed, &NetworkState::default()))
 }
 
 pub(super) async fn partition(action: &mut Action, partition: &Partition) -> Result<(), Stop> {
@@ -121,7 +121,7 @@ pub(super) async fn blips(action: &mut Action, partition: &Partition, blips: &[B
 pub(super) async fn shape(action: &mut Action, target: &Target, shape: Shape) -> Result<(), Stop> {
     let (nodes, count) = action.field.choose(target).await?;
     let nodes = &nodes[..count.min(nodes.len())];
-    let mut links = Links::default();
+    let mut links = NetworkState::default();
     for other in action.field.members(&[]) {
         for node in nodes.iter().filter(|node| **node != other) {
             links.between.entry((*node, other)).or_default().shape = shape;
@@ -134,14 +134,14 @@ pub(super) async fn shape(action: &mut Action, target: &Target, shape: Shape) ->
 pub(super) async fn bandwidth(action: &mut Action, target: &Target, bits: u64) -> Result<(), Stop> {
     let (nodes, count) = action.field.choose(target).await?;
     let nodes = &nodes[..count.min(nodes.len())];
-    let links = Links { bandwidth: nodes.iter().map(|node| (*node, bits)).collect(), ..Links::default() };
+    let links = NetworkState { bandwidth: nodes.iter().map(|node| (*node, bits)).collect(), ..NetworkState::default() };
     keep(action, nodes, links).await
 }
 
 pub(super) async fn clients(action: &mut Action, target: &Target) -> Result<(), Stop> {
     let (nodes, count) = action.field.choose(target).await?;
     let nodes = nodes[..count.min(nodes.len())].to_vec();
-    let links = Links { no_clients: nodes.iter().copied().collect(), ..Links::default() };
+    let links = NetworkState { no_clients: nodes.iter().copied().collect(), ..NetworkState::default() };
     let id = action.planned.id.clone();
     let (_, probed) = action.field.set_links(&id, Some(links.clone()), true).await?;
     let mut seen = seen(probed, &links);

@@ -10,7 +10,7 @@ use super::action::{Action, Seen};
 use super::fault::{Aim, Target};
 use super::field::{Field, Held, Stop};
 use super::network;
-use crate::host::{DiskFault, Links, NodeIndex};
+use crate::host::{DiskFault, NetworkState, NodeIndex};
 
 /// All nodes lose their power within this time.
 const POWER_SPAN: Duration = Duration::from_millis(50);
@@ -93,7 +93,7 @@ pub(super) async fn outdated(action: &mut Action, order: &[NodeIndex]) -> Result
     action.hold().await;
     action.now();
     let (_, probed) = field.set_links(&id, None, true).await?;
-    action.stopped(network::seen(probed, &Links::default()))
+    action.stopped(network::seen(probed, &NetworkState::default()))
 }
 
 /// Lets nodes stand still. What is seen is whether their processes do.

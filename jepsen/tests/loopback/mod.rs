@@ -12,7 +12,7 @@ use clap::Parser;
 use warren_jepsen::cluster::{Cluster, Settings, is_program};
 use warren_jepsen::context::Context;
 use warren_jepsen::history::{Record, Recorder};
-use warren_jepsen::host::{Ability, Disk, DiskFault, Links, Network, NodeIndex, Probes};
+use warren_jepsen::host::{Ability, Disk, DiskFault, Network, NetworkState, NodeIndex, Probes};
 use warren_jepsen::options::Options;
 use warren_jepsen::random::Streams;
 use warren_jepsen::workload::by_name;
@@ -60,7 +60,7 @@ impl Network for Loopback {
         Ok(())
     }
 
-    async fn apply(&self, _: &Links) -> io::Result<()> {
+    async fn apply(&self, _: &NetworkState) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

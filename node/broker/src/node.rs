@@ -37,7 +37,7 @@ pub use warren_cluster::policy::LeaderLocator;
 use warren_cluster::tasks::Tasks;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
 pub use warren_queue_host::queue_rpc::router::QUEUE_TIMEOUT;
@@ -54,7 +54,7 @@ pub struct Broker {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) alarms: Arc<Alarms>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) queues: Host<GroupMachine>,
@@ -191,8 +191,8 @@ impl Broker {
     }
 
     /// The way to queues and sessions.
-    pub fn links(&self) -> &Links {
-        &self.links
+    pub fn queue_transport(&self) -> &QueueTransport {
+        &self.queue_transport
     }
 
     /// What becomes of dead messages.

@@ -76,7 +76,7 @@ impl ReplyAddress {
         if self.session.node == router.me() {
             return router.sessions().contains(self.session);
         }
-        router.links().is_up(self.session.node)
+        router.queue_transport().is_up(self.session.node)
     }
 
     /// Sends a reply, at most once.
@@ -84,7 +84,7 @@ impl ReplyAddress {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
-        router.links().to_session(ToSession {
+        router.queue_transport().to_session(ToSession {
             session: self.session,
             group: NO_QUEUE,
             leader: router.me(),

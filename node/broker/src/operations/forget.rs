@@ -21,7 +21,7 @@ use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::group::GroupRequest;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_raft::driver::{ChangeError, MemberChange};
 use warren_raft::runtime::Host;
@@ -73,8 +73,8 @@ fn metadata_removals(metadata: &Metadata, node: NodeId) -> Vec<MemberChange> {
 }
 
 /// Whether a node is neither part of the cluster nor there, as far as this node knows.
-pub(crate) fn has_left(metadata: &Metadata, links: &Links, node: NodeId) -> bool {
-    !metadata.has_node(node) && metadata_removals(metadata, node).is_empty() && !links.is_up(node)
+pub(crate) fn has_left(metadata: &Metadata, queue_transport: &QueueTransport, node: NodeId) -> bool {
+    !metadata.has_node(node) && metadata_removals(metadata, node).is_empty() && !queue_transport.is_up(node)
 }
 
 /// Removes other nodes from the cluster.
@@ -82,7 +82,7 @@ pub struct NodeRemoval {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) metadata: Metadata,
     pub(crate) transport: Transport,
-    pub(crate) links: Arc<Links>,
+    pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) topology: Arc<Topology>,
 }
@@ -131,7 +131,7 @@ impl NodeRemoval {
     /// a moment: that is waited for.
     pub async fn sends_heartbeats(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + LAST_SIGNS;
-        while self.links.is_up(node) {
+        while self.queue_transport.is_up(node) {
             if Instant::now() >= deadline {
                 return true;
             }
@@ -258,7 +258,9 @@ impl NodeRemoval {
         if self.metadata.fence_membership(SURE).await.is_err() {
             return;
         }
-        for (node, groups) in questions.into_iter().filter(|(node, _)| has_left(&self.metadata, &self.links, *node)) {
+        for (node, groups) in
+            questions.into_iter().filter(|(node, _)| has_left(&self.metadata, &self.queue_transport, *node))
+        {
             tracing::info!(%node, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
                 // A member that is busy asks again.

@@ -13,7 +13,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::capabilities::Capabilities;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
@@ -41,7 +41,7 @@ pub struct Maintenance {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) me: NodeId,
     pub(crate) metadata: Metadata,
-    pub(crate) links: Arc<Links>,
+    pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) drained: tokio::sync::Mutex<bool>,
 }
@@ -64,7 +64,7 @@ impl Maintenance {
     fn successors(&self) -> Vec<NodeId> {
         let (nodes, away) = (self.metadata.nodes(), self.nodes_in_maintenance());
         let others = nodes.iter().map(|n| n.id).filter(|id| *id != self.me);
-        others.filter(|id| self.links.is_up(*id) && !away.contains(id)).collect()
+        others.filter(|id| self.queue_transport.is_up(*id) && !away.contains(id)).collect()
     }
 
     /// Marks this node as being in maintenance, in the metadata. From then on it gets no new leaders.

@@ -21,7 +21,7 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue_rpc::router::QueueRouter;
@@ -237,7 +237,7 @@ pub struct Replicas {
     pub(crate) metadata: Metadata,
     pub(crate) transport: Transport,
     pub(crate) alarms: Arc<Alarms>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) router: Arc<QueueRouter>,
     pub(crate) hosts: Arc<QueueHosts>,
     pub(crate) queues: Host<GroupMachine>,
@@ -412,7 +412,7 @@ impl Replicas {
     /// A node of the cluster that runs.
     pub fn running_node(&self, name: &str) -> Result<Arc<Stored<records::Node>>, MemberError> {
         let node = self.known_node(name)?;
-        if node.id == self.me || self.links.is_up(node.id) {
+        if node.id == self.me || self.queue_transport.is_up(node.id) {
             Ok(node)
         } else {
             Err(MemberError::NodeNotRunning(name.to_owned()))

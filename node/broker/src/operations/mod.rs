@@ -36,7 +36,7 @@ use warren_queue_host::error::{BrokerError, Failure, Unavailable};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::exclusive::OwnQueues;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_queue_host::stats::Stats;
@@ -91,7 +91,7 @@ pub struct Topology {
     pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) connections: Arc<Connections>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) router: Arc<QueueRouter>,
     pub(crate) hosts: Arc<QueueHosts>,
     pub(crate) classic: Arc<ClassicHost>,

@@ -48,7 +48,9 @@ pub(crate) async fn run(
         }
         let Some(topology) = topology.upgrade() else { return };
         if new.is_empty() {
-            topology.classic.end_those_that(|node| super::forget::has_left(&topology.metadata, &topology.links, node));
+            topology
+                .classic
+                .end_those_that(|node| super::forget::has_left(&topology.metadata, &topology.queue_transport, node));
             let orphans = topology.orphans(&dead);
             let failed = match orphans.is_empty() {
                 true => HashSet::new(),

@@ -334,7 +334,7 @@ impl Topology {
     /// any of them where there are many queues.
     fn node_to_lead(&self, kind: QueueKind) -> NodeId {
         let (nodes, away) = (self.metadata.nodes(), self.maintenance.nodes_in_maintenance());
-        let serves = |id: &NodeId| self.links.is_up(*id) && !away.contains(id);
+        let serves = |id: &NodeId| self.queue_transport.is_up(*id) && !away.contains(id);
         let running: Vec<NodeId> = nodes.iter().map(|n| n.id).filter(serves).collect();
         if self.has_many_queues() {
             return running
@@ -363,7 +363,7 @@ impl Topology {
         let away = self.maintenance.nodes_in_maintenance();
         nodes.sort_by_key(|n| {
             let load = loads.get(&n.id).copied().unwrap_or_default();
-            (n.id != home, away.contains(&n.id), n.id != self.me, !self.links.is_up(n.id), load)
+            (n.id != home, away.contains(&n.id), n.id != self.me, !self.queue_transport.is_up(n.id), load)
         });
         nodes
             .iter()

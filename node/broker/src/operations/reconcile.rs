@@ -97,7 +97,7 @@ pub(crate) async fn run(replicas: Weak<Replicas>) {
 
 impl Replicas {
     fn is_away(&self, node: NodeId) -> bool {
-        !self.links.is_up(node) && self.metadata.nodes().iter().any(|n| n.id == node)
+        !self.queue_transport.is_up(node) && self.metadata.nodes().iter().any(|n| n.id == node)
     }
 
     fn led_here(&self) -> impl Iterator<Item = (Arc<Stored<Queue>>, GroupStatus)> {
@@ -240,7 +240,10 @@ impl Replicas {
         let free: Vec<_> = nodes
             .iter()
             .filter(|n| {
-                !has(n.id) && self.links.is_up(n.id) && !away.contains(&n.id) && self.knows_version(n.id, version)
+                !has(n.id)
+                    && self.queue_transport.is_up(n.id)
+                    && !away.contains(&n.id)
+                    && self.knows_version(n.id, version)
             })
             .collect();
         if size % 2 == 1 && free.len() < 2 {

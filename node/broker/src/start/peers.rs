@@ -38,7 +38,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
             _ = look.tick() => {
                 let Some(broker) = broker.upgrade() else { return };
                 let nodes = broker.metadata.nodes().into_iter().map(|node| node.id);
-                for node in nodes.filter(|node| !broker.links.is_up(*node)) {
+                for node in nodes.filter(|node| !broker.queue_transport.is_up(*node)) {
                     if reported.insert(node) {
                         broker.peer_event(PeerEvent::Down(node));
                     }
@@ -46,7 +46,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
             }
             Some(Ok(node)) = left.join_next() => {
                 let Some(broker) = broker.upgrade() else { return };
-                if let Some(node) = node && crate::operations::forget::has_left(&broker.metadata, &broker.links, node) {
+                if let Some(node) = node && crate::operations::forget::has_left(&broker.metadata, &broker.queue_transport, node) {
                     broker.transport.remove_peer(node);
                 }
             }
@@ -104,7 +104,7 @@ impl Broker {
                 self.hosts.peer_up(node);
                 self.router.peer_up(node);
                 self.sessions.node_up(node);
-                self.links.repeat_claims(node);
+                self.queue_transport.repeat_claims(node);
                 self.may_grow.notify_one();
             }
             PeerEvent::Down(node) => {
@@ -118,7 +118,7 @@ impl Broker {
             PeerEvent::Gap(node, Lane::Queue) => {
                 self.hosts.peer_gap(node);
                 self.sessions.node_up(node);
-                self.links.repeat_claims(node);
+                self.queue_transport.repeat_claims(node);
             }
             PeerEvent::Gap(..) => {}
         }

@@ -10,7 +10,7 @@ use warren_queue_host::dead_letter::DeadLetters;
 use warren_queue_host::queue::classic::{self, ClassicHost};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::links::Links;
+use warren_queue_host::queue::links::QueueTransport;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
 use warren_queue_host::stats::Stats;
@@ -41,7 +41,7 @@ pub(super) fn start_hosts(
 ) -> Result<(Arc<QueueHosts>, QueueReports), StartError> {
     let Boot { config, sessions, metadata, transport, .. } = boot;
     let me = sessions.node();
-    let links = Arc::new(Links::new(Arc::clone(sessions), transport.clone(), Handle::current()));
+    let queue_transport = Arc::new(QueueTransport::new(Arc::clone(sessions), transport.clone(), Handle::current()));
     let (unused, expired) = mpsc::unbounded_channel();
     let (last_consumer_left, abandoned) = mpsc::unbounded_channel();
     let unreachable = Arc::new(Unreachable::default());
@@ -51,7 +51,7 @@ pub(super) fn start_hosts(
     let groups = Arc::new(GroupContext {
         me,
         sessions: Arc::clone(sessions),
-        links: Arc::clone(&links),
+        queue_transport: Arc::clone(&queue_transport),
         confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
         is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
@@ -83,7 +83,7 @@ pub(super) fn start_hosts(
     let context = classic::Context {
         me,
         store: classic_store,
-        links: Arc::clone(&links),
+        queue_transport: Arc::clone(&queue_transport),
         metadata: metadata.clone(),
         flags: Arc::clone(&boot.flags),
         dead_letters: Arc::clone(&groups.dead_letters),
@@ -97,7 +97,7 @@ pub(super) fn start_hosts(
         me,
         incarnation,
         metadata: metadata.clone(),
-        links,
+        queue_transport,
         classic,
         quorum,
         streams,
@@ -112,11 +112,11 @@ pub(super) fn start_hosts(
 /// Makes the hosts reachable for sessions.
 pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
     let entries = hosts.quorum.entry_reader();
-    hosts.links.connect(hosts.clone(), Arc::clone(&entries));
+    hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries));
     let router = Arc::new(QueueRouter {
         me: hosts.me,
         sessions: Arc::clone(&boot.sessions),
-        links: Arc::clone(&hosts.links),
+        queue_transport: Arc::clone(&hosts.queue_transport),
         metadata: boot.metadata.clone(),
         flags: Arc::clone(&boot.flags),
         stats: Arc::new(Stats::new(boot.config.statistics).with_login_sources(boot.config.track_login_sources)),

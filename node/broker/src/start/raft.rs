@@ -164,7 +164,7 @@ pub(super) fn receive_frames(transport: &Transport, meta: &Host<MetaMachine>, ho
         Lane::Queue,
         Arc::new(move |from, frame| {
             if let (Some(peer::frame::Kind::Broker(payload)), Some(hosts)) = (frame.kind, hosts.upgrade()) {
-                hosts.links.received(from, payload, &hosts.metadata);
+                hosts.queue_transport.received(from, payload, &hosts.metadata);
             }
         }),
     );

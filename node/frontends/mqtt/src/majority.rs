@@ -58,7 +58,7 @@ impl Mqtt {
     pub(crate) async fn majority_lost(&self) {
         self.outage_lasts(|| {
             let nodes = self.broker.metadata().nodes();
-            let up = nodes.iter().filter(|node| self.broker.links().is_up(node.id)).count();
+            let up = nodes.iter().filter(|node| self.broker.queue_transport().is_up(node.id)).count();
             if up * 2 > nodes.len() { STORE_TIMEOUT } else { RECONNECT_TIMEOUT }
         })
         .await;

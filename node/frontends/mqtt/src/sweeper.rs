@@ -44,7 +44,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         }
         let Some(mqtt) = mqtt.upgrade() else { return };
         let (broker, nodes) = (&mqtt.broker, mqtt.broker.metadata().nodes());
-        let absent = nodes.iter().filter(|node| !broker.links().is_up(node.id));
+        let absent = nodes.iter().filter(|node| !broker.queue_transport().is_up(node.id));
         down = absent.map(|node| (node.id, down.get(&node.id).map_or(0, |sweeps| sweeps + 1))).collect();
         if mqtt.outage().is_some() {
             watched = tokio::time::timeout(INTERVAL, mqtt.majority_returns()).await.is_err();

@@ -148,7 +148,7 @@ impl Commands {
         });
         let Source { router, group, .. } = &forwarder.source;
         router
-            .links()
+            .queue_transport()
             .to_queue(router.me(), ToQueue { group: *group, from: forwarder.session.id(), items: items.collect() });
     }
 

@@ -36,7 +36,7 @@ impl Host for QueueHosts {
             let holds = |node: NodeId| match nodes.iter().find(|n| n.id == node) {
                 _ if node == self.me => status.supported.1.0 < version,
                 // One that is down cannot say that it supports it.
-                Some(known) => known.machine_version < version || !self.links.is_up(node),
+                Some(known) => known.machine_version < version || !self.queue_transport.is_up(node),
                 None => true,
             };
             let holders = queue.members.iter().map(|m| m.node).filter(|node| holds(*node)).map(name).collect();

@@ -21,7 +21,7 @@ use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreEr
 
 use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
-use crate::queue::links::Links;
+use crate::queue::links::QueueTransport;
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
@@ -54,7 +54,7 @@ pub struct GroupContext {
     /// Sessions of this node.
     pub sessions: Arc<Sessions>,
     /// The way to sessions.
-    pub links: Arc<Links>,
+    pub queue_transport: Arc<QueueTransport>,
     /// Publishes are confirmed when they are appended: a broken promise, for tests that must fail.
     pub confirm_on_append: bool,
     /// Machine versions that this node supports.
@@ -188,7 +188,7 @@ impl QuorumMachine {
 
     fn say(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {
         let (group, leader, term) = (cx.group, self.context.me, cx.term);
-        self.context.links.to_session(ToSession { session, group, leader, term, event });
+        self.context.queue_transport.to_session(ToSession { session, group, leader, term, event });
     }
 
     /// Tells a publisher what became of its messages.
@@ -245,7 +245,7 @@ impl StateMachine for QuorumMachine {
     fn refuse(&mut self, request: GroupRequest, why: Refusal, cx: &GroupCx<'_>) {
         let GroupRequest::Session(to) = request else { return };
         let (leader, busy) = refusal(why);
-        refuse(&self.context.links, self.context.me, cx.term, to, leader, busy);
+        refuse(&self.context.queue_transport, self.context.me, cx.term, to, leader, busy);
     }
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {

@@ -16,7 +16,7 @@ use warren_raft::runtime::{CreateError, Host, HostError};
 
 use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
-use super::links::{Links, LocalQueues};
+use super::links::{LocalQueues, QueueTransport};
 use super::machine::GroupMachine;
 use super::protocol::{NO_TERM, QueueItem, ToQueue};
 use crate::queue_rpc::router::QueueLocator;
@@ -30,7 +30,7 @@ pub struct QueueHosts {
     /// Holds the queues' records.
     pub metadata: Metadata,
     /// The way to sessions and to other nodes' queues.
-    pub links: Arc<Links>,
+    pub queue_transport: Arc<QueueTransport>,
     /// The classic queues.
     pub classic: Arc<ClassicHost>,
     /// The Raft groups of quorum queues and streams.
@@ -128,7 +128,7 @@ impl QueueHosts {
 
     /// Queue traffic with a peer may have been lost.
     pub fn peer_gap(&self, node: NodeId) {
-        if self.links.is_up(node) {
+        if self.queue_transport.is_up(node) {
             self.classic.node_up(node);
         }
     }
@@ -141,7 +141,7 @@ impl QueueHosts {
 
     /// Whether another node of the cluster is reachable.
     pub fn has_peers(&self) -> bool {
-        self.metadata.projections().peek().nodes().any(|node| node.id != self.me && self.links.is_up(node.id))
+        self.metadata.projections().peek().nodes().any(|node| node.id != self.me && self.queue_transport.is_up(node.id))
     }
 
     /// Whether a request has publishes that a deleted queue might confirm. Their session retries until it knows better.
@@ -174,7 +174,7 @@ impl QueueHosts {
             return None;
         }
         let members = target.members();
-        let up = |node: NodeId| node != self.me && self.links.is_up(node);
+        let up = |node: NodeId| node != self.me && self.queue_transport.is_up(node);
         // First where its leader was when it last looked, then one after the other.
         if *member == 0 {
             *member = 1;
@@ -212,7 +212,7 @@ impl Observer for QueueHosts {
         }
         if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
             match old.kind {
-                QueueKind::MqttQos0 => self.links.mailboxes().close(old.group),
+                QueueKind::MqttQos0 => self.queue_transport.mailboxes().close(old.group),
                 QueueKind::Classic => self.classic.stop(old.group),
                 QueueKind::Quorum | QueueKind::Stream => {}
             }
@@ -231,16 +231,16 @@ impl LocalQueues for QueueHosts {
     fn accept(&self, to: ToQueue) {
         let group = to.group;
         if self.holds_back(&to) {
-            return refuse(&self.links, self.me, NO_TERM, to, None, true);
+            return refuse(&self.queue_transport, self.me, NO_TERM, to, None, true);
         }
         if let Err(to) = self.classic.accept(to)
             && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
         {
             if self.metadata.queue_of_group(group).is_some_and(|queue| queue.kind == QueueKind::MqttQos0) {
-                return super::mailboxes::accept(&self.links, self.me, to);
+                return super::mailboxes::accept(&self.queue_transport, self.me, to);
             }
             // There is no member here, or its mailbox is full. The session retries in either case.
-            refuse(&self.links, self.me, NO_TERM, to, None, self.quorum.has_group(group));
+            refuse(&self.queue_transport, self.me, NO_TERM, to, None, self.quorum.has_group(group));
         }
     }
 }
@@ -248,7 +248,9 @@ impl LocalQueues for QueueHosts {
 impl QueueLocator for QueueHosts {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
         match target.kind {
-            QueueKind::Classic | QueueKind::MqttQos0 => Some(target.home).filter(|home| self.links.is_up(*home)),
+            QueueKind::Classic | QueueKind::MqttQos0 => {
+                Some(target.home).filter(|home| self.queue_transport.is_up(*home))
+            }
             QueueKind::Quorum | QueueKind::Stream => self.find_member(target, member),
         }
     }
@@ -260,7 +262,7 @@ impl QueueLocator for QueueHosts {
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
         match target.kind {
             QueueKind::Classic | QueueKind::MqttQos0 => {
-                !self.links.is_up(target.home) && self.classic.is_lost(target.home)
+                !self.queue_transport.is_up(target.home) && self.classic.is_lost(target.home)
             }
             QueueKind::Quorum | QueueKind::Stream => false,
         }

@@ -18,7 +18,7 @@ impl QueueHosts {
         groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));
         let mut stats = self.quorum.inspect(&groups, |machine| machine.stats()).await;
         stats.extend(self.classic.stats(only));
-        stats.extend(super::mailboxes::local_stats(&self.links, only));
+        stats.extend(super::mailboxes::local_stats(&self.queue_transport, only));
         stats
     }
 

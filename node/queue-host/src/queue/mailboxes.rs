@@ -2,13 +2,16 @@
 
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::links::Links;
+use super::links::QueueTransport;
 use super::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 
 /// The stats of this node's queues: all, or those among `only`.
-pub(super) fn local_stats(links: &Links, only: Option<&[GroupId]>) -> impl Iterator<Item = (GroupId, QueueStats)> {
-    let groups = only.map_or_else(|| links.mailboxes().groups(), <[_]>::to_vec);
-    groups.into_iter().filter_map(move |group| Some((group, stats(links.mailboxes().depth(group)?))))
+pub(super) fn local_stats(
+    queue_transport: &QueueTransport,
+    only: Option<&[GroupId]>,
+) -> impl Iterator<Item = (GroupId, QueueStats)> {
+    let groups = only.map_or_else(|| queue_transport.mailboxes().groups(), <[_]>::to_vec);
+    groups.into_iter().filter_map(move |group| Some((group, stats(queue_transport.mailboxes().depth(group)?))))
 }
 
 fn stats((ready, bytes): (u64, u64)) -> QueueStats {
@@ -23,17 +26,17 @@ fn stats((ready, bytes): (u64, u64)) -> QueueStats {
     }
 }
 
-pub(super) fn accept(links: &Links, me: NodeId, to: ToQueue) {
+pub(super) fn accept(queue_transport: &QueueTransport, me: NodeId, to: ToQueue) {
     for item in to.items {
         let event = match item {
             QueueItem::Stat { correlation, .. } => QueueEvent::Stats {
                 correlation,
-                stats: Box::new(stats(links.mailboxes().depth(to.group).unwrap_or_default())),
+                stats: Box::new(stats(queue_transport.mailboxes().depth(to.group).unwrap_or_default())),
             },
             QueueItem::Command { correlation, request } => QueueEvent::Replied { correlation, reply: reply(&request) },
             _ => continue,
         };
-        links.to_session(ToSession { session: to.from, group: to.group, leader: me, term: NO_TERM, event });
+        queue_transport.to_session(ToSession { session: to.from, group: to.group, leader: me, term: NO_TERM, event });
     }
 }
 

@@ -17,7 +17,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
-use super::links::Links;
+use super::links::QueueTransport;
 use super::router::QueueRouter;
 
 /// How long a new connection waits for older ones to end.
@@ -67,7 +67,7 @@ pub(super) struct ClientIds {
 
 /// A connection's hold on its client identifier. Dropping it lets a successor proceed.
 pub struct Claim {
-    links: Arc<Links>,
+    queue_transport: Arc<QueueTransport>,
     key: Key,
     epoch: u64,
     /// Resolves when the connection has to end.
@@ -85,7 +85,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut ids = self.links.client_ids.lock();
+        let mut ids = self.queue_transport.client_ids.lock();
         ids.waiting.remove(&self.epoch);
         let Some(holders) = ids.holders.get_mut(&self.key) else { return };
         let Some(at) = holders.iter().position(|holder| holder.epoch == self.epoch) else { return };
@@ -94,7 +94,7 @@ impl Drop for Claim {
             ids.holders.remove(&self.key);
         }
         drop(ids);
-        holder.successors.into_iter().for_each(|(node, epoch)| self.links.grant(node, epoch));
+        holder.successors.into_iter().for_each(|(node, epoch)| self.queue_transport.grant(node, epoch));
     }
 }
 
@@ -102,17 +102,17 @@ impl QueueRouter {
     /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
     pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
         let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
-        self.links.claim(nodes, (vhost, client_id), order).await
+        self.queue_transport.claim(nodes, (vhost, client_id), order).await
     }
 
     /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
     /// returns whether any is left. Later claims get a higher epoch.
     pub fn end_older_claims(&self, vhost: &str, client_id: &str, epoch: u64) -> bool {
-        self.links.end_older_claims(&(vhost.into(), client_id.into()), epoch)
+        self.queue_transport.end_older_claims(&(vhost.into(), client_id.into()), epoch)
     }
 }
 
-impl Links {
+impl QueueTransport {
     /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
     async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
         let ((sender, takeover), (done, mut granted)) = (oneshot::channel(), oneshot::channel());
@@ -127,7 +127,7 @@ impl Links {
             ids.waiting.insert(ids.clock, (awaited, done));
             ids.clock
         };
-        let mut claim = Claim { links: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
+        let mut claim = Claim { queue_transport: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
         for node in nodes.iter().filter(|node| **node != self.me) {
             self.send_claim(*node, &claim.key, epoch, order.cancel_will);
         }

@@ -57,7 +57,7 @@ impl QueueRouter {
                 replies.next().await;
             }
         };
-        join_all(nodes.filter(|node| *node != self.me && self.links.is_up(*node)).map(tell)).await;
+        join_all(nodes.filter(|node| *node != self.me && self.queue_transport.is_up(*node)).map(tell)).await;
     }
 
     /// A peer became reachable.
@@ -81,7 +81,7 @@ impl QueueRouter {
         }
         while self.waits_for_home(target, since) {
             tokio::time::sleep(POLL).await;
-            if self.links.is_up(target.home) || !self.metadata.has_queue(target.group) {
+            if self.queue_transport.is_up(target.home) || !self.metadata.has_queue(target.group) {
                 return true;
             }
         }

@@ -46,7 +46,7 @@ pub trait LocalQueues: Send + Sync + 'static {
 }
 
 /// Sends requests to queues and events to sessions, wherever they are.
-pub struct Links {
+pub struct QueueTransport {
     pub(super) me: NodeId,
     pub(super) client_ids: Mutex<ClientIds>,
     mailboxes: Mailboxes,
@@ -66,10 +66,10 @@ struct Forwarder {
     queued: Arc<AtomicUsize>,
 }
 
-impl Links {
+impl QueueTransport {
     /// Links of this node; call [`connect`](Self::connect) before the first use.
     pub fn new(sessions: Arc<Sessions>, transport: Transport, runtime: tokio::runtime::Handle) -> Self {
-        Links {
+        QueueTransport {
             me: sessions.node(),
             client_ids: Mutex::default(),
             mailboxes: Mailboxes::new(sessions.budget().deliveries.clone()),

@@ -12,7 +12,7 @@ use warren_raft::machine::EntryReader;
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Failure, Unavailable};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
-use crate::queue_rpc::links::Links;
+use crate::queue_rpc::links::QueueTransport;
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 use crate::queue_rpc::registry::Sessions;
 
@@ -49,7 +49,7 @@ pub struct QueueRouter {
     /// This node's sessions.
     pub sessions: Arc<Sessions>,
     /// Carries requests and events.
-    pub links: Arc<Links>,
+    pub queue_transport: Arc<QueueTransport>,
     /// Says where queues are.
     pub metadata: Metadata,
     /// Say which requests all nodes understand.
@@ -80,8 +80,8 @@ impl QueueRouter {
     }
 
     /// The way to queues and sessions.
-    pub fn links(&self) -> &Links {
-        &self.links
+    pub fn queue_transport(&self) -> &QueueTransport {
+        &self.queue_transport
     }
 
     /// The metadata tree.
@@ -215,7 +215,7 @@ impl QueueRouter {
                 let (correlation, reply) = self.sessions.call();
                 let item = item(correlation);
                 let attempt_timeout = if item.is_idempotent() { ATTEMPT_TIMEOUT } else { timeout };
-                self.links.to_queue(leader, ToQueue { group: target.group, from, items: vec![item] });
+                self.queue_transport.to_queue(leader, ToQueue { group: target.group, from, items: vec![item] });
                 let until = (tokio::time::Instant::now() + attempt_timeout).min(deadline);
                 match tokio::time::timeout_at(until, reply).await {
                     Ok(Ok(ToSession { event: QueueEvent::NotLeader { leader: other, busy, .. }, .. })) => {

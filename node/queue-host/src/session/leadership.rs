@@ -77,7 +77,7 @@ impl Session {
         let Some(client) = self.clients.get_mut(&to.group) else { return Some(to) };
         let other = client.leader().filter(|leader| *leader != to.leader);
         // Without a reachable leader anybody is believed: terms start lower after a last member was forced to lead.
-        if let Some(leader) = other.filter(|leader| self.broker.links().is_up(*leader)) {
+        if let Some(leader) = other.filter(|leader| self.broker.queue_transport().is_up(*leader)) {
             let corroborated = self.broker.known_leader(&client.target) == Some(leader);
             to = filter(Known { leader, term: client.term(), corroborated }, to)?;
         }

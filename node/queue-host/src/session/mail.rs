@@ -8,7 +8,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 
-use crate::queue_rpc::links::Links;
+use crate::queue_rpc::links::QueueTransport;
 use crate::queue_rpc::mailbox::MailBatch;
 use crate::queue_rpc::protocol::QueuedMessage;
 
@@ -54,12 +54,12 @@ impl Mail {
     }
 
     /// Sends each batch once to every node that has mailboxes for it.
-    pub fn flush(&mut self, links: &Links) {
+    pub fn flush(&mut self, queue_transport: &QueueTransport) {
         for Run { mut mailboxes, batch } in std::mem::take(&mut self.0) {
             let batch = MailBatch(batch.into());
             mailboxes.sort_unstable_by_key(|(node, _)| *node);
             for of_node in mailboxes.chunk_by(|a, b| a.0 == b.0) {
-                links.to_mailboxes(of_node[0].0, of_node.iter().map(|(_, group)| *group), &batch);
+                queue_transport.to_mailboxes(of_node[0].0, of_node.iter().map(|(_, group)| *group), &batch);
             }
         }
     }

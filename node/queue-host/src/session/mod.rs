@@ -195,7 +195,7 @@ impl Session {
         self.reroute();
         self.request_credit();
         self.flush_counts();
-        self.mail.flush(self.broker.links());
+        self.mail.flush(self.broker.queue_transport());
         self.report_consumers();
         if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
             return;
@@ -210,7 +210,7 @@ impl Session {
     fn send(&mut self) {
         self.admit();
         for (node, to) in self.outbox.drain(..) {
-            self.broker.links().to_queue(node, to);
+            self.broker.queue_transport().to_queue(node, to);
         }
     }
 }

@@ -101,7 +101,7 @@ impl Session {
         }
         for group in again {
             let leader = self.clients.get(&group).and_then(QueueClient::leader);
-            self.resend(group, leader.filter(|l| self.broker.links().is_up(*l)), now);
+            self.resend(group, leader.filter(|l| self.broker.queue_transport().is_up(*l)), now);
         }
         self.send();
     }
@@ -137,8 +137,10 @@ impl Session {
             if overdue && let Some(leader) = broker.known_leader(&client.target) {
                 client.follow(leader, NO_TERM);
             }
-            if let Some(leader) =
-                client.leader().filter(|node| broker.links().is_up(*node)).or_else(|| client.find_leader(find))
+            if let Some(leader) = client
+                .leader()
+                .filter(|node| broker.queue_transport().is_up(*node))
+                .or_else(|| client.find_leader(find))
                 && (overdue || resync.node != Some(leader))
             {
                 consumer.ask(self.me, leader, &mut self.outbox);

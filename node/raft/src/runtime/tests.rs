@@ -493,14 +493,14 @@ impl StateMachine for Keeper {
 }
 
 #[derive(Default)]
-struct Link {
+struct TestNetwork {
     hosts: OnceLock<Vec<Host<Keeper>>>,
     me: u64,
     /// The node that nobody reaches; 0 = none.
     cut: Arc<AtomicU64>,
 }
 
-impl PeerSink for Link {
+impl PeerSink for TestNetwork {
     fn send(&self, to: NodeId, _: Lane, batch: RaftBatch) -> bool {
         let cut = self.cut.load(Ordering::Acquire);
         if cut == to.0 || cut == self.me {
@@ -520,7 +520,7 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
     let mut shown = Vec::new();
     let mut live = Vec::new();
     let mut hosts = Vec::new();
-    let mut links = Vec::new();
+    let mut networks = Vec::new();
     let settings = |n: u64| {
         let mut config = HostConfig::new(NodeId(n), n);
         config.shards = 1;
@@ -543,16 +543,16 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
         live: live.clone(),
     };
     for n in 0..3 {
-        let link = Arc::new(Link { hosts: OnceLock::new(), me: n as u64 + 1, cut: cut.clone() });
-        links.push(link.clone());
+        let network = Arc::new(TestNetwork { hosts: OnceLock::new(), me: n as u64 + 1, cut: cut.clone() });
+        networks.push(network.clone());
         shown.push(Arc::new(AtomicU64::new(0)));
         live.push(Arc::default());
         let (s, l): (&Arc<AtomicU64>, &Arc<parking_lot::Mutex<Vec<u64>>>) = (&shown[n], &live[n]);
-        let host = Host::start(settings(n as u64 + 1), open(n), link, hooks(), |_, _| keeper(s, l));
+        let host = Host::start(settings(n as u64 + 1), open(n), network, hooks(), |_, _| keeper(s, l));
         hosts.push(host.expect("starts"));
     }
-    for link in &links {
-        assert!(link.hosts.set(hosts.clone()).is_ok());
+    for network in &networks {
+        assert!(network.hosts.set(hosts.clone()).is_ok());
     }
     let members: Vec<Member> =
         (1..=3).map(|n| Member { uid: MemberUid(10 + n), node: NodeId(n), role: MemberRole::Voter }).collect();
@@ -604,9 +604,9 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
     for host in &hosts {
         host.shutdown();
     }
-    drop((hosts, links));
+    drop((hosts, networks));
     for n in 0..3 {
-        let host = Host::start(settings(n as u64 + 1), open(n), Arc::new(Link::default()), hooks(), |_, _| {
+        let host = Host::start(settings(n as u64 + 1), open(n), Arc::new(TestNetwork::default()), hooks(), |_, _| {
             keeper(&shown[n], &live[n])
         })
         .expect("starts again");

@@ -80,7 +80,7 @@ pub(crate) struct Outbox {
 
 struct State {
     waiting: VecDeque<(Frame, usize)>,
-    link: Link,
+    phase: LaneState,
     /// Identifies the stream that may take frames; see [`next_attempt`].
     attempt: u64,
     waker: Option<Waker>,
@@ -90,7 +90,7 @@ struct State {
     sent: u64,
 }
 
-enum Link {
+enum LaneState {
     Open,
     DownSince(Instant),
     Closed,
@@ -116,7 +116,7 @@ impl Outbox {
             lane,
             state: Mutex::new(State {
                 waiting: VecDeque::new(),
-                link: Link::DownSince(Instant::now()),
+                phase: LaneState::DownSince(Instant::now()),
                 attempt: next_attempt(),
                 waker: None,
                 fragments: false,
@@ -139,10 +139,10 @@ impl Outbox {
         // A huge frame counts for less than the bound, so that it can be sent and does not shut out those behind it.
         let len = frame.encoded_len().min(bounds.bytes / 4 * 3);
         let mut state = self.state.lock();
-        match state.link {
-            Link::Open => {}
-            Link::DownSince(at) if at.elapsed() < HOLD => {}
-            Link::DownSince(_) | Link::Closed => return Err(frame),
+        match state.phase {
+            LaneState::Open => {}
+            LaneState::DownSince(at) if at.elapsed() < HOLD => {}
+            LaneState::DownSince(_) | LaneState::Closed => return Err(frame),
         }
         let frames = self.frames.load(Ordering::Relaxed);
         let bytes = self.bytes.load(Ordering::Relaxed);
@@ -194,7 +194,7 @@ impl Outbox {
 
     /// Whether a stream takes frames.
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.state.lock().link, Link::Open)
+        matches!(self.state.lock().phase, LaneState::Open)
     }
 
     /// Says whether the listener takes fragments, before the stream is [opened](Self::opened).
@@ -205,8 +205,8 @@ impl Outbox {
     /// The listener accepted the stream.
     pub(crate) fn opened(&self) {
         let mut state = self.state.lock();
-        if !matches!(state.link, Link::Closed) {
-            state.link = Link::Open;
+        if !matches!(state.phase, LaneState::Closed) {
+            state.phase = LaneState::Open;
         }
         if let Some(waker) = state.waker.take() {
             waker.wake();
@@ -219,26 +219,26 @@ impl Outbox {
     pub(crate) fn detach(&self) -> bool {
         let mut state = self.state.lock();
         state.attempt = next_attempt();
-        match state.link {
-            Link::Open => {
-                state.link = Link::DownSince(Instant::now());
+        match state.phase {
+            LaneState::Open => {
+                state.phase = LaneState::DownSince(Instant::now());
                 self.clear(&mut state);
                 true
             }
-            Link::DownSince(at) => {
+            LaneState::DownSince(at) => {
                 if at.elapsed() >= HOLD {
                     self.clear(&mut state);
                 }
                 false
             }
-            Link::Closed => false,
+            LaneState::Closed => false,
         }
     }
 
     /// The peer is forgotten: nothing is taken any more and the stream ends.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
-        state.link = Link::Closed;
+        state.phase = LaneState::Closed;
         state.attempt = next_attempt();
         self.clear(&mut state);
         if let Some(waker) = state.waker.take() {
@@ -285,7 +285,7 @@ impl Stream for LaneStream {
                 return Poll::Ready(None);
             }
             // Before the listener accepted the stream, what waits might be lost without anybody's notice.
-            if !matches!(state.link, Link::Open) || state.waiting.is_empty() {
+            if !matches!(state.phase, LaneState::Open) || state.waiting.is_empty() {
                 state.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }

@@ -34,7 +34,7 @@ const PROBES: usize = 3;
 const REPEAT_LOG: Duration = Duration::from_secs(30);
 
 /// One known peer: where it is, and what waits for it.
-pub(crate) struct Link {
+pub(crate) struct RemotePeer {
     pub node: NodeId,
     pub name: String,
     pub address: String,
@@ -64,9 +64,9 @@ struct ReplyTracker {
     at: Option<Instant>,
 }
 
-impl Link {
+impl RemotePeer {
     pub(crate) fn new(node: NodeId, name: String, address: String, stop: CancellationToken) -> Self {
-        Link {
+        RemotePeer {
             node,
             name,
             address,
@@ -163,24 +163,24 @@ impl Link {
 }
 
 /// Starts a link's tasks.
-pub(crate) fn start(inner: &Arc<Inner>, link: &Arc<Link>) {
+pub(crate) fn start(inner: &Arc<Inner>, remote: &Arc<RemotePeer>) {
     for lane in Lane::ALL {
-        let keeper = Keeper { inner: inner.clone(), link: link.clone(), lane };
+        let keeper = Keeper { inner: inner.clone(), remote: remote.clone(), lane };
         let keeping = async move {
-            let stop = keeper.link.stop.clone();
+            let stop = keeper.remote.stop.clone();
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = keeper.run() => {}
             }
         };
-        inner.tasks.spawn_on(keeping, inner.threads.of(link.node, lane));
+        inner.tasks.spawn_on(keeping, inner.threads.of(remote.node, lane));
     }
 }
 
 /// Keeps one lane open.
 struct Keeper {
     inner: Arc<Inner>,
-    link: Arc<Link>,
+    remote: Arc<RemotePeer>,
     lane: Lane,
 }
 
@@ -192,11 +192,11 @@ impl Keeper {
         let mut direct = None;
         loop {
             // The other lanes wait for the control lane, so that a peer that is away costs one dial, not four.
-            if self.lane != Lane::Control && self.link.route.subscribe().wait_for(Option::is_some).await.is_err() {
+            if self.lane != Lane::Control && self.remote.route.subscribe().wait_for(Option::is_some).await.is_err() {
                 return;
             }
             let began = Instant::now();
-            let mut silences = self.link.silences.subscribe();
+            let mut silences = self.remote.silences.subscribe();
             let attempt = async {
                 match self.lane {
                     Lane::Control => self.keep_control(direct.take()).await,
@@ -207,14 +207,14 @@ impl Keeper {
                 ended = attempt => ended,
                 _ = silences.changed() => Ok(None),
             };
-            if self.lane == Lane::Control && self.link.route.send_replace(None).is_some() {
-                self.link.replies.lock().at = None;
+            if self.lane == Lane::Control && self.remote.route.send_replace(None).is_some() {
+                self.remote.replies.lock().at = None;
                 // It took the same route. Calls in progress keep it.
-                *self.link.calls.lock().await = None;
+                *self.remote.calls.lock().await = None;
             }
             if self.outbox().detach() {
-                debug!(peer = %self.link.name, lane = ?self.lane, "lane to peer lost");
-                self.inner.emit(PeerEvent::Gap(self.link.node, self.lane));
+                debug!(peer = %self.remote.name, lane = ?self.lane, "lane to peer lost");
+                self.inner.emit(PeerEvent::Gap(self.remote.node, self.lane));
                 complaint = Complaint::default();
             }
             match ended {
@@ -224,7 +224,7 @@ impl Keeper {
                     continue;
                 }
                 Ok(None) => {}
-                Err(error) => complaint.about(&self.link, self.lane, &error),
+                Err(error) => complaint.about(&self.remote, self.lane, &error),
             }
             // A lane that lived is redialled at once; one that breaks as soon as it opens is not.
             let lived = began.elapsed() > BACKOFF_MAX;
@@ -232,13 +232,13 @@ impl Keeper {
             let jittered = if lived { AT_ONCE } else { backoff }.mul_f64(0.75 + 0.5 * self.inner.jitter());
             tokio::select! {
                 () = tokio::time::sleep(jittered) => {}
-                () = self.link.poke.notified(), if self.lane == Lane::Control => {}
+                () = self.remote.poke.notified(), if self.lane == Lane::Control => {}
             }
         }
     }
 
     fn outbox(&self) -> &Arc<Outbox> {
-        &self.link.lanes[self.lane.number()]
+        &self.remote.lanes[self.lane.number()]
     }
 
     /// Opens the control lane and stays until it ends. A relayed one also ends when the direct link works again, and
@@ -249,20 +249,20 @@ impl Keeper {
             None => self.find_route().await?,
         };
         let response = self.open(&mut dialed).await?;
-        let (peer, address, tls) = (&self.link.name, &self.link.address, dialed.tls);
-        match relays.first().and_then(|relay| self.inner.link(*relay)) {
+        let (peer, address, tls) = (&self.remote.name, &self.remote.address, dialed.tls);
+        match relays.first().and_then(|relay| self.inner.remote(*relay)) {
             Some(relay) => warn!(%peer, %address, tls, relay = %relay.name, "no direct link to peer, using a relay"),
             None => info!(%peer, %address, tls, "connected to peer"),
         }
         let relayed = !relays.is_empty();
         let relay_service =
             (!relayed && response.metadata().contains_key(relay::HEADER)).then(|| dialed.client.clone());
-        self.link.route.send_replace(Some(Route { relays, opened_at: Instant::now(), relay_service }));
+        self.remote.route.send_replace(Some(Route { relays, opened_at: Instant::now(), relay_service }));
         let mut acks = response.into_inner();
         let replies = async {
-            self.link.replied();
+            self.remote.replied();
             while acks.message().await.map_err(unreachable)?.is_some() {
-                self.link.replied();
+                self.remote.replied();
             }
             Ok(None)
         };
@@ -282,16 +282,16 @@ impl Keeper {
             // The peer has replied, and would say the same on any route.
             DialError::AuthenticationFailed(_) | DialError::Incompatible(_) => return Err(error),
             // Reported before a relay is looked for, which keeps the failover after a crash quick. A firewall refuses too.
-            DialError::Refused(_) => self.inner.refused(self.link.node),
+            DialError::Refused(_) => self.inner.refused(self.remote.node),
             DialError::Unreachable(_) => {}
         }
-        let relays = self.inner.find_relays(self.link.node).await.ok_or(error)?;
+        let relays = self.inner.find_relays(self.remote.node).await.ok_or(error)?;
         Ok((self.dial_control(relays.first().copied()).await?, relays))
     }
 
     /// The control lane notices a dead path for all; the others' pings only end connections that nobody needs.
     async fn dial_control(&self, relay: Option<NodeId>) -> Result<Dialed, DialError> {
-        self.link.dial(&self.inner, relay, KEEPALIVE_INTERVAL).await
+        self.remote.dial(&self.inner, relay, KEEPALIVE_INTERVAL).await
     }
 
     /// Returns once the direct link is stable.
@@ -309,9 +309,9 @@ impl Keeper {
 
     /// Opens the lane on the control lane's route, and stays until it ends or the control lane takes another.
     async fn follow_route(&self) -> Result<(), DialError> {
-        let (mut routes, relay) = (self.link.route.subscribe(), self.link.next_relay());
+        let (mut routes, relay) = (self.remote.route.subscribe(), self.remote.next_relay());
         let lane = async {
-            let mut dialed = self.link.dial(&self.inner, relay, QUIET_KEEPALIVE).await?;
+            let mut dialed = self.remote.dial(&self.inner, relay, QUIET_KEEPALIVE).await?;
             let mut acks = self.open(&mut dialed).await?.into_inner();
             while acks.message().await.map_err(unreachable)?.is_some() {}
             Ok(())
@@ -347,7 +347,7 @@ struct Complaint {
 }
 
 impl Complaint {
-    fn about(&mut self, link: &Link, lane: Lane, error: &DialError) {
+    fn about(&mut self, remote: &RemotePeer, lane: Lane, error: &DialError) {
         let text = error.to_string();
         let again = if matches!(error, DialError::Incompatible(_)) { INCOMPATIBLE_LOG } else { REPEAT_LOG };
         if let Some((last, at)) = &self.last
@@ -358,16 +358,16 @@ impl Complaint {
         }
         match error {
             DialError::AuthenticationFailed(why) => {
-                warn!(peer = %link.name, address = %link.address, reason = %why, "authentication failed");
+                warn!(peer = %remote.name, address = %remote.address, reason = %why, "authentication failed");
             }
             DialError::Incompatible(why) => {
-                warn!(peer = %link.name, address = %link.address, reason = %why, "incompatible peer");
+                warn!(peer = %remote.name, address = %remote.address, reason = %why, "incompatible peer");
             }
             DialError::Unreachable(why) | DialError::Refused(why) if lane == Lane::Control => {
-                info!(peer = %link.name, address = %link.address, reason = %why, "peer unreachable, redialling");
+                info!(peer = %remote.name, address = %remote.address, reason = %why, "peer unreachable, redialling");
             }
             DialError::Unreachable(why) | DialError::Refused(why) => {
-                debug!(peer = %link.name, ?lane, reason = %why, "lane refused")
+                debug!(peer = %remote.name, ?lane, reason = %why, "lane refused")
             }
         }
         self.last = Some((text, Instant::now()));

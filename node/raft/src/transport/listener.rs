@@ -429,9 +429,9 @@ impl Inner {
     /// Notes a peer's beat. Answers whether the beats to the peer will tell it so.
     fn replies_by_beat(&self, node: NodeId, beat: &Beat) -> bool {
         self.pulse.notify_one();
-        self.links.read().get(&node).is_some_and(|link| {
-            link.beaten(beat);
-            link.beats()
+        self.remotes.read().get(&node).is_some_and(|remote| {
+            remote.beaten(beat);
+            remote.beats()
         })
     }
 

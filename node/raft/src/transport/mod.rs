@@ -64,7 +64,7 @@ pub use tested::MetaKv;
 pub use traffic::PeerTraffic;
 
 use dial::Identity;
-use link::Link;
+use link::RemotePeer;
 use listener::Inlet;
 use liveness::{Change, Detector};
 use threads::Threads;
@@ -191,7 +191,7 @@ pub(crate) struct Inner {
     tls: Option<PeerTls>,
     suspicion: Suspicion,
     /// Ordered, like `detectors`: beats and events go out in this order, which a simulation must be able to repeat.
-    links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    remotes: RwLock<BTreeMap<NodeId, Arc<RemotePeer>>>,
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
     removed: RwLock<HashSet<NodeId>>,
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
@@ -251,7 +251,7 @@ impl Transport {
             secret: config.secret,
             tls: config.tls,
             suspicion: config.suspicion,
-            links: RwLock::default(),
+            remotes: RwLock::default(),
             removed: RwLock::default(),
             inlets: Mutex::default(),
             detectors: Mutex::default(),
@@ -299,23 +299,24 @@ impl Transport {
             return;
         }
         self.inner.removed.write().remove(&node);
-        let mut links = self.inner.links.write();
-        if let Some(known) = links.get(&node) {
+        let mut remotes = self.inner.remotes.write();
+        if let Some(known) = remotes.get(&node) {
             if known.name == name && known.address == address {
                 return;
             }
             known.close();
         }
-        let link = Arc::new(Link::new(node, name.to_owned(), address.to_owned(), self.inner.stop.child_token()));
-        link::start(&self.inner, &link);
-        links.insert(node, link);
+        let remote =
+            Arc::new(RemotePeer::new(node, name.to_owned(), address.to_owned(), self.inner.stop.child_token()));
+        link::start(&self.inner, &remote);
+        remotes.insert(node, remote);
     }
 
     /// Forgets a peer: what waits for it is dropped, and its lanes are refused until it is set again.
     pub fn remove_peer(&self, node: NodeId) {
-        if let Some(link) = self.inner.links.write().remove(&node) {
-            link.close();
-            info!(peer = %link.name, "peer removed");
+        if let Some(remote) = self.inner.remotes.write().remove(&node) {
+            remote.close();
+            info!(peer = %remote.name, "peer removed");
         }
         self.inner.removed.write().insert(node);
         // Taking the inlets away from the streams that have them ends those.
@@ -328,13 +329,16 @@ impl Transport {
 
     /// The peers that are set: id, name, address.
     pub fn peers(&self) -> Vec<(NodeId, String, String)> {
-        self.inner.links.read().values().map(|l| (l.node, l.name.clone(), l.address.clone())).collect()
+        self.inner.remotes.read().values().map(|l| (l.node, l.name.clone(), l.address.clone())).collect()
     }
 
     /// Bytes that wait for each peer on each lane, in the order of [`Lane::ALL`].
     pub fn waiting(&self) -> Vec<(NodeId, [usize; 4])> {
-        let links = self.inner.links.read();
-        links.values().map(|link| (link.node, std::array::from_fn(|lane| link.lanes[lane].waiting_bytes()))).collect()
+        let remotes = self.inner.remotes.read();
+        remotes
+            .values()
+            .map(|remote| (remote.node, std::array::from_fn(|lane| remote.lanes[lane].waiting_bytes())))
+            .collect()
     }
 
     /// Puts a frame on a lane. Never waits; gives the frame back where the lane is full, has been without a connection
@@ -344,13 +348,13 @@ impl Transport {
         if is_lost() {
             return Err(frame);
         }
-        let links = self.inner.links.read();
-        let Some(link) = links.get(&peer) else { return Err(frame) };
-        let (outbox, limit) = (&link.lanes[lane.number()], self.inner.waiting_limit.load(Ordering::Relaxed));
-        let waiting = |link: &Arc<Link>| link.lanes.iter().map(|lane| lane.waiting_bytes()).sum::<usize>();
+        let remotes = self.inner.remotes.read();
+        let Some(remote) = remotes.get(&peer) else { return Err(frame) };
+        let (outbox, limit) = (&remote.lanes[lane.number()], self.inner.waiting_limit.load(Ordering::Relaxed));
+        let waiting = |remote: &Arc<RemotePeer>| remote.lanes.iter().map(|lane| lane.waiting_bytes()).sum::<usize>();
         if outbox.needs_shared_room(&frame)
-            && waiting(link) >= limit / links.len()
-            && links.values().map(waiting).sum::<usize>() >= limit
+            && waiting(remote) >= limit / remotes.len()
+            && remotes.values().map(waiting).sum::<usize>() >= limit
         {
             return Err(frame);
         }
@@ -404,7 +408,7 @@ impl Transport {
 
     /// What the peers that are alive say so; `None` for one that can be reached and was not heard yet.
     pub fn notices(&self) -> Vec<(NodeId, Option<u32>)> {
-        let peers: Vec<_> = self.inner.links.read().values().map(|link| (link.node, link.beats())).collect();
+        let peers: Vec<_> = self.inner.remotes.read().values().map(|remote| (remote.node, remote.beats())).collect();
         let detectors = self.inner.detectors.lock().clone();
         let notice = |node: NodeId| detectors.get(&node)?.lock().notice();
         let told = peers.into_iter().map(|(node, reached)| (node, reached, notice(node)));
@@ -440,22 +444,22 @@ impl Transport {
                 return client_call(target, &inner.secret, None, method, payload, timeout).await;
             }
         };
-        let link =
-            inner.link(node).ok_or_else(|| CallError::Unreachable(format!("no address known for node {node}")))?;
-        let kept = link.calls.lock().await.clone();
+        let remote =
+            inner.remote(node).ok_or_else(|| CallError::Unreachable(format!("no address known for node {node}")))?;
+        let kept = remote.calls.lock().await.clone();
         if let Some(dialed) = kept {
             match call::start(dialed, method, payload.clone(), deadline, timeout).await {
                 // Nothing was sent, so the call is safe to repeat.
                 Err(CallError::Unreachable(why)) if why.contains(dial::CLOSED) => {}
                 Err(error @ (CallError::Unreachable(_) | CallError::TimedOut(_))) => {
-                    *link.calls.lock().await = None;
+                    *remote.calls.lock().await = None;
                     return Err(error);
                 }
                 outcome => return outcome,
             }
         }
-        let dialed = call::within(deadline, timeout, link.dial(inner, link.next_relay(), QUIET_KEEPALIVE)).await?;
-        *link.calls.lock().await = Some(dialed.clone());
+        let dialed = call::within(deadline, timeout, remote.dial(inner, remote.next_relay(), QUIET_KEEPALIVE)).await?;
+        *remote.calls.lock().await = Some(dialed.clone());
         call::start(dialed, method, payload, deadline, timeout).await
     }
 
@@ -463,8 +467,8 @@ impl Transport {
     #[allow(clippy::disallowed_methods, reason = "a Unix socket is a real file")]
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
-        for link in std::mem::take(&mut *self.inner.links.write()).into_values() {
-            link.close();
+        for remote in std::mem::take(&mut *self.inner.remotes.write()).into_values() {
+            remote.close();
         }
         self.inner.tasks.close();
         let _ = tokio::time::timeout(SHUTDOWN_TIME, self.inner.tasks.wait()).await;
@@ -486,8 +490,8 @@ impl Inner {
         self.handlers.read()[lane.number()].clone()
     }
 
-    fn link(&self, node: NodeId) -> Option<Arc<Link>> {
-        self.links.read().get(&node).cloned()
+    fn remote(&self, node: NodeId) -> Option<Arc<RemotePeer>> {
+        self.remotes.read().get(&node).cloned()
     }
 
     fn call_handler(&self) -> Option<Arc<dyn CallHandler>> {
@@ -508,8 +512,8 @@ impl Inner {
 
     /// Redials a peer now instead of after its backoff.
     fn poke(&self, node: NodeId) {
-        if let Some(link) = self.links.read().get(&node) {
-            link.poke.notify_one();
+        if let Some(remote) = self.remotes.read().get(&node) {
+            remote.poke.notify_one();
         }
     }
 
@@ -519,7 +523,7 @@ impl Inner {
     }
 
     fn changed(&self, node: NodeId, change: Change) {
-        let name = self.links.read().get(&node).map(|l| l.name.clone()).unwrap_or_default();
+        let name = self.remotes.read().get(&node).map(|l| l.name.clone()).unwrap_or_default();
         match change {
             Change::Up(incarnation) => {
                 info!(peer = %name, node = node.0, incarnation, "peer is up");
@@ -527,8 +531,8 @@ impl Inner {
             }
             Change::Down => {
                 info!(peer = %name, node = node.0, "peer is down");
-                if let Some(link) = self.links.read().get(&node) {
-                    link.silences.send_modify(|n| *n += 1);
+                if let Some(remote) = self.remotes.read().get(&node) {
+                    remote.silences.send_modify(|n| *n += 1);
                 }
                 self.emit(PeerEvent::Down(node));
             }
@@ -558,9 +562,9 @@ impl Inner {
             let stalled = if late > BEAT_INTERVAL { late } else { Duration::ZERO };
             last = now;
             let notice = self.notice.load(Ordering::Relaxed);
-            for link in self.links.read().values() {
-                link.beat(sequence, notice);
-                link.check_replies(now, self.suspicion.max, stalled);
+            for remote in self.remotes.read().values() {
+                remote.beat(sequence, notice);
+                remote.check_replies(now, self.suspicion.max, stalled);
             }
             let detectors: Vec<_> = self.detectors.lock().iter().map(|(n, d)| (*n, d.clone())).collect();
             for (node, detector) in detectors {

@@ -28,7 +28,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{RelayGrant, RelayRequest};
 
 use super::dial::{self, CONNECT_TIME, DialError, not_connected};
-use super::link::Link;
+use super::link::RemotePeer;
 use super::secret::{self, NONCE_LEN};
 use super::wire::peer_client::PeerClient;
 use super::{Inner, Transport};
@@ -98,7 +98,7 @@ impl Tickets {
 impl Transport {
     /// The nodes through which this one reaches `peer`, nearest first. Empty if the link is direct or down.
     pub fn relays_to(&self, peer: NodeId) -> Vec<NodeId> {
-        self.inner.link(peer).and_then(|link| link.route()).map(|route| route.relays).unwrap_or_default()
+        self.inner.remote(peer).and_then(|remote| remote.route()).map(|route| route.relays).unwrap_or_default()
     }
 }
 
@@ -106,7 +106,7 @@ impl Transport {
 impl Inner {
     /// The shortest route to `target` that a neighbour offers.
     pub(super) async fn find_relays(&self, target: NodeId) -> Option<Vec<NodeId>> {
-        let neighbours: Vec<_> = self.links.read().values().filter(|link| link.node != target).cloned().collect();
+        let neighbours: Vec<_> = self.remotes.read().values().filter(|remote| remote.node != target).cloned().collect();
         let offers = join_all(neighbours.iter().map(|relay| async move {
             let grant = request_ticket(relay, target, &[]).await.ok()?;
             Some([relay.node].into_iter().chain(grant.relays.into_iter().map(NodeId)).collect::<Vec<_>>())
@@ -121,7 +121,7 @@ impl Inner {
         target: NodeId,
         visited: &[NodeId],
     ) -> Result<TcpStream, DialError> {
-        let relay = self.link(relay).ok_or_else(|| DialError::Unreachable("the relay was removed".into()))?;
+        let relay = self.remote(relay).ok_or_else(|| DialError::Unreachable("the relay was removed".into()))?;
         let grant = request_ticket(&relay, target, visited).await?;
         // A refusal here says nothing about the target's process.
         let unreachable = |error: DialError| DialError::Unreachable(format!("relay {}: {error}", relay.name));
@@ -138,7 +138,7 @@ impl Inner {
     }
 }
 
-async fn request_ticket(relay: &Link, target: NodeId, visited: &[NodeId]) -> Result<RelayGrant, DialError> {
+async fn request_ticket(relay: &RemotePeer, target: NodeId, visited: &[NodeId]) -> Result<RelayGrant, DialError> {
     let refused = |why: &str| DialError::Unreachable(format!("relay {}: {why}", relay.name));
     let mut service = relay.route().and_then(|route| route.relay_service).ok_or_else(|| refused("not connected"))?;
     let request = RelayRequest { target: target.0, visited: visited.iter().map(|node| node.0).collect() };
@@ -152,7 +152,7 @@ impl Inner {
     pub(super) fn grant_relay(&self, caller: NodeId, request: &RelayRequest) -> Result<RelayGrant, Status> {
         crate::failpoint!("peer.relay", Err(Status::unavailable("relaying is turned off")));
         let target = NodeId(request.target);
-        let route = self.link(target).and_then(|link| link.route());
+        let route = self.remote(target).and_then(|remote| remote.route());
         let Some(route) = route.filter(|route| route.opened_at.elapsed() >= MIN_ROUTE_AGE) else {
             return Err(Status::unavailable("no route to the target"));
         };
@@ -181,10 +181,10 @@ impl Inner {
         timeout(TICKET_TIMEOUT, dialer.read_exact(&mut opening)).await??;
         let ticket = opening.strip_prefix(PREAMBLE).and_then(|key| self.tickets.redeem(key, Instant::now()));
         let ticket = ticket.ok_or_else(|| io::Error::other("unknown ticket"))?;
-        let link = self.link(ticket.target).ok_or_else(|| io::Error::other("the target was removed"))?;
-        let connected = match link.next_relay() {
+        let remote = self.remote(ticket.target).ok_or_else(|| io::Error::other("the target was removed"))?;
+        let connected = match remote.next_relay() {
             Some(next) => self.connect_through(next, ticket.target, &ticket.visited).await,
-            None => dial::connect_tcp(&link.address).await,
+            None => dial::connect_tcp(&remote.address).await,
         };
         let mut target = connected.map_err(io::Error::other)?;
         dialer.write_u8(CONNECTED).await?;
@@ -193,7 +193,7 @@ impl Inner {
         tokio::select! {
             ended = copy(from_dialer, to_target) => ended,
             ended = copy(from_target, to_dialer) => ended,
-            () = link.stop.cancelled() => Ok(()),
+            () = remote.stop.cancelled() => Ok(()),
         }
     }
 }

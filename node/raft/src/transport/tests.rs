@@ -219,8 +219,8 @@ async fn what_waits_for_a_peer_that_is_away_is_bounded_and_given_up() {
     // Long enough away: nothing is taken any more, and what waited is dropped.
     tokio::time::sleep(Duration::from_millis(3500)).await;
     assert!(a.send(b, Lane::Control, frame(vec![0; 8])).is_err());
-    let link = a.inner.links.read().get(&b).cloned().unwrap();
-    assert_eq!(link.lanes[Lane::Control.number()].waiting(), 0);
+    let remote = a.inner.remotes.read().get(&b).cloned().unwrap();
+    assert_eq!(remote.lanes[Lane::Control.number()].waiting(), 0);
     a.shutdown().await;
 }
 
@@ -501,9 +501,9 @@ async fn peers_share_one_limit_and_none_is_shut_out() {
     let taken = [B, "c@localhost"].map(|name| {
         // A link that nothing dials or drains.
         let peer = NodeId::of_name(name);
-        let link = super::Link::new(peer, name.to_owned(), String::new(), a.inner.stop.child_token());
-        link.lanes[Lane::Append.number()].opened();
-        a.inner.links.write().insert(peer, Arc::new(link));
+        let remote = super::RemotePeer::new(peer, name.to_owned(), String::new(), a.inner.stop.child_token());
+        remote.lanes[Lane::Append.number()].opened();
+        a.inner.remotes.write().insert(peer, Arc::new(remote));
         let taken = (0..100).take_while(|_| a.send(peer, Lane::Append, large.clone()).is_ok()).count();
         assert!(a.send(peer, Lane::Append, frame(vec![0; 8])).is_ok());
         taken

@@ -27,13 +27,13 @@ impl Transport {
     pub fn traffic(&self) -> Vec<PeerTraffic> {
         let inlets = self.inner.inlets.lock().clone();
         let mut peers = Vec::new();
-        for link in self.inner.links.read().values() {
-            let inlet = |lane| inlets.get(&(link.node, lane));
+        for remote in self.inner.remotes.read().values() {
+            let inlet = |lane| inlets.get(&(remote.node, lane));
             peers.push(PeerTraffic {
-                node: link.node,
-                name: link.name.clone(),
+                node: remote.node,
+                name: remote.name.clone(),
                 addresses: inlet(Lane::Control).and_then(|inlet| *inlet.addresses.lock()),
-                sent: link.lanes.iter().map(|lane| lane.sent_bytes()).sum(),
+                sent: remote.lanes.iter().map(|lane| lane.sent_bytes()).sum(),
                 received: Lane::ALL.into_iter().filter_map(inlet).map(|inlet| inlet.received.load(Relaxed)).sum(),
             });
         }

@@ -175,7 +175,10 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
             samples.extend(of_reason.map(|(_, treatment, count)| (labels(kind, treatment), count)));
         }
         if reason.name() == "maxlen" {
-            samples.push((labels(QueueKind::MqttQos0, Treatment::Disabled), broker.links().mailboxes().dropped()));
+            samples.push((
+                labels(QueueKind::MqttQos0, Treatment::Disabled),
+                broker.queue_transport().mailboxes().dropped(),
+            ));
         }
         page.family(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
     }
@@ -257,7 +260,7 @@ fn of_peers(page: &mut Page, broker: &Broker) {
             .map(move |(of, bytes)| (format!("{{peer=\"{peer}\",lane=\"{}\"}}", lane(of)), bytes as u64))
     });
     page.family("warren_peer_waiting_bytes", "Bytes queued for the peer.", waiting.collect::<Vec<_>>());
-    let deliveries = broker.links().waiting().into_iter();
+    let deliveries = broker.queue_transport().waiting().into_iter();
     let deliveries = deliveries.map(|(node, bytes)| (format!("{{peer=\"{}\"}}", label(node)), bytes as u64));
     page.family("warren_peer_waiting_deliveries_bytes", "Bodies of deliveries that wait for the peer.", deliveries);
 }

@@ -131,7 +131,7 @@ pub(crate) async fn forward<T: DeserializeOwned>(
 }
 
 pub(crate) fn is_up(broker: &Broker, node: NodeId) -> bool {
-    node == broker.me() || broker.links().is_up(node)
+    node == broker.me() || broker.queue_transport().is_up(node)
 }
 
 /// The nodes that are up, this one included.

@@ -84,7 +84,7 @@ impl Claimant {
     fn nodes(&self) -> Nodes {
         let members = self.broker.metadata().nodes();
         let alive = members.iter().map(|node| node.id).filter(|node| !self.broker.transport().has_exited(*node));
-        let (up, silent) = alive.partition(|node| self.broker.links().is_up(*node));
+        let (up, silent) = alive.partition(|node| self.broker.queue_transport().is_up(*node));
         Nodes { up, silent }
     }
 

@@ -64,6 +64,6 @@ pub fn running_nodes(broker: &Broker) -> Vec<NodeId> {
         .nodes()
         .iter()
         .map(|node| node.id)
-        .filter(|id| *id == broker.me() || broker.links().is_up(*id))
+        .filter(|id| *id == broker.me() || broker.queue_transport().is_up(*id))
         .collect()
 }

@@ -14,7 +14,7 @@ use warren_proto::amqp091::{
     Method, ProtocolError, ReplyCode, Tuning,
 };
 
-use super::link::{Link, LinkError};
+use super::link::{FramedError, FramedSocket};
 use super::login::{Mechanism, login};
 use crate::errors::from_broker;
 use crate::settings::Settings;
@@ -76,7 +76,7 @@ impl ClientProperties {
 pub enum Failed {
     /// The socket failed or was closed.
     #[error(transparent)]
-    Link(#[from] LinkError),
+    FramedSocket(#[from] FramedError),
     /// Wrong user or password, or from the wrong place.
     #[error("login refused")]
     Login,
@@ -89,53 +89,53 @@ pub enum Failed {
 }
 
 /// Runs the handshake. The caller bounds its time.
-pub async fn handshake(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
-    match negotiate(link, broker, settings).await {
+pub async fn handshake(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
+    match negotiate(framed, broker, settings).await {
         Err(Failed::Refused(error)) => {
-            refuse(link, &error).await?;
-            link.part().await;
+            refuse(framed, &error).await?;
+            framed.part().await;
             Err(Failed::Refused(error))
         }
         Err(Failed::ClosedByClient) => {
-            link.send_close_ok();
-            link.flush().await?;
-            link.part().await;
+            framed.send_close_ok();
+            framed.flush().await?;
+            framed.part().await;
             Err(Failed::ClosedByClient)
         }
         outcome => outcome,
     }
 }
 
-async fn negotiate(link: &mut Link, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
-    let peer = link.transport.peer();
+async fn negotiate(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
+    let peer = framed.transport.peer();
     let offered = Mechanism::offered(settings, peer.certificate().is_some());
-    link.send(0, &start(settings, &offered).into());
-    link.flush().await?;
-    let start_ok = match method(link).await? {
+    framed.send(0, &start(settings, &offered).into());
+    framed.flush().await?;
+    let start_ok = match method(framed).await? {
         Method::ConnectionStartOk(start_ok) => start_ok,
         other => return Err(out_of_turn(&other)),
     };
     let client = ClientProperties::read(&start_ok.client_properties);
-    let (mechanism, user) = login(broker, settings, &link.transport, &peer, &offered, &start_ok, &client).await?;
+    let (mechanism, user) = login(broker, settings, &framed.transport, &peer, &offered, &start_ok, &client).await?;
 
     warren_broker::field_json::check_depth(&start_ok.client_properties)
         .map_err(|error| ProtocolError::new(ReplyCode::SyntaxError, format!("invalid client properties: {error}")))?;
-    link.send(0, &settings.tuning.offer().into());
-    link.flush().await?;
-    let tuning = match method(link).await? {
+    framed.send(0, &settings.tuning.offer().into());
+    framed.flush().await?;
+    let tuning = match method(framed).await? {
         Method::ConnectionTuneOk(tune_ok) => agree(settings, &tune_ok)?,
         other => return Err(out_of_turn(&other)),
     };
-    link.tuned(tuning.frame_max, tuning.heartbeat);
+    framed.tuned(tuning.frame_max, tuning.heartbeat);
 
-    let open: ConnectionOpen = match method(link).await? {
+    let open: ConnectionOpen = match method(framed).await? {
         Method::ConnectionOpen(open) => open,
         other => return Err(out_of_turn(&other)),
     };
     let vhost = open.virtual_host.to_string();
     let admission = admit(broker, &user, &vhost, settings.max_connections, None).await.map_err(not_admitted)?;
-    link.send(0, &ConnectionOpenOk::default().into());
-    link.flush().await?;
+    framed.send(0, &ConnectionOpenOk::default().into());
+    framed.flush().await?;
     Ok(Opened { user, vhost, mechanism, tuning, client, admission })
 }
 
@@ -144,8 +144,8 @@ fn agree(settings: &Settings, reply: &ConnectionTuneOk) -> Result<Tuning, Protoc
 }
 
 /// The next method on channel 0; everything else is out of turn before the connection is open.
-async fn method(link: &mut Link) -> Result<Method, Failed> {
-    let frame = link.read_frame().await??;
+async fn method(framed: &mut FramedSocket) -> Result<Method, Failed> {
+    let frame = framed.read_frame().await??;
     if frame.channel != 0 || frame.kind != FrameKind::Method {
         let text = "frame on a channel before the connection is open";
         return Err(ProtocolError::new(ReplyCode::UnexpectedFrame, text).into());
@@ -163,18 +163,18 @@ fn out_of_turn(method: &Method) -> Failed {
 }
 
 /// Says `connection.close` and gives the client a moment to read it.
-async fn refuse(link: &mut Link, error: &ProtocolError) -> Result<(), LinkError> {
-    link.send(0, &super::close_method(error).into());
-    link.flush().await?;
+async fn refuse(framed: &mut FramedSocket, error: &ProtocolError) -> Result<(), FramedError> {
+    framed.send(0, &super::close_method(error).into());
+    framed.flush().await?;
     let read_on = async {
         loop {
-            match link.read_frame().await {
+            match framed.read_frame().await {
                 Ok(Ok(frame)) if frame.channel == 0 && frame.kind == FrameKind::Method => {
                     match Method::decode(&frame.payload) {
                         Ok(Method::ConnectionCloseOk(_)) => return,
                         Ok(Method::ConnectionClose(ConnectionClose { .. })) => {
-                            link.send_close_ok();
-                            let _ = link.flush().await;
+                            framed.send_close_ok();
+                            let _ = framed.flush().await;
                             return;
                         }
                         Ok(_) | Err(_) => {}
@@ -245,7 +245,7 @@ impl Failed {
             // Said with its reason where it happened.
             Failed::Login => {}
             Failed::ClosedByClient => debug!(%peer, "{self}"),
-            Failed::Link(error) => info!(%peer, %error, "connection lost during the handshake"),
+            Failed::FramedSocket(error) => info!(%peer, %error, "connection lost during the handshake"),
             Failed::Refused(error) => warn!(%peer, %error, "connection refused"),
         }
     }

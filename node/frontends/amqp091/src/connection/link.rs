@@ -38,8 +38,8 @@ const OPTIONS: TransportOptions = TransportOptions {
 };
 
 /// A transport that reads and writes frames.
-pub struct Link {
-    /// Frames are written to its output; [`Link::try_flush`] sends them. It is muted once the peer is gone.
+pub struct FramedSocket {
+    /// Frames are written to its output; [`FramedSocket::try_flush`] sends them. It is muted once the peer is gone.
     pub transport: Transport,
     /// An upper bound on the bytes of deliveries in the output.
     unsent_deliveries: usize,
@@ -56,7 +56,7 @@ pub struct Link {
 
 /// Why a connection ended without a goodbye.
 #[derive(Debug, thiserror::Error)]
-pub enum LinkError {
+pub enum FramedError {
     /// The peer closed its end.
     #[error("the client closed the socket")]
     Eof,
@@ -68,7 +68,7 @@ pub enum LinkError {
     Io(#[from] io::Error),
 }
 
-/// What [`Link::wait`] woke up for.
+/// What [`FramedSocket::wait`] woke up for.
 pub enum Wake {
     /// Bytes arrived.
     Received,
@@ -78,10 +78,10 @@ pub enum Wake {
     Budget,
 }
 
-impl Link {
+impl FramedSocket {
     /// A link with the limits that hold before tuning.
     pub fn new(socket: Socket, frame_max: u32) -> Self {
-        Link {
+        FramedSocket {
             transport: Transport::new(socket, &OPTIONS),
             unsent_deliveries: 0,
             limits: FrameLimits::new(frame_max),
@@ -153,7 +153,7 @@ impl Link {
 
     /// Waits until bytes arrive (unless read-ahead is full), output was written, or the budget should be asked again.
     /// Cancel safe. No buffer is held while nothing arrives.
-    pub async fn wait(&mut self) -> Result<Wake, LinkError> {
+    pub async fn wait(&mut self) -> Result<Wake, FramedError> {
         loop {
             let (can_read, has_output) = (self.can_read(), !self.transport.output.is_empty());
             let awaits_hangup = self.paused && !self.transport.is_muted();
@@ -162,7 +162,7 @@ impl Link {
                     ready?;
                     if !can_read {
                         // What the peer sent before it closed is not awaited any more.
-                        return Err(LinkError::Eof);
+                        return Err(FramedError::Eof);
                     }
                     if self.try_read()? {
                         return Ok(Wake::Received);
@@ -179,19 +179,19 @@ impl Link {
     }
 
     /// Reads once. False if nothing was there after all.
-    fn try_read(&mut self) -> Result<bool, LinkError> {
+    fn try_read(&mut self) -> Result<bool, FramedError> {
         match self.transport.try_read() {
             Ok(true) => {
                 self.heartbeat.received();
                 Ok(true)
             }
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(LinkError::Eof),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(FramedError::Eof),
             result => Ok(result?),
         }
     }
 
     /// Writes as much output as the socket takes now.
-    pub fn try_flush(&mut self) -> Result<(), LinkError> {
+    pub fn try_flush(&mut self) -> Result<(), FramedError> {
         if self.transport.try_write()? > 0 {
             self.heartbeat.wrote();
         }
@@ -200,10 +200,10 @@ impl Link {
     }
 
     /// Does what the heartbeat wants at `now`.
-    pub fn beat(&mut self, now: Instant) -> Result<(), LinkError> {
+    pub fn beat(&mut self, now: Instant) -> Result<(), FramedError> {
         let due = self.heartbeat.check(now, self.can_read());
         if due.peer_lost {
-            return Err(LinkError::PeerLost);
+            return Err(FramedError::PeerLost);
         }
         if due.send && self.transport.output.is_empty() {
             write_heartbeat(self.transport.output.buffer());
@@ -214,7 +214,7 @@ impl Link {
     }
 
     /// Waits for something slow, and meanwhile writes output and keeps the heart beating. Nothing is read.
-    pub async fn while_waiting<T>(&mut self, slow: impl Future<Output = T>) -> Result<T, LinkError> {
+    pub async fn while_waiting<T>(&mut self, slow: impl Future<Output = T>) -> Result<T, FramedError> {
         self.try_flush()?;
         let mut slow = pin!(slow);
         loop {
@@ -242,7 +242,7 @@ impl Link {
     }
 
     /// Reads one frame; for the handshake, where one is answered at a time. Heartbeats are skipped.
-    pub async fn read_frame(&mut self) -> Result<Result<Frame, ProtocolError>, LinkError> {
+    pub async fn read_frame(&mut self) -> Result<Result<Frame, ProtocolError>, FramedError> {
         loop {
             match self.limits.decode(&mut self.transport.input) {
                 Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {}
@@ -267,7 +267,7 @@ impl Link {
     }
 
     /// Writes all output, waiting for the peer to take it.
-    pub async fn flush(&mut self) -> Result<(), LinkError> {
+    pub async fn flush(&mut self) -> Result<(), FramedError> {
         self.try_flush()?;
         Ok(self.transport.flush().await?)
     }

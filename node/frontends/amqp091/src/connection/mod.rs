@@ -17,7 +17,7 @@ use warren_proto::amqp091::{ConnectionClose, HEADER_0_9_1, ProtocolError};
 
 use crate::settings::Settings;
 use handshake::{Opened, handshake};
-use link::{Link, LinkError};
+use link::{FramedError, FramedSocket};
 use running::Running;
 
 /// Serves clients whose protocol header has been read.
@@ -26,19 +26,19 @@ pub fn handler(broker: Arc<Broker>, settings: Settings) -> Handler {
     Handler::new(move |socket| warren_connection::serve(open(socket, Arc::clone(&broker), Arc::clone(&settings))))
 }
 
-fn log_end(peer: SocketAddr, outcome: Result<(), LinkError>) {
+fn log_end(peer: SocketAddr, outcome: Result<(), FramedError>) {
     match outcome {
         Ok(()) => info!(%peer, "connection closed"),
-        Err(LinkError::Eof) => info!(%peer, "client closed the socket without saying goodbye"),
+        Err(FramedError::Eof) => info!(%peer, "client closed the socket without saying goodbye"),
         Err(error) => info!(%peer, %error, "connection lost"),
     }
 }
 
 async fn open(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
-    let mut link = Link::new(socket, settings.initial_frame_max);
-    let (peer, deadline) = (link.transport.peer_addr(), link.transport.login_deadline(settings.handshake_timeout));
-    link.transport.traffic().read(HEADER_0_9_1.len());
-    let opening = handshake(&mut link, &broker, &settings);
+    let mut framed = FramedSocket::new(socket, settings.initial_frame_max);
+    let (peer, deadline) = (framed.transport.peer_addr(), framed.transport.login_deadline(settings.handshake_timeout));
+    framed.transport.traffic().read(HEADER_0_9_1.len());
+    let opening = handshake(&mut framed, &broker, &settings);
     let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
@@ -47,13 +47,13 @@ async fn open(socket: Socket, broker: Arc<Broker>, settings: Arc<Settings>) -> O
         }
         Err(_) => {
             info!(%peer, "connection dropped: the handshake took too long");
-            link.transport.abort();
+            framed.transport.abort();
             return None;
         }
     };
     let Opened { user, vhost, .. } = &opened;
     info!(%peer, user = %user.name, vhost, name = opened.client.name, "connection opened");
-    Some(Box::new(Running::new(link, opened, broker, settings)))
+    Some(Box::new(Running::new(framed, opened, broker, settings)))
 }
 
 /// What the client is told when the connection ends with an error.

@@ -30,7 +30,7 @@ use warren_proto::ids::SessionRef;
 
 use super::blocked::{self, Blocked};
 use super::handshake::Opened;
-use super::link::{FLUSH_AT, Link, LinkError, Wake};
+use super::link::{FLUSH_AT, FramedError, FramedSocket, Wake};
 use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
 use busy::{Busy, Late, Operation};
@@ -60,11 +60,11 @@ pub enum End {
     /// Something has to be told first.
     Told(ProtocolError),
     /// The socket is gone.
-    Lost(LinkError),
+    Lost(FramedError),
 }
 
-impl From<LinkError> for End {
-    fn from(error: LinkError) -> Self {
+impl From<FramedError> for End {
+    fn from(error: FramedError) -> Self {
         End::Lost(error)
     }
 }
@@ -77,7 +77,7 @@ impl From<ProtocolError> for End {
 
 /// An open connection with its channels.
 pub struct Running {
-    link: Link,
+    framed: FramedSocket,
     context: Arc<Context>,
     registration: Registration,
     events: EventReceiver,
@@ -92,7 +92,7 @@ pub struct Running {
     /// Bytes of message bodies that do.
     bodies: usize,
     /// How the client left, while something that it had sent before is not done.
-    left: Option<LinkError>,
+    left: Option<FramedError>,
     /// Frames that waited for channels that are back. They come before [`held`](Self::held).
     late: VecDeque<Late>,
     /// The channel of each session.
@@ -144,7 +144,7 @@ impl OpenConnection for Running {
 
 impl Running {
     /// Registers the connection.
-    pub fn new(link: Link, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+    pub fn new(framed: FramedSocket, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { user, vhost, mechanism, tuning, client, admission } = opened;
         let info = ConnectionInfo {
             client_name: client.name,
@@ -152,12 +152,12 @@ impl Running {
             channel_max: tuning.channel_max,
             frame_max: tuning.frame_max,
             heartbeat: tuning.heartbeat,
-            ..link.transport.connection_info("AMQP 0-9-1", &user.name, &vhost, mechanism.name())
+            ..framed.transport.connection_info("AMQP 0-9-1", &user.name, &vhost, mechanism.name())
         };
         let (peer, (registration, sender, events)) = (info.peer, admission.register(&broker, info));
         let connection = registration.connection().id;
         Running {
-            link,
+            framed,
             context: Arc::new(Context {
                 caller: operations::Context { user, vhost: vhost.as_str().into(), connection },
                 broker,
@@ -210,10 +210,10 @@ impl Running {
                 return Err(error.into());
             }
             self.throttle()?;
-            self.events.pause_deliveries(self.link.is_clogged());
-            let may_reply = !self.link.is_full();
+            self.events.pause_deliveries(self.framed.is_clogged());
+            let may_reply = !self.framed.is_full();
             tokio::select! {
-                wake = self.link.wait() => match wake {
+                wake = self.framed.wait() => match wake {
                     Ok(Wake::Received) => {
                         self.waiting = true;
                         self.check_access()?;
@@ -223,7 +223,7 @@ impl Running {
                     Ok(Wake::Budget) => {}
                     // What it sent before counts, also what waits for busy channels.
                     Err(error) if self.has_unfinished_methods() => {
-                        self.link.end();
+                        self.framed.end();
                         self.left = Some(error);
                         self.context.departure.announce();
                     }
@@ -265,7 +265,7 @@ impl Running {
             (false, false) => IDLE,
         };
         let next = Instant::now() + pause;
-        let due = [self.link.heartbeat.deadline(), self.registration.access_expiry()]
+        let due = [self.framed.heartbeat.deadline(), self.registration.access_expiry()]
             .into_iter()
             .flatten()
             .fold(next, Instant::min);
@@ -303,7 +303,7 @@ impl Running {
         if self.arena.capacity() == 0 {
             self.arena.reserve(ARENA);
         }
-        match channel.frame(frame, &self.context, &mut self.arena, &mut self.link.transport.output) {
+        match channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output) {
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }
@@ -390,7 +390,7 @@ impl Running {
         if self.context.broker.limits_channels_of(&self.context.caller.user.name) {
             return self.begin(number, open.into());
         }
-        ChannelOpenOk::default().write_frame(number, self.link.transport.output.buffer());
+        ChannelOpenOk::default().write_frame(number, self.framed.transport.output.buffer());
         Ok(())
     }
 
@@ -402,7 +402,7 @@ impl Running {
                     self.channels.remove(&frame.channel);
                 }
                 Some(ChannelClose::IDS) => {
-                    ChannelCloseOk::default().write_frame(frame.channel, self.link.transport.output.buffer());
+                    ChannelCloseOk::default().write_frame(frame.channel, self.framed.transport.output.buffer());
                 }
                 _ => {}
             }
@@ -435,7 +435,7 @@ impl Running {
     fn end_batch(&mut self) -> Result<(), End> {
         for number in self.touched.drain(..) {
             if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
-                channel.end_batch(&self.context, &mut self.link.transport.output);
+                channel.end_batch(&self.context, &mut self.framed.transport.output);
                 if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
                     self.assembling.push(number);
                 }
@@ -446,12 +446,12 @@ impl Running {
             }
         }
         self.note_holding();
-        self.link.try_flush()?;
+        self.framed.try_flush()?;
         Ok(())
     }
 
     fn tick(&mut self) -> Result<(), End> {
-        self.link.beat(Instant::now())?;
+        self.framed.beat(Instant::now())?;
         self.check_access()?;
         let quiet = !self.active;
         self.active = false;
@@ -461,7 +461,7 @@ impl Running {
                 && channel.needs_tick()
             {
                 // Written also if nothing is awaited any more: time may have resolved publishes.
-                if let Err(error) = channel.tick(&self.context, &mut self.link.transport.output, &mut self.outputs) {
+                if let Err(error) = channel.tick(&self.context, &mut self.framed.transport.output, &mut self.outputs) {
                     self.faulty.push((*number, error));
                 }
                 self.active |= channel.is_waiting();
@@ -474,7 +474,7 @@ impl Running {
             false => TICK,
         };
         if quiet {
-            self.link.transport.shrink();
+            self.framed.transport.shrink();
             self.arena = BytesMut::new();
             self.outputs = Vec::new();
         }

@@ -159,8 +159,12 @@ fn ready_for_clients(call: &Call) -> Result {
 
 fn cluster_size(call: &Call) -> Result {
     let (broker, target) = (&call.broker, call.broker.config().target_cluster_size);
-    let online =
-        broker.metadata().nodes().iter().filter(|node| node.id == broker.me() || broker.links().is_up(node.id)).count();
+    let online = broker
+        .metadata()
+        .nodes()
+        .iter()
+        .filter(|node| node.id == broker.me() || broker.queue_transport().is_up(node.id))
+        .count();
     let details = json!({"online": online, "target": target});
     if online >= target { pass(details) } else { fail("the cluster is below its target size", details) }
 }

@@ -39,7 +39,7 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
         let mut view = rows.remove(&*node.name).map_or_else(|| json!({}), |row| running(call, &rates, &row));
         view["name"] = (*node.name).into();
         view["type"] = "disc".into();
-        view["running"] = (node.id == call.broker.me() || call.broker.links().is_up(node.id)).into();
+        view["running"] = (node.id == call.broker.me() || call.broker.queue_transport().is_up(node.id)).into();
         view["being_drained"] = drained.contains(&node.id).into();
         views.push(view);
     }

@@ -47,7 +47,7 @@ pub struct OpenMailbox {
 
 impl Drop for OpenMailbox {
     fn drop(&mut self) {
-        self.broker.links().mailboxes().close(self.group);
+        self.broker.queue_transport().mailboxes().close(self.group);
     }
 }
 
@@ -66,7 +66,8 @@ impl Connection {
         let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry))?;
         if kind == QueueKind::MqttQos0 {
             let broker = Arc::clone(&self.mqtt.broker);
-            let messages = broker.links().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
+            let messages =
+                broker.queue_transport().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
             let recorder = Recorder::new(broker.stats(), protocol(self.version), &self.caller.vhost, None);
             self.mailbox = Some(Box::new(OpenMailbox { messages, recorder, broker, group: queue.group }));
         }

@@ -10,7 +10,7 @@ use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::dead_letter::DeadLetters;
-use crate::queue::links::Links;
+use crate::queue::links::QueueTransport;
 
 /// What the classic queues of this node share.
 pub struct Context {
@@ -19,7 +19,7 @@ pub struct Context {
     /// Holds the messages of all of them.
     pub store: Store,
     /// The way to sessions.
-    pub links: Arc<Links>,
+    pub queue_transport: Arc<QueueTransport>,
     /// Holds their records and policies.
     pub metadata: Metadata,
     /// Say which formats may be written.

@@ -171,7 +171,7 @@ impl ClassicQueue {
     }
 
     pub fn send(&self, session: SessionRef, event: QueueEvent) {
-        self.cx.links.to_session(ToSession {
+        self.cx.queue_transport.to_session(ToSession {
             session,
             group: self.record.group,
             leader: self.cx.me,

@@ -17,7 +17,7 @@ impl QuorumMachine {
         let leader = cx.leader.unwrap_or(self.context.me);
         let mut rest = deliver.messages.as_slice();
         while !rest.is_empty() {
-            bodies.lean = self.context.links.is_crowded(deliver.session.node)
+            bodies.lean = self.context.queue_transport.is_crowded(deliver.session.node)
                 || self.context.sessions.is_crowded(deliver.session);
             let mut room = Room::new(DELIVERY_BYTES);
             let fits = rest.iter().take_while(|m| room.take(m.size)).count();
@@ -26,7 +26,7 @@ impl QuorumMachine {
             let (tag, key) = (deliver.tag.clone(), Reference(deliver.key.0));
             let event = QueueEvent::Deliver { tag, key, messages, again: false };
             let (session, group, term) = (deliver.session, cx.group, cx.term);
-            self.context.links.to_session(ToSession { session, group, leader, term, event });
+            self.context.queue_transport.to_session(ToSession { session, group, leader, term, event });
             rest = later;
         }
     }

@@ -7,7 +7,7 @@ use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, 
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::{Awaited, AwaitedEntry, Awaits, QuorumMachine, Staged};
-use crate::queue::links::Links;
+use crate::queue::links::QueueTransport;
 use crate::queue::protocol::{
     EnqueueOutcome, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue, ToSession,
 };
@@ -234,7 +234,14 @@ pub(crate) fn refusal(why: Refusal) -> (Option<NodeId>, bool) {
 }
 
 /// Tells a session that its request was not taken.
-pub fn refuse(links: &Links, me: NodeId, term: u64, to: ToQueue, leader: Option<NodeId>, busy: bool) {
+pub fn refuse(
+    queue_transport: &QueueTransport,
+    me: NodeId,
+    term: u64,
+    to: ToQueue,
+    leader: Option<NodeId>,
+    busy: bool,
+) {
     let mut correlations = Vec::new();
     let mut lowest: Option<u64> = None;
     let mut misdirected = false;
@@ -252,6 +259,6 @@ pub fn refuse(links: &Links, me: NodeId, term: u64, to: ToQueue, leader: Option<
     }
     if !correlations.is_empty() || lowest.is_some() || misdirected {
         let event = not_leader(leader, correlations, lowest, busy);
-        links.to_session(ToSession { session: to.from, group: to.group, leader: me, term, event });
+        queue_transport.to_session(ToSession { session: to.from, group: to.group, leader: me, term, event });
     }
 }

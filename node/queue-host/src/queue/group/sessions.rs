@@ -43,13 +43,13 @@ impl QuorumMachine {
     /// cut off and does not know yet.
     pub(super) fn left(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
         let has_sessions = |node: &NodeId| self.queue.sessions().any(|(session, _)| session.node == *node);
-        nodes.into_iter().filter(|node| !self.context.links.is_up(*node) && has_sessions(node)).collect()
+        nodes.into_iter().filter(|node| !self.context.queue_transport.is_up(*node) && has_sessions(node)).collect()
     }
 
     pub(super) fn loss_of(&self, session: SessionRef) -> Option<SessionLoss> {
         if session.node == self.context.me {
             return (!self.context.sessions.contains(session)).then_some(SessionLoss::Gone);
         }
-        (!self.context.links.is_up(session.node)).then_some(SessionLoss::NoConnection)
+        (!self.context.queue_transport.is_up(session.node)).then_some(SessionLoss::NoConnection)
     }
 }

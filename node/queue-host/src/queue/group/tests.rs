@@ -50,7 +50,8 @@ impl Fixture {
             introduction: None,
         });
         let sessions = Arc::new(Sessions::new(me, 1));
-        let links = Links::new(Arc::clone(&sessions), transport.unwrap(), tokio::runtime::Handle::current());
+        let queue_transport =
+            QueueTransport::new(Arc::clone(&sessions), transport.unwrap(), tokio::runtime::Handle::current());
         let (sender, events) = Sessions::channel(Arc::new(NoLog));
         let session = sessions.register(sender);
         let wanted = Arc::new(parking_lot::Mutex::new(None));
@@ -60,7 +61,7 @@ impl Fixture {
         let context = GroupContext {
             me,
             sessions,
-            links: Arc::new(links),
+            queue_transport: Arc::new(queue_transport),
             confirm_on_append: false,
             supported: SUPPORTED,
             is_deleted: Box::new(|_| false),

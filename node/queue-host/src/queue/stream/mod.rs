@@ -87,7 +87,7 @@ impl StreamMachine {
 
     fn say(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {
         let (group, leader, term) = (cx.group, self.context.me, cx.term);
-        self.context.links.to_session(ToSession { session, group, leader, term, event });
+        self.context.queue_transport.to_session(ToSession { session, group, leader, term, event });
     }
 }
 
@@ -123,7 +123,7 @@ impl StateMachine for StreamMachine {
     fn refuse(&mut self, request: GroupRequest, why: Refusal, cx: &GroupCx<'_>) {
         let GroupRequest::Session(to) = request else { return };
         let (leader, busy) = refusal(why);
-        refuse(&self.context.links, self.context.me, cx.term, to, leader, busy);
+        refuse(&self.context.queue_transport, self.context.me, cx.term, to, leader, busy);
     }
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {

@@ -111,7 +111,7 @@ impl StreamMachine {
     fn consumer_stats(&self, consumer: &StreamConsumer) -> ConsumerStats {
         let session = SessionRef::from(consumer.session);
         let status = match consumer.activity() {
-            _ if !self.context.links.is_up(session.node) => ConsumerStatus::Suspected,
+            _ if !self.context.queue_transport.is_up(session.node) => ConsumerStatus::Suspected,
             _ if consumer.group.is_empty() => ConsumerStatus::Up,
             StreamActivity::Active | StreamActivity::SteppingDown => ConsumerStatus::SingleActive,
             StreamActivity::Waiting | StreamActivity::Unregistered => ConsumerStatus::Waiting,

@@ -58,7 +58,7 @@ impl StreamMachine {
     pub(super) fn check_sessions(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let before = std::mem::take(&mut self.leader.unreachable);
         for session in self.stream.sessions() {
-            if !self.context.links.is_up(session.node) {
+            if !self.context.queue_transport.is_up(session.node) {
                 self.leader.unreachable.insert(session.node, before.get(&session.node).copied().unwrap_or(cx.now_ms));
             } else if session.node == self.context.me && !self.context.sessions.contains(session) && !out.is_full() {
                 append(Operation::SessionGone(session.into()), out);

@@ -30,7 +30,7 @@ impl Running {
         let caller = &self.context.caller;
         let updated = self.context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost);
         updated.map_err(|error| from_broker(error).in_method(ConnectionUpdateSecret::IDS))?;
-        self.link.send(0, &ConnectionUpdateSecretOk::default().into());
+        self.framed.send(0, &ConnectionUpdateSecretOk::default().into());
         self.check_access()
     }
 
@@ -40,7 +40,7 @@ impl Running {
             Some(Slot::Open(channel)) => {
                 self.active = true;
                 self.touched.push(number);
-                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.link.transport.output) {
+                if let Err(error) = channel.revoke_consumers(&self.context, &mut self.framed.transport.output) {
                     return self.fault(number, error);
                 }
             }

@@ -214,7 +214,7 @@ impl Running {
     }
 
     fn reply(&mut self, number: u16, reply: MethodReply) {
-        let egress = &mut self.link.transport.output;
+        let egress = &mut self.framed.transport.output;
         match reply {
             MethodReply::Silence => {}
             MethodReply::Method(method) => method.write_frame(number, egress.buffer()),
@@ -236,7 +236,7 @@ impl Running {
             self.bodies -= to.event.body_bytes();
             if let Some(channel) = &mut channel
                 && let Err(error) =
-                    self.link.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
+                    self.framed.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
             {
                 self.faulty.push((number, error));
             }
@@ -248,7 +248,7 @@ impl Running {
 
     /// A channel's session has ended.
     fn closed(&mut self, number: u16, error: Option<ProtocolError>) {
-        let out = self.link.transport.output.buffer();
+        let out = self.framed.transport.output.buffer();
         let Some(error) = error else {
             ChannelCloseOk::default().write_frame(number, out);
             return;
@@ -287,7 +287,7 @@ impl Running {
                 self.backlog -= size(&frame);
                 handled += size(&frame);
                 self.frame(frame)?;
-                if handled >= BATCH || (self.link.transport.output.len() >= FLUSH_AT && !self.link.is_clogged()) {
+                if handled >= BATCH || (self.framed.transport.output.len() >= FLUSH_AT && !self.framed.is_clogged()) {
                     // As much as one read brings: then what holds publishes is looked at anew.
                     self.end_batch()?;
                     handled = 0;

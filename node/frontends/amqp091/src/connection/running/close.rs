@@ -12,7 +12,7 @@ use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolE
 use super::{End, Running, Slot, method_of};
 use crate::channel::{Channel, TEARDOWN_TIMEOUT};
 use crate::connection::close_method;
-use crate::connection::link::{Link, LinkError};
+use crate::connection::link::{FramedError, FramedSocket};
 
 /// How long the close handshake may take, if the heartbeat interval is not shorter.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,36 +21,36 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Running {
     /// Ends the channels, then runs the close handshake for a bounded time.
-    pub(super) async fn finish(mut self: Box<Self>, end: End) -> Result<(), LinkError> {
+    pub(super) async fn finish(mut self: Box<Self>, end: End) -> Result<(), FramedError> {
         let outcome = self.close_handshake(end).await;
         self.registration.release_drain();
         match &outcome {
-            Ok(()) if self.link.transport.output.is_empty() => self.link.part().await,
-            Ok(()) | Err(LinkError::PeerLost) => self.link.transport.abort(),
-            Err(LinkError::Eof | LinkError::Io(_)) => {}
+            Ok(()) if self.framed.transport.output.is_empty() => self.framed.part().await,
+            Ok(()) | Err(FramedError::PeerLost) => self.framed.transport.abort(),
+            Err(FramedError::Eof | FramedError::Io(_)) => {}
         }
         outcome
     }
 
-    async fn close_handshake(&mut self, end: End) -> Result<(), LinkError> {
+    async fn close_handshake(&mut self, end: End) -> Result<(), FramedError> {
         // The client's reply comes behind what it published.
-        self.link.pause(false);
-        self.link.throttled = false;
-        self.link.transport.release_intake();
+        self.framed.pause(false);
+        self.framed.throttled = false;
+        self.framed.transport.release_intake();
         // In a task of its own: it must finish even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
         let end = match end {
             End::Lost(_) => end,
-            _ => self.link.while_waiting(&mut ending).await.map_or_else(End::Lost, |_| end),
+            _ => self.framed.while_waiting(&mut ending).await.map_or_else(End::Lost, |_| end),
         };
         match end {
             End::ClosedByClient => {
-                self.link.send_close_ok();
-                timeout(self.close_timeout(), self.link.flush()).await.unwrap_or(Ok(()))
+                self.framed.send_close_ok();
+                timeout(self.close_timeout(), self.framed.flush()).await.unwrap_or(Ok(()))
             }
             End::Told(error) => {
                 info!(peer = %self.peer, %error, "connection closed with an error");
-                self.link.send(0, &close_method(&error).into());
+                self.framed.send(0, &close_method(&error).into());
                 self.await_close_ok(&error).await
             }
             End::Lost(error) => {
@@ -92,47 +92,47 @@ impl Running {
         }
     }
 
-    async fn await_close_ok(&mut self, error: &ProtocolError) -> Result<(), LinkError> {
+    async fn await_close_ok(&mut self, error: &ProtocolError) -> Result<(), FramedError> {
         // Broken arguments name their method, and the frames around them can still be told apart.
         let unreadable = error.code == ReplyCode::FrameError && error.class_id == 0;
         // Frames that were received before the error count for nothing, except a close among them.
         let mut held =
             self.held.take().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
-        if held.any(|frame| ends_handshake(&frame, &mut self.link)) {
-            return timeout(READ_TIMEOUT, self.link.flush()).await.unwrap_or(Ok(()));
+        if held.any(|frame| ends_handshake(&frame, &mut self.framed)) {
+            return timeout(READ_TIMEOUT, self.framed.flush()).await.unwrap_or(Ok(()));
         }
-        if let Ok(outcome) = timeout(READ_TIMEOUT, read_close_ok(&mut self.link, unreadable)).await {
+        if let Ok(outcome) = timeout(READ_TIMEOUT, read_close_ok(&mut self.framed, unreadable)).await {
             return outcome;
         }
-        if unreadable || !self.link.transport.output.is_empty() {
+        if unreadable || !self.framed.transport.output.is_empty() {
             return Ok(());
         }
         // A busy client can still find the reason in its socket, but the node no longer waits for it.
         self.registration.release_drain();
         let rest = self.close_timeout().saturating_sub(READ_TIMEOUT);
-        timeout(rest, read_close_ok(&mut self.link, false)).await.unwrap_or(Ok(()))
+        timeout(rest, read_close_ok(&mut self.framed, false)).await.unwrap_or(Ok(()))
     }
 }
 
 /// Writes the remaining output and reads up to the client's reply. Never returns after input that cannot be framed.
-async fn read_close_ok(link: &mut Link, unreadable: bool) -> Result<(), LinkError> {
+async fn read_close_ok(framed: &mut FramedSocket, unreadable: bool) -> Result<(), FramedError> {
     if !unreadable {
-        while let Ok(frame) = link.read_frame().await? {
-            if ends_handshake(&frame, link) {
-                return link.flush().await;
+        while let Ok(frame) = framed.read_frame().await? {
+            if ends_handshake(&frame, framed) {
+                return framed.flush().await;
             }
         }
     }
-    link.flush().await?;
+    framed.flush().await?;
     std::future::pending().await
 }
 
 /// Whether the frame is `connection.close-ok`, or a `connection.close` that crossed the server's. That one is replied to.
-fn ends_handshake(frame: &Frame, link: &mut Link) -> bool {
+fn ends_handshake(frame: &Frame, framed: &mut FramedSocket) -> bool {
     match (frame.channel, method_of(frame)) {
         (0, Some(ConnectionCloseOk::IDS)) => true,
         (0, Some(ConnectionClose::IDS)) => {
-            link.send_close_ok();
+            framed.send_close_ok();
             true
         }
         _ => false,

@@ -29,7 +29,7 @@ impl Running {
                 }
                 self.active = true;
                 if let Err(error) =
-                    self.link.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
+                    self.framed.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
                 {
                     self.faulty.push((number, error));
                 }
@@ -72,7 +72,7 @@ impl Running {
 
     pub(super) fn more_events(&mut self) -> Result<(), End> {
         for _ in 1..EVENTS_PER_BATCH {
-            if self.link.transport.output.len() >= FLUSH_AT {
+            if self.framed.transport.output.len() >= FLUSH_AT {
                 break;
             }
             match self.events.try_recv() {

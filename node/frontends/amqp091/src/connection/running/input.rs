@@ -15,10 +15,10 @@ impl Running {
             return Ok(());
         }
         self.look_at_alarms();
-        let Some(bytes) = self.link.take_frames() else {
+        let Some(bytes) = self.framed.take_frames() else {
             return Ok(());
         };
-        let frames = self.link.limits().frames(bytes);
+        let frames = self.framed.limits().frames(bytes);
         self.frames(frames)
     }
 
@@ -61,9 +61,9 @@ impl Running {
         // Behind held frames, unread bytes are read-ahead and not one large frame.
         let parsing = self.held.is_none() && self.late.is_empty();
         let intake = &self.context.broker.sessions().budget().intake;
-        let throttled = !self.link.transport.admit_input(intake, bodies, parsing);
-        let reading = parsing && self.link.can_read();
-        let progress = self.link.transport.check_progress(reading);
+        let throttled = !self.framed.transport.admit_input(intake, bodies, parsing);
+        let reading = parsing && self.framed.can_read();
+        let progress = self.framed.transport.check_progress(reading);
         progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
         if bodies as u64 > self.context.settings.max_message_size
             && intake.is_overdrawn()
@@ -73,14 +73,14 @@ impl Running {
                 format!("no memory for {bodies} bytes of incomplete messages; publish on fewer channels at once");
             self.fault(newest, ProtocolError::new(ReplyCode::ContentTooLarge, text).in_method(BasicPublish::IDS))?;
         }
-        if std::mem::replace(&mut self.link.throttled, throttled) != throttled {
+        if std::mem::replace(&mut self.framed.throttled, throttled) != throttled {
             self.note_holding();
         }
         Ok(())
     }
 
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
-        self.link.is_full()
+        self.framed.is_full()
             || (self.holding && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
@@ -97,9 +97,9 @@ impl Running {
     pub(super) fn note_blocked(&mut self, held: &Frame) {
         if !self.short.is_empty() && self.blocked.is_none() && is_publish(held) {
             self.blocked = Some(Blocked::new(self.context.broker.alarms()));
-            self.link.pause(true);
+            self.framed.pause(true);
             if self.tell_blocked {
-                self.link.send(0, &blocked::notice(self.short).into());
+                self.framed.send(0, &blocked::notice(self.short).into());
             }
             self.note_holding();
         }
@@ -112,9 +112,9 @@ impl Running {
         }
         self.short = short;
         if short.is_empty() && self.blocked.take().is_some() {
-            self.link.pause(false);
+            self.framed.pause(false);
             if self.tell_blocked {
-                self.link.send(0, &ConnectionUnblocked::default().into());
+                self.framed.send(0, &ConnectionUnblocked::default().into());
             }
         }
         self.note_holding();
@@ -135,8 +135,8 @@ impl Running {
                 break;
             }
             self.frame(frame)?;
-            if self.link.transport.output.len() >= FLUSH_AT && !self.link.is_clogged() {
-                self.link.try_flush()?;
+            if self.framed.transport.output.len() >= FLUSH_AT && !self.framed.is_clogged() {
+                self.framed.try_flush()?;
             }
         }
         self.end_batch()?;
@@ -145,7 +145,7 @@ impl Running {
 
     pub(super) fn note_holding(&mut self) {
         self.holding = !self.short.is_empty() || !self.blocking.is_empty();
-        let hold = match (&self.blocked, self.blocking.is_empty() && !self.link.throttled) {
+        let hold = match (&self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
             (Some(_), _) => Hold::Alarm,
             (None, false) => Hold::Queues,
             (None, true) => Hold::Nothing,

@@ -19,7 +19,7 @@ impl Running {
         }
         for number in self.parked.keys().copied().collect::<SmallVec<[u16; 8]>>() {
             let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { continue };
-            let step = channel.poll_wait(&self.context, &mut self.link.transport.output);
+            let step = channel.poll_wait(&self.context, &mut self.framed.transport.output);
             if !matches!(step, Ok(Step::Park)) {
                 self.active = true;
                 self.touched.push(number);
