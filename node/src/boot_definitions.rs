@@ -14,7 +14,7 @@ use warren_metastore::records::GlobalParameter;
 use crate::config::settings::{self, DefinitionsHash};
 
 /// Time between two lines on how far an import is.
-const PROGRESS: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Octets of a file, at most.
 const MAX_FILE: u64 = 192 << 20;
 /// Files of a folder, at most.
@@ -71,7 +71,7 @@ impl Definitions {
             let count = Count::default();
             let importing = broker.import_definitions(document, &count);
             tokio::pin!(importing);
-            let mut ticks = tokio::time::interval(PROGRESS);
+            let mut ticks = tokio::time::interval(PROGRESS_LOG_INTERVAL);
             ticks.tick().await;
             let imported = loop {
                 tokio::select! {

@@ -16,7 +16,7 @@ use super::spans::{number, text};
 use crate::record::{Kind, Record};
 
 /// Longest time for which a queue with messages and a consumer may deliver nothing, in ns.
-const PATIENCE_NS: u64 = 10_000_000_000;
+const STANDSTILL_TIMEOUT_NS: u64 = 10_000_000_000;
 /// The same after the end of a consumer, where another one is there and nothing was broken, in ns.
 const GAP_NS: u64 = 5_000_000_000;
 /// A consumer with a higher priority is served by so long after it came, in ns.
@@ -145,7 +145,7 @@ impl Known {
             return None;
         }
         let waited = now.saturating_sub(self.idle_since?.max(faults.last_change(now).unwrap_or(0)));
-        (waited > PATIENCE_NS).then_some(waited)
+        (waited > STANDSTILL_TIMEOUT_NS).then_some(waited)
     }
 
     /// The consumer that a delivery should have gone to. One that makes way for a better one gets no more either.

@@ -27,7 +27,7 @@ pub const PEER_PORT: u16 = 25672;
 /// Longest time that a call for the state of the groups may take.
 const STATE_LIMIT: Duration = Duration::from_secs(3);
 /// Pause between two looks at something that is waited for.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node of a run: its process may run or not.
 pub struct Node {
@@ -206,7 +206,7 @@ impl Node {
                     format!("{} is not ready after {limit:?}", self.name),
                 ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -240,7 +240,7 @@ impl Node {
                 self.kill().await;
                 return false;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         true
     }

@@ -20,7 +20,7 @@ use super::{Cut, Disk, DiskFault, Network, NetworkState, Probes, clean, fault, s
 use crate::nemesis::clock;
 
 /// How long a write to a frozen disk is given to prove that it does not wait.
-const STILL: Duration = Duration::from_millis(300);
+const FROZEN_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A mechanism, and whether it works here.
 #[derive(Debug)]
@@ -200,7 +200,7 @@ async fn network_rows(ground: &Ground) -> Vec<Row> {
 async fn kills_sockets(ground: &Ground) -> Tried {
     let network = ground.network()?;
     let mut client = TcpStream::connect((network.address(0), PROBE_PORT))?;
-    client.set_read_timeout(Some(STILL))?;
+    client.set_read_timeout(Some(FROZEN_WRITE_TIMEOUT))?;
     network.reset_connections(0).await?;
     let read = client.read(&mut [0]);
     must(
@@ -353,7 +353,7 @@ async fn stalls(ground: &Ground) -> Tried {
     disk.freeze().await?;
     let path = disk.directory().join("still");
     let mut writing = tokio::task::spawn_blocking(move || write(&path, true));
-    let waited = tokio::time::timeout(STILL, &mut writing).await.is_err();
+    let waited = tokio::time::timeout(FROZEN_WRITE_TIMEOUT, &mut writing).await.is_err();
     disk.thaw().await?;
     if waited {
         writing.await.map_err(io::Error::other)??;

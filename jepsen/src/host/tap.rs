@@ -43,7 +43,7 @@ const TURN: usize = 64;
 /// How long the switch sleeps at most, so that it notices when it is to end.
 const SLEEP: Duration = Duration::from_millis(50);
 /// How long a frame is held back that others are to overtake, beside its delay.
-const HELD_BACK: Duration = Duration::from_millis(10);
+const REORDER_DELAY: Duration = Duration::from_millis(10);
 
 /// A namespace for each node with a TAP device in it, and a thread that carries frames between them.
 pub struct TapNetwork {
@@ -197,7 +197,7 @@ impl Switch {
         let jitter = link.shape.jitter.mul_f64(f64::from(self.random.next_u32()) / f64::from(u32::MAX));
         let mut due = (Instant::now() + link.shape.delay + jitter).max(self.last[from][to]);
         if self.happens(link.shape.reorder) {
-            due += HELD_BACK;
+            due += REORDER_DELAY;
         } else {
             self.last[from][to] = due;
         }

@@ -25,7 +25,7 @@ pub(crate) const SOURCE: &str = include_str!("../../faults/clock.c");
 /// What a clock shows may differ by so much from what it was told.
 const TOLERANCE_MS: i64 = 200;
 /// A node reads the file again within this time.
-const NOTICED: Duration = Duration::from_millis(200);
+const CLOCK_RELOAD_DELAY: Duration = Duration::from_millis(200);
 /// How often the library is looked for in a process.
 const LIBRARY_CHECKS: usize = 10;
 
@@ -127,7 +127,7 @@ pub(super) async fn clock(action: &mut Action, target: &Target, steps: &[ClockSt
 async fn set(field: &Field, nodes: &[NodeIndex], step: &ClockStep, library: &Path) -> Result<Seen, Stop> {
     let mut seen = Seen::well();
     let since = nodes.iter().map(|node| write(field.node(*node), step)).collect::<io::Result<Vec<_>>>()?;
-    tokio::time::sleep(NOTICED).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     let mut shows = Vec::new();
     for (node, since) in nodes.iter().zip(since) {
         let node = field.node(*node);
@@ -150,7 +150,7 @@ async fn has_library(node: &Node) -> bool {
         if fs::read_to_string(format!("/proc/{pid}/maps")).is_ok_and(|maps| maps.contains("libwrongclock")) {
             return true;
         }
-        tokio::time::sleep(NOTICED).await;
+        tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     }
     false
 }

@@ -14,7 +14,7 @@ use super::field::{Field, Held, Stop};
 use crate::host::{DiskFault, NodeIndex};
 
 /// A write that takes longer stands still.
-const STILL: Duration = Duration::from_millis(500);
+const FROZEN_WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 /// More than what a full disk may have left.
 const PROBE_BYTES: usize = 512 << 10;
 /// What probes write.
@@ -106,7 +106,7 @@ async fn missed(field: &Field, node: NodeIndex, what: What) -> io::Result<Option
                 let _ = std::fs::remove_file(&path);
                 written
             });
-            Ok(timeout(STILL, write).await.is_ok().then(|| "its disk does not stand still".to_owned()))
+            Ok(timeout(FROZEN_WRITE_TIMEOUT, write).await.is_ok().then(|| "its disk does not stand still".to_owned()))
         }
         What::Slow(by) => {
             let took = timed_sync(field, node, &path).await?;

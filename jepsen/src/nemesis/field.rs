@@ -23,7 +23,7 @@ const LEADER_LIMIT: Duration = Duration::from_secs(5);
 /// The same for a fault that goes on without one.
 const WISHED_LEADER_LIMIT: Duration = Duration::from_secs(1);
 /// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A cut that was made or lifted may take so long until every probe agrees.
 const PROBES_LIMIT: Duration = Duration::from_secs(1);
 /// The same while packets, and so probes, are lost at random.
@@ -123,7 +123,7 @@ impl Field {
             if Instant::now() > deadline || self.context.stop.is_cancelled() {
                 return Err(Stop::Left(format!("nobody is known to lead {group}")));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -12,9 +12,9 @@ use crate::cluster::Node;
 use crate::workload::Broken;
 
 /// Pause between two looks at a node that is to come back.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that ended instead of coming back is started again after this time.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
     let began = Instant::now();
@@ -74,7 +74,7 @@ async fn wait_for_all(field: &Field, deadline: Instant) -> io::Result<Vec<String
             if !node.responds().await {
                 missing.push(node.name().to_owned());
             }
-            if !node.is_running() && started.elapsed() > AGAIN {
+            if !node.is_running() && started.elapsed() > RETRY_INTERVAL {
                 started = Instant::now();
                 node.start()?;
             }
@@ -82,6 +82,6 @@ async fn wait_for_all(field: &Field, deadline: Instant) -> io::Result<Vec<String
         if missing.is_empty() || Instant::now() > deadline {
             return Ok(missing);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -18,7 +18,7 @@ use crate::host::NodeIndex;
 /// A cluster, and a queue, is never made smaller than this.
 const FEWEST: usize = 3;
 /// Pause between two attempts.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What is known of changes under way.
 #[derive(Debug, Default)]
@@ -114,7 +114,7 @@ async fn join(action: &Action, held: &Held) -> Result<(bool, Vec<Value>), Stop> 
     node.start()?;
     let mut responds = Vec::new();
     while !node.responds().await && node.is_running() && !action.is_over() {
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     while !action.is_over() {
         let Some(other) = other(field, index) else { break };
@@ -127,7 +127,7 @@ async fn join(action: &Action, held: &Held) -> Result<(bool, Vec<Value>), Stop> 
             responds.push(reply);
             return Ok((true, responds));
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     // Nobody knows whether the cluster has taken it in; blank, it cannot do harm, and whoever was taken in is a member.
     node.kill().await;
@@ -147,7 +147,7 @@ async fn forget(action: &Action, held: &Held, membership: &mut Membership) -> Re
             node.start()?;
             return Ok((true, responds));
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Ok((false, responds))
 }
@@ -179,7 +179,7 @@ async fn add(action: &Action, index: NodeIndex) -> (bool, Vec<Value>) {
         if own.is_some_and(|own| own.role != "learner") {
             break;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     (code == Some(0), vec![reply])
 }
@@ -203,7 +203,7 @@ pub(super) async fn finish(field: &Field, deadline: Instant) -> Option<Value> {
             membership.leaving = None;
             return None;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     responds.pop()
 }

@@ -15,7 +15,7 @@ use crate::host::{DiskFault, NetworkState, NodeIndex};
 /// All nodes lose their power within this time.
 const POWER_SPAN: Duration = Duration::from_millis(50);
 /// Time in which others elect a leader and clients go on with it.
-const SUCCESSION: Duration = Duration::from_secs(4);
+const FAILOVER_DELAY: Duration = Duration::from_secs(4);
 /// Time in which a node gets what it missed.
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// How long syncs are slow before all nodes lose their power.
@@ -79,7 +79,7 @@ pub(super) async fn outdated(action: &mut Action, order: &[NodeIndex]) -> Result
         return Err(Stop::Left("there is no other node".to_owned()));
     };
     field.set_links(&id, Some(network::alone(&field, first)), false).await?;
-    action.wait(SUCCESSION).await;
+    action.wait(FAILOVER_DELAY).await;
     field.set_links(&id, None, false).await?;
     action.wait(CATCH_UP).await;
     let mut seen = kill_all(&field, &held.nodes).await;
@@ -87,7 +87,7 @@ pub(super) async fn outdated(action: &mut Action, order: &[NodeIndex]) -> Result
     seen.join(start_all(&field, &held.nodes)?);
     seen.found("outdated", json!(first));
     action.started(&held.nodes, seen)?;
-    action.wait(SUCCESSION).await;
+    action.wait(FAILOVER_DELAY).await;
     let leader = field.context.cluster.leader(&field.group).await.filter(|leader| *leader != first);
     field.set_links(&id, Some(network::alone(&field, leader.unwrap_or(other))), false).await?;
     action.hold().await;

@@ -18,7 +18,7 @@ use crate::cluster::Node;
 use crate::host::NodeIndex;
 
 /// How long clients work with each mix of versions.
-const MIXED: Duration = Duration::from_secs(5);
+const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const SHOVEL: &str = r#"{"src-uri": "amqp://", "src-queue": "none", "dest-uri": "amqp://", "src-delete-after": 0}"#;
 
@@ -43,7 +43,7 @@ pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<
     for (upgraded, next, binary) in [(half, half, &old), (most, last, &new)] {
         replace(&field, upgraded, &new).await?;
         request(&field, Stage::Mixed, upgraded, &NEW_FEATURES).await;
-        sleep(MIXED).await;
+        sleep(MIXED_VERSIONS_DURATION).await;
         replace(&field, next, binary).await?;
     }
     request(&field, Stage::Upgraded, last, &[Request::Enable("all")]).await;

@@ -14,7 +14,7 @@ use crate::host::NodeIndex;
 use crate::workload::Workload;
 
 /// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A group as its members see it.
 #[derive(Default)]
@@ -81,7 +81,7 @@ pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(
         match trouble(context, &context.cluster.groups(false).await, false) {
             None => return Ok(()),
             Some(finding) if Instant::now() > deadline => return Err(NotStarted { finding }),
-            Some(_) => sleep(LOOK).await,
+            Some(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -99,7 +99,7 @@ pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]
         match what {
             None => break None,
             Some(what) if Instant::now() > deadline => break Some(what),
-            Some(_) => sleep(LOOK).await,
+            Some(_) => sleep(POLL_INTERVAL).await,
         }
     };
     let seconds = began.elapsed().as_secs_f64();

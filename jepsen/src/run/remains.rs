@@ -16,7 +16,7 @@ use crate::history::{Actor, Kind, Record};
 /// How long it may take until sessions have ended and the groups of deleted queues are gone.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time that a node's metrics may take.
 const METRICS_LIMIT: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,7 @@ pub(super) async fn record(context: &Context) {
         if is_well || Instant::now() > deadline {
             return found.into_iter().for_each(|of| context.note(remains::WORD, of));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

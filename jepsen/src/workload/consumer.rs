@@ -20,11 +20,11 @@ use crate::client::amqp::{Session, Settlement};
 use crate::context::Context;
 
 /// How long most clients think about messages that they put aside.
-pub const THINKS: Duration = Duration::from_secs(1);
+pub const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Pause after something that failed.
 const RETRY: Duration = Duration::from_millis(200);
 /// How long a client listens whether a subscription that has ended still gets something.
-const LISTENS: Duration = Duration::from_millis(500);
+const LATE_DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Messages that a client puts aside at most.
 const MOST_KEPT: usize = 8;
 /// Time that a queue gives a consumer of [`Ending::Ignore`], in ms.
@@ -378,7 +378,7 @@ impl Subscribed {
 
     /// Writes down what comes to a subscription that has ended.
     async fn record_late(&mut self, receiver: Receiver, late: &mut lapin::Consumer) {
-        let deadline = Instant::now() + LISTENS;
+        let deadline = Instant::now() + LATE_DELIVERY_TIMEOUT;
         while let Ok(Some(Ok(delivery))) = timeout_at(deadline, late.next()).await {
             receiver.got(&self.scribe, &delivery);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
+use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{set_number, set_text};
@@ -52,7 +52,7 @@ impl DeadLetter {
             queues: vec![SOURCE],
             prefetch: 10,
             habits: Habits { requeue: 0.1, returns: 0.4, reject: 0.2, keep: 0.1 },
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 1_000..6_000,
             endings: vec![Ending::Cut, Ending::Ignore, Ending::Cancel, Ending::Close],
             priorities: None,
@@ -63,7 +63,7 @@ impl DeadLetter {
             queues: vec![TARGET],
             prefetch: 50,
             habits: Habits { requeue: 0.02, keep: 0.1, ..Habits::default() },
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 4_000..12_000,
             endings: vec![Ending::Cut, Ending::Close],
             priorities: None,

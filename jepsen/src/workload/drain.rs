@@ -17,7 +17,7 @@ use crate::host::NodeIndex;
 /// Longest time until all queues are empty; what is left then is written down before the run's own limit for last reads.
 const LIMIT: Duration = Duration::from_secs(90);
 /// Longest time in which nothing comes.
-const STUCK: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(300);
 /// Longest time that an operator's tool may take.
@@ -46,14 +46,14 @@ type Depth = (u64, u64);
 /// down what the nodes say at last.
 pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize, how: How) {
     let deadline = Instant::now() + LIMIT;
-    let mut stuck = Instant::now() + STUCK;
+    let mut stuck = Instant::now() + STALL_TIMEOUT;
     let members = context.cluster.members();
     loop {
         let mut found = 0;
         for node in &members {
             let taken = take_all(context, workload, *node, queues, how, deadline).await;
             if taken.as_ref().is_ok_and(|taken| *taken > 0) {
-                stuck = Instant::now() + STUCK;
+                stuck = Instant::now() + STALL_TIMEOUT;
             }
             // What fails shows in the depths.
             found += taken.unwrap_or(1);

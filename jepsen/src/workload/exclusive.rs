@@ -29,7 +29,7 @@ const LIFE: std::ops::Range<u64> = 2_000..60_000;
 /// One client in so many keeps its queue for as long as it may, however long its node is cut off.
 const FAITHFUL: usize = 4;
 /// Longer than any run.
-const FOR_GOOD: Duration = Duration::from_secs(86_400);
+const LONGER_THAN_A_RUN: Duration = Duration::from_secs(86_400);
 /// Pause between two messages of an owner to itself.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(500);
 /// How long an owner waits for a message to itself at the end.
@@ -229,7 +229,7 @@ impl Workload for Exclusive {
                 }
                 let name = format!("{PREFIX}{slot}-{count}");
                 let life = Duration::from_millis(caller.random.random_range(LIFE));
-                let life = if slot.is_multiple_of(FAITHFUL) { FOR_GOOD } else { life };
+                let life = if slot.is_multiple_of(FAITHFUL) { LONGER_THAN_A_RUN } else { life };
                 let mut owner = match self.own(caller, name).await {
                     Ok(owner) => owner,
                     Err(back) => {

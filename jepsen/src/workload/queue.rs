@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
+use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::{Broken, OperationError, Workload, drain, queues};
@@ -53,7 +53,7 @@ impl QueueWorkload {
             queues: all,
             prefetch,
             habits: Habits { requeue: 0.05, keep: 0.2, ..Habits::default() },
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 3_000..12_000,
             endings: vec![Ending::Cut, Ending::Cut, Ending::Cancel, Ending::Close],
             priorities: None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
+use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::{Broken, OperationError, Workload, drain, queues};
@@ -36,7 +36,7 @@ impl QueueOrder {
             queues: Vec::new(),
             prefetch: 1,
             habits: Habits::default(),
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 5_000..20_000,
             endings: vec![Ending::Cut, Ending::Close],
             priorities: None,

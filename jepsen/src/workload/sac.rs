@@ -10,7 +10,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
+use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::queues::{Receiver, Scribe, set_number};
@@ -24,7 +24,7 @@ const NAME: &str = "sac";
 const DISCONNECTED_TIMEOUT: i64 = 1000;
 /// How long a slow consumer thinks about messages: longer than until it is replaced when its node is cut off, so that it
 /// answers what others have got meanwhile.
-const THINKS_LONG: Duration = Duration::from_secs(8);
+const SLOW_SETTLE_DELAY: Duration = Duration::from_secs(8);
 
 /// Priorities of the consumers that come one after the other when all is well again.
 const RANKS: [i64; 3] = [1, 5, 3];
@@ -51,14 +51,14 @@ impl Sac {
             queues: vec![0],
             prefetch: 10,
             habits: Habits { requeue: 0.02, keep: 0.1, ..Habits::default() },
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 2_000..10_000,
             endings: vec![Ending::Cut, Ending::Cut, Ending::CancelAndListen, Ending::Close, Ending::Ignore],
             priorities: Some(0..4),
             speed: Speed::Full,
         };
         let slow = Consumer {
-            thinks: THINKS_LONG,
+            thinks: SLOW_SETTLE_DELAY,
             lasts: 12_000..20_000,
             endings: vec![Ending::Close, Ending::CancelAndListen],
             ..consumer.clone()

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::command::command;
-use super::consumer::{Consumer, Ending, Habits, Speed, THINKS};
+use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
 use super::drain::How;
 use super::publisher::Publisher;
 use super::{Broken, OperationError, Workload, drain, queues};
@@ -43,7 +43,7 @@ impl Shovel {
             queues: vec![DESTINATION],
             prefetch: 50,
             habits: Habits::default(),
-            thinks: THINKS,
+            thinks: SETTLE_DELAY,
             lasts: 4_000..12_000,
             endings: vec![Ending::Close],
             priorities: None,

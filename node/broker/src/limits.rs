@@ -22,7 +22,7 @@ use crate::connections::Connections;
 /// Asks a node what it has of a user and of a virtual host.
 pub(crate) const USED: &str = "broker/used";
 /// How long other nodes may take to say.
-const ANSWER: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whose use is asked for.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -145,8 +145,13 @@ impl ConnectionLimits {
         for node in others.into_iter().filter(|node| self.transport.is_up(*node)) {
             let (transport, payload) = (self.transport.clone(), payload.clone());
             asking.spawn(async move {
-                let reply =
-                    transport.call(CallTarget::Node(node), USED, payload, ANSWER).await.ok()?.one().await.ok()?;
+                let reply = transport
+                    .call(CallTarget::Node(node), USED, payload, REPLY_TIMEOUT)
+                    .await
+                    .ok()?
+                    .one()
+                    .await
+                    .ok()?;
                 serde_json::from_slice::<Used>(&reply).ok()
             });
         }

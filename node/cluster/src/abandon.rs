@@ -18,7 +18,7 @@ pub const EXIT_INTERNAL: i32 = 70;
 pub const EXIT_NEEDS_OPERATOR: i32 = 78;
 
 /// How long the last line may take: the log file may lie on the disk that does not answer.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Says why, and ends the process at once with that exit status.
 ///
@@ -26,7 +26,7 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 /// Nothing is lost by that: whatever was acknowledged is on disk already.
 pub fn abandon(status: i32, last_words: impl FnOnce() + Send + 'static) -> ! {
     if let Ok(saying) = std::thread::Builder::new().name("last-words".into()).spawn(last_words) {
-        let deadline = Instant::now() + LAST_WORDS;
+        let deadline = Instant::now() + FINAL_LOG_TIMEOUT;
         while !saying.is_finished() && Instant::now() < deadline {
             warren_env::blocking::sleep(Duration::from_millis(2));
         }

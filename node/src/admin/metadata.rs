@@ -45,10 +45,10 @@ pub async fn show(broker: &Broker, request: &Request) -> Outcome {
 async fn changes(broker: &Broker, text: &str, request: &Request) -> Outcome {
     let pattern = if text.is_empty() { pattern("/**")? } else { pattern(text)? };
     let from = request.args.get("from").and_then(Value::as_u64).map(Reference);
-    let patience = Duration::from_millis(request.timeout_ms / 2);
+    let timeout = Duration::from_millis(request.timeout_ms / 2);
     let (events, revision) = broker
         .metadata()
-        .changes(&pattern, from, patience)
+        .changes(&pattern, from, timeout)
         .await
         .map_err(|compacted| Error::new(Code::Unavailable, compacted.to_string()))?;
     let lines: Vec<Value> = events.iter().map(event).collect();

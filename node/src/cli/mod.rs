@@ -45,7 +45,7 @@ pub use tool::Tool;
 /// Time for commands without a limit of their own.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// Time to find out what a command would do.
-const REHEARSAL: Duration = Duration::from_secs(60);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command that may take so long tells how far it is.
 const LONG: Duration = Duration::from_secs(600);
 /// Longest password read from standard input.
@@ -238,7 +238,7 @@ impl Call {
             return Exit::Ok;
         }
         block_on(async {
-            match self.call(PLAN_FEATURE_FLAG, self.timeout.min(REHEARSAL)).await {
+            match self.call(PLAN_FEATURE_FLAG, self.timeout.min(DRY_RUN_TIMEOUT)).await {
                 Ok(NodeReply { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
                 Ok(reply) => {
                     let formatter = self.globals.formatter.unwrap_or(Formatter::Table);

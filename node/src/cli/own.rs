@@ -28,11 +28,11 @@ use crate::process_status::{has_ended, start_time};
 /// Pause between two questions.
 const POLL: Duration = Duration::from_millis(200);
 /// One question.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// One question that the node asks others about.
-const LOOK_AROUND: Duration = Duration::from_secs(15);
+const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long `stop` waits for the process to end.
-const STOP: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs the command.
 pub async fn run(call: &Call, own: Own) -> Exit {
@@ -78,7 +78,7 @@ async fn poll(call: &Call, command: &str, enough: impl Fn(&Value) -> bool) -> Re
         if left.is_zero() {
             return Err(last);
         }
-        match call.call(command, left.min(ATTEMPT)).await {
+        match call.call(command, left.min(QUERY_TIMEOUT)).await {
             Ok(reply) if reply.refusal.is_none() && enough(&reply.value) => return Ok(()),
             Ok(_) => {}
             Err(failure) => last = Some(failure),
@@ -160,7 +160,7 @@ async fn wait(call: &Call) -> Exit {
                 complain!("Error:\nprocess {} is not running", pid.as_raw_nonzero());
                 return Exit::Software;
             }
-            Ok(_) => match call.call("is_running", left.min(ATTEMPT)).await {
+            Ok(_) => match call.call("is_running", left.min(QUERY_TIMEOUT)).await {
                 Ok(reply) if reply.refusal.is_none() && reply.value["running"] == true => return Exit::Ok,
                 Err(failure @ Failure::Authentication(_)) => return call.failed(&failure),
                 Ok(_) | Err(_) => "it is still booting".to_owned(),
@@ -191,9 +191,9 @@ async fn follow_log(call: &Call) -> Exit {
         if left.is_zero() {
             return Exit::Ok;
         }
-        let patience = Value::from(left.min(ATTEMPT).as_millis() as u64);
-        let asked = [("from", from), (POLL_TIMEOUT, patience)];
-        let reply = match call.call_with(call.command.name, LOOK_AROUND, asked).await {
+        let timeout = Value::from(left.min(QUERY_TIMEOUT).as_millis() as u64);
+        let asked = [("from", from), (POLL_TIMEOUT, timeout)];
+        let reply = match call.call_with(call.command.name, CLUSTER_QUERY_TIMEOUT, asked).await {
             Ok(reply) => reply,
             Err(failure) => return call.failed(&failure),
         };
@@ -225,7 +225,7 @@ async fn follow_events(call: &Call) -> Exit {
 pub async fn watch(call: &Call) -> Exit {
     let mut from = Value::Null;
     loop {
-        let reply = match call.call_with(call.command.name, LOOK_AROUND, [("from", from.clone())]).await {
+        let reply = match call.call_with(call.command.name, CLUSTER_QUERY_TIMEOUT, [("from", from.clone())]).await {
             Ok(reply) => reply,
             Err(failure) => return call.failed(&failure),
         };
@@ -263,7 +263,7 @@ async fn again(call: &Call) -> Exit {
             complain!("Error:\nnode {} did not restart within {} seconds", call.target.node, call.timeout.as_secs());
             return Exit::Timeout;
         }
-        if let Ok(reply) = call.call("is_running", left.min(ATTEMPT)).await {
+        if let Ok(reply) = call.call("is_running", left.min(QUERY_TIMEOUT)).await {
             let now = &reply.value;
             let there = reply.refusal.is_none() && now["app"] == *app && now["incarnation"] == *incarnation;
             if there && (*app == "stopped" || now["running"] == true) {
@@ -289,7 +289,7 @@ async fn await_quorum_plus_one(call: &Call) -> Exit {
         if left.is_zero() {
             break;
         }
-        last = match call.call(call.command.name, left.min(LOOK_AROUND)).await {
+        last = match call.call(call.command.name, left.min(CLUSTER_QUERY_TIMEOUT)).await {
             Ok(NodeReply { refusal: Some(refusal), .. }) => Err(Some(refusal.message)),
             Ok(reply) => match reply.value["waits_for"].as_array() {
                 Some(groups) if groups.is_empty() => return Exit::Ok,
@@ -343,7 +343,7 @@ async fn stop(call: &Call) -> Exit {
         },
         None => None,
     };
-    match call.call("stop", call.timeout.min(ATTEMPT)).await {
+    match call.call("stop", call.timeout.min(QUERY_TIMEOUT)).await {
         Ok(reply) => {
             if let Some(refusal) = &reply.refusal {
                 return call.refused(refusal);
@@ -358,7 +358,7 @@ async fn stop(call: &Call) -> Exit {
         Err(failure) => return call.failed(&failure),
     }
     match pid {
-        Some(pid) => wait_for_end(pid, STOP).await,
+        Some(pid) => wait_for_end(pid, STOP_TIMEOUT).await,
         None => Exit::Ok,
     }
 }
@@ -370,7 +370,7 @@ async fn shutdown(call: &Call) -> Exit {
         complain!("Error:\nnode {} is not on this machine: use --no-wait", call.target.node);
         return Exit::Usage;
     }
-    match call.call("stop", call.timeout.min(ATTEMPT)).await {
+    match call.call("stop", call.timeout.min(QUERY_TIMEOUT)).await {
         Ok(reply) => match (reply.refusal, pid_of(&reply.value)) {
             (Some(refusal), _) => call.refused(&refusal),
             (None, Some(pid)) if wait => wait_for_end(pid, call.timeout).await,

@@ -20,7 +20,7 @@ const RETRY_US: u64 = 250_000;
 /// Pause between two operations, at most.
 const PAUSE_US: u64 = 200_000;
 /// How long a caller waits, for the machine's book-keeping.
-const PATIENCE_MS: u64 = 60_000;
+const CALL_TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Act {
@@ -119,7 +119,7 @@ impl MetadataClient {
         self.seq += 1;
         let request = Request {
             id: RequestId { origin: self.origin, seq: self.seq },
-            deadline_ms: now_ms + PATIENCE_MS,
+            deadline_ms: now_ms + CALL_TIMEOUT_MS,
             acked_below: 0,
         };
         let command = Bytes::from(write.to_bytes(Some(&request)));

@@ -22,9 +22,9 @@ pub const KEYS: u32 = 3;
 
 const RETRY_US: u64 = 250_000;
 const PAUSE_US: u64 = 150_000;
-const PATIENCE_MS: u64 = 60_000;
+const CALL_TIMEOUT_MS: u64 = 60_000;
 /// Of a thousand calls, so many are given up after a retry: nobody knows then whether they took place.
-const IMPATIENT: u64 = 30;
+const ABANDONED_PER_MILLE: u64 = 30;
 /// A payload kind that no record has.
 const KIND: u16 = 0xfff0;
 
@@ -95,7 +95,7 @@ impl RegisterClient {
 
     /// Sends its request again, or makes the next one.
     pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut Turn<'_>) -> Next {
-        if let Some(open) = self.open.take_if(|open| open.sent > 1 && self.random.chance(IMPATIENT)) {
+        if let Some(open) = self.open.take_if(|open| open.sent > 1 && self.random.chance(ABANDONED_PER_MILLE)) {
             turn.judge.lock().registers().open(open.epoch, open.called_us, open.access);
         }
         if self.open.is_none() && !turn.finishing {
@@ -127,7 +127,7 @@ impl RegisterClient {
         };
         let request = Request {
             id: RequestId { origin: self.origin, seq: self.seq },
-            deadline_ms: now_ms + PATIENCE_MS,
+            deadline_ms: now_ms + CALL_TIMEOUT_MS,
             acked_below: 0,
         };
         let command = Bytes::from(write.to_bytes(Some(&request)));

@@ -33,11 +33,11 @@ use crate::operations::Topology;
 /// Pause before the metadata group is asked again to change its members, and between two looks at a node.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Longer than the last sign of life of a process that has ended counts.
-const LAST_SIGNS: Duration = Duration::from_secs(3);
+const HEARTBEAT_EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Questions about nodes that cannot be reached are gathered for so long.
-const GATHER: Duration = Duration::from_secs(1);
+const QUERY_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take to be sure that a node has left.
-const SURE: Duration = Duration::from_secs(10);
+const DEPARTURE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a node was not taken out of the cluster, or not altogether.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -130,7 +130,7 @@ impl NodeRemoval {
     /// Whether another node still gives signs of life to this one. The last ones of a process that has just ended count for
     /// a moment: that is waited for.
     pub async fn sends_heartbeats(&self, node: NodeId) -> bool {
-        let deadline = Instant::now() + LAST_SIGNS;
+        let deadline = Instant::now() + HEARTBEAT_EXPIRY_TIMEOUT;
         while self.queue_transport.is_up(node) {
             if Instant::now() >= deadline {
                 return true;
@@ -245,7 +245,7 @@ impl Unreachable {
 pub(crate) async fn run(removal: Weak<NodeRemoval>, unreachable: Arc<Unreachable>) {
     loop {
         unreachable.waiting.notified().await;
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(QUERY_BATCH_INTERVAL).await;
         let Some(removal) = removal.upgrade() else { return };
         removal.tell_of_left_nodes(unreachable.take()).await;
     }
@@ -255,7 +255,7 @@ impl NodeRemoval {
     /// A node that has just joined may be missing from what this node knows: whoever cannot be sure says nothing, and is
     /// asked again.
     async fn tell_of_left_nodes(&self, questions: BTreeMap<NodeId, Vec<GroupId>>) {
-        if self.metadata.fence_membership(SURE).await.is_err() {
+        if self.metadata.fence_membership(DEPARTURE_CHECK_TIMEOUT).await.is_err() {
             return;
         }
         for (node, groups) in

@@ -25,7 +25,7 @@ use crate::config::NodeConfig;
 /// Leaders on the move at once.
 const TRANSFERS_AT_ONCE: usize = 8;
 /// Time between two looks at what a node in maintenance leads.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What became of the leaders of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl Maintenance {
 /// Keeps a node in maintenance from leading. Runs until the broker is gone.
 pub(crate) async fn watch(maintenance: Weak<Maintenance>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(maintenance) = maintenance.upgrade() else { return };
         if maintenance.is_in_maintenance() {
             maintenance.leave_leading_to_others(true);

@@ -48,9 +48,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Queues whose members are completed or repaired at once.
 pub(super) const AT_ONCE: usize = 32;
 /// How long a queue that is to be reduced by force is looked for a leader: longer than an election takes.
-const LEADERLESS: Duration = Duration::from_secs(5);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader's node may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a queue's members or its leader were not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -342,7 +342,7 @@ impl Replicas {
 
     async fn send_order(&self, leader: NodeId, group: GroupId, order: Order) -> Result<(), Refused> {
         let payload = serde_json::to_vec(&OrderFor { group: group.0, order }).map_err(|_| Refused::Again)?;
-        let replies = self.transport.call(CallTarget::Node(leader), ORDER, Bytes::from(payload), ANSWER).await;
+        let replies = self.transport.call(CallTarget::Node(leader), ORDER, Bytes::from(payload), REPLY_TIMEOUT).await;
         let reply = match replies {
             Ok(replies) => replies.one().await.map(|_| ()),
             Err(error) => Err(error),
@@ -456,7 +456,7 @@ impl Replicas {
     /// Takes a member back that could not be added in time. Where it is not known whether the group has it, it stays:
     /// a member that the group counts must not lose its data.
     async fn undo_add(&self, target: &QueueTarget, member: records::Member) {
-        let removed = self.order(target, Order::Remove { uid: member.uid.0 }, ANSWER).await;
+        let removed = self.order(target, Order::Remove { uid: member.uid.0 }, REPLY_TIMEOUT).await;
         let undone = match removed {
             Ok(()) => self.write_members(target, |members| members.retain(|m| m.uid != member.uid)).await,
             Err(error) => Err(error),
@@ -499,8 +499,8 @@ impl Replicas {
             return Err(MemberError::Stopped);
         }
         // Cut off from the others, this node cannot know that they are lost, nor write down that they are.
-        self.metadata.fence(ANSWER).await?;
-        if status.leader.is_some() || self.router.responsive_leader(target, LEADERLESS).await.is_some() {
+        self.metadata.fence(REPLY_TIMEOUT).await?;
+        if status.leader.is_some() || self.router.responsive_leader(target, LEADER_SEARCH_TIMEOUT).await.is_some() {
             return Err(MemberError::HasLeader);
         }
         self.queues.make_alone(target.group).await.map_err(|error| match error {

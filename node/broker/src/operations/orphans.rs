@@ -21,11 +21,11 @@ use super::members::AT_ONCE;
 use crate::operations::Topology;
 
 /// Time between two looks at what is stored.
-const LOOK: Duration = Duration::from_secs(5);
-/// Pause after a failed attempt, at first; it doubles each time, up to [`LOOK`].
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a failed attempt, at first; it doubles each time, up to [`POLL_INTERVAL`].
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a round waits to be sure that the metadata can be written.
-const FENCE: Duration = Duration::from_secs(5);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Works until the broker is gone. `left`: queues that have decided to be deleted. `dead`: those that the last process left
 /// behind and that could not be deleted yet.
@@ -34,7 +34,7 @@ pub(crate) async fn run(
     left: &mut mpsc::UnboundedReceiver<GroupId>,
     mut dead: HashSet<GroupId>,
 ) {
-    let mut pause = if dead.is_empty() { LOOK } else { PAUSE };
+    let mut pause = if dead.is_empty() { POLL_INTERVAL } else { PAUSE };
     let mut look_at = Instant::now() + pause;
     loop {
         let mut new = Vec::new();
@@ -55,13 +55,13 @@ pub(crate) async fn run(
             let failed = match orphans.is_empty() {
                 true => HashSet::new(),
                 // One that waits for its majority does not take the whole time of a write for each queue.
-                false => match topology.metadata.fence(FENCE).await {
+                false => match topology.metadata.fence(FENCE_TIMEOUT).await {
                     Ok(()) => topology.delete_orphans(orphans).await,
                     Err(_) => orphans.iter().map(|queue| queue.group).collect(),
                 },
             };
             dead.retain(|group| failed.contains(group));
-            pause = if failed.is_empty() { LOOK } else { (pause * 2).min(LOOK) };
+            pause = if failed.is_empty() { POLL_INTERVAL } else { (pause * 2).min(POLL_INTERVAL) };
             look_at = Instant::now() + pause;
         } else {
             let queues = new.into_iter().filter_map(|group| topology.metadata.queue_of_group(group)).collect();

@@ -23,7 +23,7 @@ use crate::operations::reconcile::Doubts;
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
 
 /// Time in which a group whose leader stopped has another one, as a rule.
-const NEXT_LEADER: Duration = Duration::from_secs(3);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Something that may need a queue started or ended here.
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
             QueueChange::Deleted(_) => {}
             QueueChange::Corrupted(group) => {
                 replicas.stop_corrupt_replica(group);
-                complete = Some(NEXT_LEADER);
+                complete = Some(FAILOVER_TIMEOUT);
             }
             QueueChange::Compare => {
                 replicas.compare_queues(changes.is_empty()).await;

@@ -18,7 +18,7 @@ use crate::operations::members::{MemberError, Replicas};
 const ROOM: u64 = 256 << 20;
 
 /// Pause after an attempt for which there was too little.
-const NO_ROOM: Duration = Duration::from_secs(600);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Replicas {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
@@ -88,7 +88,7 @@ impl Replicas {
 
     /// Moves a closed group's data to the quarantine. False: it stays where it is for now.
     async fn set_aside(&self, group: GroupId, why: &'static str) -> bool {
-        if self.quarantine.full.lock().is_some_and(|since| since.elapsed() < NO_ROOM) {
+        if self.quarantine.full.lock().is_some_and(|since| since.elapsed() < DISK_FULL_RETRY_INTERVAL) {
             return false;
         }
         let (store, directory) = (Arc::clone(&self.quarantine.store), self.quarantine.directory.clone());

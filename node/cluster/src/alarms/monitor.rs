@@ -7,15 +7,15 @@ use super::{Alarms, disk, memory};
 use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
-const HEARING: Duration = Duration::from_secs(2);
+const PEER_ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it waits for its own disk, which may not answer.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Has a node know all alarms, its own included, before clients may publish, and keeps them true from then on.
 pub async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
     alarms.look_at_memory();
-    let _ = tokio::time::timeout(FIRST_LOOK, alarms.look_at_disk()).await;
-    let _ = tokio::time::timeout(HEARING, heard_all(alarms)).await;
+    let _ = tokio::time::timeout(FIRST_CHECK_TIMEOUT, alarms.look_at_disk()).await;
+    let _ = tokio::time::timeout(PEER_ALARMS_TIMEOUT, heard_all(alarms)).await;
     alarms.compare();
     tasks.spawn("peer alarms", Arc::downgrade(alarms), hear_others);
     tasks.spawn("memory monitor", Arc::downgrade(alarms), watch_memory);
@@ -67,7 +67,7 @@ async fn trim_memory(alarms: Weak<Alarms>) {
 async fn watch_disk(alarms: Weak<Alarms>) {
     while let Some(alarms) = alarms.upgrade() {
         let stats = alarms.stats();
-        let pause = stats.disk_free.map_or(disk::SELDOM, |free| disk::pause(free, stats.disk_limit));
+        let pause = stats.disk_free.map_or(disk::MAX_CHECK_INTERVAL, |free| disk::pause(free, stats.disk_limit));
         // Ended by a new limit, which was compared with what is free already.
         if tokio::time::timeout(pause, alarms.disk_limit_changed.notified()).await.is_err() {
             alarms.look_at_disk().await;

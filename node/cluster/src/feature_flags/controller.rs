@@ -27,13 +27,13 @@ use selection::stable;
 pub use selection::{Skipped, skipped};
 
 /// How long a node may take to answer what it can answer at once.
-const ANSWER: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a callback may run: there is no limit, but the node has to be there.
-const CALLBACK: Duration = Duration::from_secs(7 * 86_400);
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 /// How often leases are renewed.
-const RENEW: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Without an answer for so long, a node's lease counts as lost, well before it ends there.
-const UNSURE: Duration = Duration::from_secs(20);
+const LEASE_LOST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a controller asks again for a turn that another one has.
 const TURN_PAUSE: Duration = Duration::from_millis(100);
 /// How long queues that nothing holds back may take to reach a machine version.
@@ -194,7 +194,7 @@ struct Turn<'c> {
 impl Turn<'_> {
     /// Nobody waits for it: a controller's next lease counts also where this one has not ended yet.
     fn release(&mut self) {
-        let ask = |node: String| self.others.ask(&node, Ask::Release(self.lease.clone()), ANSWER);
+        let ask = |node: String| self.others.ask(&node, Ask::Release(self.lease.clone()), REPLY_TIMEOUT);
         let asked: Vec<_> = std::mem::take(&mut self.nodes).into_iter().map(ask).collect();
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(join_all(asked));
@@ -304,7 +304,7 @@ impl Controller {
     /// Whether the running nodes differ in what they have enabled, or one lacks what is required.
     pub async fn is_out_of_sync(&self) -> bool {
         let running: Vec<String> = self.running();
-        let asked = running.iter().map(|node| self.nodes.ask(node, Ask::Inventory, ANSWER));
+        let asked = running.iter().map(|node| self.nodes.ask(node, Ask::Inventory, REPLY_TIMEOUT));
         let inventories: Vec<Inventory> = join_all(asked).await.into_iter().filter_map(inventory).collect();
         !differing(&inventories).is_empty()
     }
@@ -389,7 +389,7 @@ impl Controller {
             }
             let mut busy = None;
             for node in self.running() {
-                match self.nodes.ask(&node, Ask::Take(turn.lease.clone()), ANSWER).await {
+                match self.nodes.ask(&node, Ask::Take(turn.lease.clone()), REPLY_TIMEOUT).await {
                     Ok(_) => turn.nodes.push(node),
                     Err(AskError::Busy(owner)) => {
                         busy = Some(owner);
@@ -428,7 +428,7 @@ impl Controller {
         *self.progress.lock() = None;
         if let Err(EnableError::TurnLost(_) | EnableError::Unsure { .. }) = &outcome {
             // What is left is settled by whoever can: this node first, if it still can.
-            let settled = tokio::time::timeout(ANSWER, self.settle(turn)).await;
+            let settled = tokio::time::timeout(REPLY_TIMEOUT, self.settle(turn)).await;
             if !matches!(settled, Ok(Ok(()))) {
                 tracing::warn!("feature flag change interrupted; the nodes will resolve it");
             }
@@ -440,9 +440,10 @@ impl Controller {
     async fn renew(&self, turn: &Turn<'_>) -> EnableError {
         let mut heard: BTreeMap<&String, Instant> = turn.nodes.iter().map(|node| (node, Instant::now())).collect();
         loop {
-            tokio::time::sleep(RENEW).await;
+            tokio::time::sleep(RENEW_INTERVAL).await;
             let asked = Instant::now();
-            let renewals = turn.nodes.iter().map(|node| self.nodes.ask(node, Ask::Renew(turn.lease.clone()), RENEW));
+            let renewals =
+                turn.nodes.iter().map(|node| self.nodes.ask(node, Ask::Renew(turn.lease.clone()), RENEW_INTERVAL));
             for (node, reply) in turn.nodes.iter().zip(join_all(renewals).await) {
                 match reply {
                     Ok(_) => {
@@ -452,7 +453,7 @@ impl Controller {
                     Err(_) => return EnableError::TurnLost(node.clone()),
                 }
             }
-            if let Some((node, _)) = heard.iter().find(|(_, at)| at.elapsed() >= UNSURE) {
+            if let Some((node, _)) = heard.iter().find(|(_, at)| at.elapsed() >= LEASE_LOST_TIMEOUT) {
                 return EnableError::TurnLost((*node).clone());
             }
         }
@@ -463,7 +464,7 @@ impl Controller {
     }
 
     async fn inventories_of(&self, nodes: &[String]) -> Result<Vec<Inventory>, EnableError> {
-        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Inventory, ANSWER));
+        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Inventory, REPLY_TIMEOUT));
         let mut inventories = Vec::new();
         for (node, reply) in nodes.iter().zip(join_all(asked).await) {
             match reply {
@@ -513,7 +514,7 @@ impl Controller {
                 self.check_unused(&turn.nodes, name).await?;
             }
             if is_only_marked(&flag, &inventories) {
-                return self.step(name, "enable", &off, ANSWER, || self.finish(turn, name, true)).await;
+                return self.step(name, "enable", &off, REPLY_TIMEOUT, || self.finish(turn, name, true)).await;
             }
             let enabled_somewhere = inventories.iter().any(|i| i.enabled.contains(name));
             if let Some(version) = flag.machine_version.filter(|_| !enabled_somewhere) {
@@ -528,7 +529,7 @@ impl Controller {
         let name = flag.name.as_str();
         let steps = async {
             let begin = || Ask::Begin(turn.lease.clone(), name.to_owned());
-            self.step(name, "begin", off, ANSWER, begin).await?;
+            self.step(name, "begin", off, REPLY_TIMEOUT, begin).await?;
             for dependency in flag.depends_on.iter().filter(|_| !broken(Defect::DependencySkipped)) {
                 self.enable_one(turn, dependency).await.map_err(|why| EnableError::Dependency {
                     name: name.to_owned(),
@@ -538,11 +539,11 @@ impl Controller {
             }
             if !broken(Defect::CallbackSkipped) {
                 let run = || Ask::Run(turn.lease.clone(), name.to_owned(), off.to_vec());
-                self.step(name, "callback", off, CALLBACK, run).await?;
+                self.step(name, "callback", off, CALLBACK_TIMEOUT, run).await?;
             }
             // Whoever died since it ran its callback is found here, while everything can still be undone.
             let alive = || Ask::Renew(turn.lease.clone());
-            self.step(name, "check", &turn.nodes, ANSWER, alive).await
+            self.step(name, "check", &turn.nodes, REPLY_TIMEOUT, alive).await
         };
         if let Err(error) = steps.await {
             if !broken(Defect::NoRollback) {
@@ -552,7 +553,7 @@ impl Controller {
         }
         self.commit(turn, name, off).await?;
         let post = || Ask::PostEnable(turn.lease.clone(), name.to_owned(), off.to_vec(), true);
-        if let Err(error) = self.step(name, "post_enable", off, CALLBACK, post).await {
+        if let Err(error) = self.step(name, "post_enable", off, CALLBACK_TIMEOUT, post).await {
             tracing::warn!(%error, "feature flag enabled, but post_enable failed on a node");
         }
         Ok(())
@@ -563,7 +564,7 @@ impl Controller {
         // This node's own answer is never in doubt.
         let me = self.member.node();
         let first = off.iter().find(|node| *node == me).unwrap_or(&off[0]);
-        match self.nodes.ask(first, self.finish(turn, name, true), ANSWER).await {
+        match self.nodes.ask(first, self.finish(turn, name, true), REPLY_TIMEOUT).await {
             Ok(_) => {}
             Err(why @ AskError::Unreachable(_)) => {
                 return Err(EnableError::Unsure { name: name.to_owned(), node: first.clone(), why });
@@ -574,7 +575,7 @@ impl Controller {
             }
         }
         let others: Vec<String> = off.iter().filter(|node| *node != first).cloned().collect();
-        if let Err(error) = self.step(name, "enable", &others, ANSWER, || self.finish(turn, name, true)).await {
+        if let Err(error) = self.step(name, "enable", &others, REPLY_TIMEOUT, || self.finish(turn, name, true)).await {
             tracing::warn!(%error, "feature flag enabled, but a node has not acknowledged it");
         }
         Ok(())
@@ -588,8 +589,8 @@ impl Controller {
     async fn roll_back(&self, turn: &Turn<'_>, name: &str, off: &[String]) {
         let post = || Ask::PostEnable(turn.lease.clone(), name.to_owned(), off.to_vec(), false);
         let steps = [
-            self.step(name, "post_enable", off, CALLBACK, post).await,
-            self.step(name, "disable", off, ANSWER, || self.finish(turn, name, false)).await,
+            self.step(name, "post_enable", off, CALLBACK_TIMEOUT, post).await,
+            self.step(name, "disable", off, REPLY_TIMEOUT, || self.finish(turn, name, false)).await,
         ];
         for error in steps.into_iter().filter_map(Result::err) {
             tracing::warn!(%error, "feature flag rolled back, but a node has not acknowledged it");
@@ -597,7 +598,7 @@ impl Controller {
     }
 
     async fn check_unused(&self, nodes: &[String], name: &str) -> Result<(), EnableError> {
-        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Used(vec![name.to_owned()]), ANSWER));
+        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Used(vec![name.to_owned()]), REPLY_TIMEOUT));
         for (node, reply) in nodes.iter().zip(join_all(asked).await) {
             match reply {
                 Ok(AskReply::Used(used)) if !used.is_empty() => return Err(EnableError::InUse(used)),
@@ -609,7 +610,7 @@ impl Controller {
     }
 
     async fn behind(&self, nodes: &[String], version: u16) -> Result<Behind, EnableError> {
-        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Behind(version), ANSWER));
+        let asked = nodes.iter().map(|node| self.nodes.ask(node, Ask::Behind(version), REPLY_TIMEOUT));
         let mut behind = Behind::default();
         for (node, reply) in nodes.iter().zip(join_all(asked).await) {
             match reply {
@@ -649,7 +650,7 @@ impl Controller {
             if somewhere && !wanted && !needed.contains(&name) {
                 let nodes: Vec<String> =
                     inventories.iter().filter(|i| i.enabled.contains(&name)).map(|i| i.node.clone()).collect();
-                self.step(&flag.name, "permit", &nodes, ANSWER, || self.finish(turn, &name, false)).await?;
+                self.step(&flag.name, "permit", &nodes, REPLY_TIMEOUT, || self.finish(turn, &name, false)).await?;
             }
         }
         Ok(())
@@ -665,19 +666,19 @@ impl Controller {
             let enabled = inventories.iter().any(|i| i.enabled.contains(&name));
             tracing::warn!(feature_flag = name, enabled, ?nodes, "interrupted feature flag change resolved");
             let begin = || Ask::Begin(turn.lease.clone(), name.clone());
-            self.step(&name, "begin", &nodes, ANSWER, begin).await?;
+            self.step(&name, "begin", &nodes, REPLY_TIMEOUT, begin).await?;
             if !enabled {
                 self.roll_back(turn, &name, &nodes).await;
                 continue;
             }
             let run = || Ask::Run(turn.lease.clone(), name.clone(), nodes.clone());
-            if let Err(error) = self.step(&name, "callback", &nodes, CALLBACK, run).await {
+            if let Err(error) = self.step(&name, "callback", &nodes, CALLBACK_TIMEOUT, run).await {
                 self.roll_back(turn, &name, &nodes).await;
                 return Err(error);
             }
-            self.step(&name, "enable", &nodes, ANSWER, || self.finish(turn, &name, true)).await?;
+            self.step(&name, "enable", &nodes, REPLY_TIMEOUT, || self.finish(turn, &name, true)).await?;
             let post = || Ask::PostEnable(turn.lease.clone(), name.clone(), nodes.clone(), true);
-            let _ = self.step(&name, "post_enable", &nodes, CALLBACK, post).await;
+            let _ = self.step(&name, "post_enable", &nodes, CALLBACK_TIMEOUT, post).await;
         }
         Ok(())
     }

@@ -59,13 +59,13 @@ struct Script {
 }
 
 /// How often a callback looks for its file.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Script {
     async fn play(&self, run: &Run) -> Result<(), String> {
         tokio::time::sleep(Duration::from_millis(self.sleep_ms)).await;
         while self.while_exists.as_ref().is_some_and(|path| path.exists()) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         assert!(!self.panics_on.contains(&run.node), "the definition of {} says so", run.flag.name);
         match self.fails_on.contains(&run.node) {

@@ -10,7 +10,7 @@ use super::catalogue::features;
 use super::registry::{Phase, Registry};
 
 /// A warning is repeated after this time.
-const AGAIN: Duration = Duration::from_secs(24 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// What the configuration says: `deprecated_features.permit.NAME`.
 pub type Permits = BTreeMap<String, bool>;
@@ -88,7 +88,7 @@ impl Told {
     /// Whether it is time to tell of the feature.
     pub fn is_due(&self, name: &str) -> bool {
         let mut told = self.at.lock();
-        if told.get(name).is_some_and(|at| at.elapsed() < AGAIN) {
+        if told.get(name).is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return false;
         }
         told.insert(name.to_owned(), Instant::now());

@@ -26,7 +26,7 @@ pub const LEASE: Duration = Duration::from_secs(30);
 /// How often a running callback looks whether its lease has run out. That another one was taken it is told at once.
 const LEASE_CHECK: Duration = Duration::from_millis(500);
 /// A file that could not be written is complained about this often.
-const ALERT: Duration = Duration::from_secs(60);
+const WRITE_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Whose turn it is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -341,7 +341,7 @@ impl Member {
                 }
             }
             Err(error) => {
-                if inner.unwritten.is_none_or(|told| told.elapsed() >= ALERT) {
+                if inner.unwritten.is_none_or(|told| told.elapsed() >= WRITE_ERROR_LOG_INTERVAL) {
                     tracing::error!(%error, "failed to save feature flags; they remain enabled");
                     inner.unwritten = Some(Instant::now());
                 }

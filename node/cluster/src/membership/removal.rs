@@ -23,10 +23,10 @@ use crate::abandon::{EXIT_NEEDS_OPERATOR, abandon};
 pub const STANDING: &str = "cluster.standing";
 
 /// Time between two looks at whether a leader is known; one that is missing twice in a row is asked about.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the one that is asked compares itself with the leader.
-const COMPARE: Duration = Duration::from_secs(3);
-const CALL: Duration = Duration::from_secs(5);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a member still belongs to the metadata group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub const ADVICE: &str = "this node was removed from the cluster and cannot run 
 
 pub(super) async fn ask(peer: &Peer, payload: Bytes, transport: &Transport) -> Result<Option<Standing>, CallError> {
     let target = CallTarget::Address(peer.address.clone());
-    let reply = transport.call(target, STANDING, payload, CALL).await?.one().await?;
+    let reply = transport.call(target, STANDING, payload, CALL_TIMEOUT).await?.one().await?;
     Ok(serde_json::from_slice(&reply).ok())
 }
 
@@ -114,7 +114,7 @@ impl LocalMember {
         if question.cluster != self.cluster.id {
             return Err(Unsure::OtherCluster);
         }
-        self.metadata.fence_membership(COMPARE).await?;
+        self.metadata.fence_membership(COMPARE_TIMEOUT).await?;
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let membership = status.ok_or(Unsure::Starting)?.membership;
         let id = NodeId::of_name(&question.from.name);
@@ -144,7 +144,7 @@ impl LocalMember {
 pub async fn watch(member: Arc<LocalMember>) {
     let mut leaderless = false;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let before = std::mem::replace(&mut leaderless, member.metadata.leader().is_none());
         if before && leaderless && member.was_removed().await {
             abandon(EXIT_NEEDS_OPERATOR, || tracing::error!("{ADVICE}"));

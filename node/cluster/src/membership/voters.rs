@@ -20,7 +20,7 @@ use crate::metadata::Metadata;
 pub const VOTERS: usize = 5;
 
 /// Time between two looks.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How a node stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -
 pub async fn watch(metadata: Metadata, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(host) = metadata.host() else { continue };
         let Some(status) = host.status(GroupId::METADATA) else { continue };
         let nodes: Vec<NodeId> = status.membership.members.iter().map(|m| m.node).collect();

@@ -10,7 +10,7 @@ use warren_metastore::tree::{Changes, Pattern};
 use warren_proto::ids::Reference;
 
 /// Nobody asked for so long: changes are not kept any more.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const FOLLOWER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Changes in one answer, about.
 const AT_ONCE: usize = 1000;
 
@@ -28,7 +28,7 @@ impl Followed {
         let mut kept = self.kept.lock();
         match &mut *kept {
             None => {}
-            Some((asked, _)) if asked.elapsed() > FORGOTTEN => *kept = None,
+            Some((asked, _)) if asked.elapsed() > FOLLOWER_IDLE_TIMEOUT => *kept = None,
             // It may have been applied before the first question was heard.
             Some((_, history)) if revision <= history.newest() => {}
             Some((_, history)) => {
@@ -52,10 +52,10 @@ impl Followed {
         &self,
         pattern: &Pattern,
         from: Option<Reference>,
-        patience: Duration,
+        timeout: Duration,
         applied: impl Fn() -> Reference,
     ) -> Result<(Vec<Event>, Reference), Compacted> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut seen = from;
         loop {
             let more = self.more.notified();

@@ -41,9 +41,9 @@ use crate::events::{Attributed, INTERNAL_USER, acting_user};
 /// Pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
 /// What others have applied is usually known in a millisecond. A write that waits longer for that asks them.
-const SOON: Duration = Duration::from_millis(10);
+const VISIBILITY_QUERY_DELAY: Duration = Duration::from_millis(10);
 /// Longest time that a look at something missing waits for this node to catch up.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Answered writes of which the machine is told at once, so that it forgets their replies.
 const ACKED_AT_ONCE: usize = 256;
 /// How long the machine remembers a reply beyond the caller's patience.
@@ -241,10 +241,10 @@ impl Metadata {
         &self,
         pattern: &Pattern,
         from: Option<Reference>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Vec<Event>, Reference), Compacted> {
         let applied = || self.shared.projections.peek().applied();
-        self.shared.followed.next(pattern, from, patience, applied).await
+        self.shared.followed.next(pattern, from, timeout, applied).await
     }
 
     /// The read models fed by the tree.
@@ -312,11 +312,11 @@ impl Metadata {
     async fn request(&self, write: &Write, deadline: Instant) -> (Result<Reply, WriteError>, u32) {
         let seq = self.next_seq.fetch_add(1, Ordering::Relaxed);
         let mut reply = self.shared.pending.lock().begin(seq);
-        let patience = deadline.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let time_ms = crate::clock::now_ms().max(self.shared.log_ms.load(Ordering::Relaxed));
         let request = Request {
             id: RequestId { origin: self.shared.origin, seq },
-            deadline_ms: time_ms + patience.as_millis() as u64 + DEDUP_MARGIN_MS,
+            deadline_ms: time_ms + timeout.as_millis() as u64 + DEDUP_MARGIN_MS,
             // Another one may have been sent twice.
             acked_below: 0,
         };
@@ -326,7 +326,7 @@ impl Metadata {
             return (Err(WriteError::Refused(MetaError::TxnTooLarge)), 0);
         }
         let (mut copies, mut next_copy) = (0, Instant::now());
-        let mut hurries = Some(next_copy + SOON);
+        let mut hurries = Some(next_copy + VISIBILITY_QUERY_DELAY);
         let outcome = loop {
             if Instant::now() >= next_copy {
                 next_copy = Instant::now() + RETRY;
@@ -401,7 +401,7 @@ impl Metadata {
     /// majority. Not for message paths.
     pub async fn find<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
         let found = look();
-        if found.is_none() && self.has_majority() && self.fence(LOOK_AGAIN).await.is_ok() {
+        if found.is_none() && self.has_majority() && self.fence(CATCH_UP_TIMEOUT).await.is_ok() {
             return look();
         }
         found

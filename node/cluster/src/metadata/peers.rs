@@ -9,7 +9,7 @@ use warren_proto::peer;
 use warren_raft::transport::{Lane, Transport};
 
 use super::Metadata;
-use super::visibility::{APPLIED, PATIENCE};
+use super::visibility::{APPLIED, VISIBILITY_TIMEOUT};
 use crate::peer_calls::{Callers, PeerCalls, reply_not_ready};
 
 impl Metadata {
@@ -49,7 +49,7 @@ impl Metadata {
             let Ok(index) = payload.as_ref().try_into().map(u64::from_be_bytes) else {
                 return replies.fail("invalid", "an index has eight bytes").await;
             };
-            let _ = tokio::time::timeout(PATIENCE, host.wait_applied(GroupId::METADATA, index)).await;
+            let _ = tokio::time::timeout(VISIBILITY_TIMEOUT, host.wait_applied(GroupId::METADATA, index)).await;
             match host.status(GroupId::METADATA) {
                 Some(status) => drop(replies.send(status.applied.to_be_bytes().to_vec()).await),
                 None => reply_not_ready(&replies).await,

@@ -26,11 +26,11 @@ use super::peers::send_one;
 pub const APPLIED: &str = "metadata.applied";
 
 /// How long the one that is asked waits before it says how far it is.
-pub const PATIENCE: Duration = Duration::from_millis(200);
+pub const VISIBILITY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a question that was not answered.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A node that has sent no command for so long is not told of others any more.
-const WAITS: Duration = Duration::from_secs(1);
+const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What this node knows of how far others are.
 pub(super) struct Visibility {
@@ -90,7 +90,7 @@ impl Visibility {
     /// Tells each node that waits how far all others are that are up.
     fn tell_waiting(&self, others: &[NodeId]) {
         let mut waiting = self.waiting.lock();
-        waiting.retain(|_, node| node.since.elapsed() <= WAITS);
+        waiting.retain(|_, node| node.since.elapsed() <= WRITER_IDLE_TIMEOUT);
         for (node, known) in waiting.iter_mut() {
             let applied = self.shown(others.iter().copied().filter(|other| other != node));
             let applied = applied.min(self.applied.load(Ordering::Acquire));
@@ -162,7 +162,7 @@ async fn ask(node: NodeId, transport: Transport, applied: Arc<watch::Sender<u64>
         };
         let reply = async {
             let question = Bytes::copy_from_slice(&index.to_be_bytes());
-            transport.call(CallTarget::Node(node), APPLIED, question, 2 * PATIENCE).await?.one().await
+            transport.call(CallTarget::Node(node), APPLIED, question, 2 * VISIBILITY_TIMEOUT).await?.one().await
         };
         let told = reply.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
         match told {

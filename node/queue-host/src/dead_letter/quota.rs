@@ -19,7 +19,7 @@ const RESERVE: usize = 8 << 10;
 /// Bytes that a message costs beside its size: its death record and bookkeeping.
 const OVERHEAD: u32 = 512;
 /// How long a queue keeps its place in a pool's line.
-const PATIENCE: Duration = Duration::from_secs(1);
+const POOL_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Memory for a queue's next messages, until it is dropped.
 pub(super) struct Lease {
@@ -52,7 +52,8 @@ type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireE
 /// A semaphore sets all free permits aside for its first waiter. Going to the back now and then lets smaller messages pass.
 async fn acquire(pool: Arc<Semaphore>, bytes: u32) -> Result<OwnedSemaphorePermit, AcquireError> {
     loop {
-        if let Ok(acquired) = tokio::time::timeout(PATIENCE, Arc::clone(&pool).acquire_many_owned(bytes)).await {
+        if let Ok(acquired) = tokio::time::timeout(POOL_WAIT_TIMEOUT, Arc::clone(&pool).acquire_many_owned(bytes)).await
+        {
             return acquired;
         }
     }
@@ -194,7 +195,7 @@ mod tests {
     async fn a_message_that_fits_passes_one_that_does_not() {
         let pools = Pools::new(LIMIT);
         let [_stalled, mut huge] = [1 << 20, u32::MAX].map(|size| stalled(&pools, size));
-        assert!(tokio::time::timeout(PATIENCE / 2, huge.turn()).await.is_err());
+        assert!(tokio::time::timeout(POOL_WAIT_TIMEOUT / 2, huge.turn()).await.is_err());
         let mut smaller = stalled(&pools, 300_000);
         assert_eq!(tokio::join!(has_turn(&mut huge), has_turn(&mut smaller)), (false, true));
     }

@@ -32,7 +32,7 @@ const BYTES_PER_SECOND: usize = 4 << 20;
 /// Pending bytes that cost less to send twice than to wait for.
 const CHEAP_RESEND_BYTES: usize = 16 << 10;
 /// How long a publish may wait for a first leader before it is refused.
-const FIRST_LEADER: Duration = Duration::from_secs(5);
+const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pending publishes and commands are sent again when nothing was heard for this long.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// Pause before asking for a leader again.
@@ -635,7 +635,7 @@ impl QueueClient {
         if self.is_idle() || (self.deferred.is_some() && self.waiting_since.is_none()) {
             return false;
         }
-        let waited = self.waiting_since.is_some_and(|since| now.duration_since(since) >= FIRST_LEADER);
+        let waited = self.waiting_since.is_some_and(|since| now.duration_since(since) >= FIRST_LEADER_TIMEOUT);
         let unasked = self.leader.is_none() || matches!(self.registration, Registration::Asked(_));
         if waited
             && !self.waits_for_leader

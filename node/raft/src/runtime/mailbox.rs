@@ -127,8 +127,8 @@ impl<M: StateMachine> Mailbox<M> {
     }
 
     /// The same, but does not wait longer than this.
-    pub fn send_timeout(&self, mail: Mail<M>, patience: Duration) -> Result<(), SendTimeoutError<Mail<M>>> {
-        self.post(|| self.mails.send_timeout(mail, patience))
+    pub fn send_timeout(&self, mail: Mail<M>, timeout: Duration) -> Result<(), SendTimeoutError<Mail<M>>> {
+        self.post(|| self.mails.send_timeout(mail, timeout))
     }
 
     /// Mails that wait for the thread.

@@ -63,7 +63,7 @@ struct Bounds {
 
 /// How long frames are taken for a lane that has no stream: long enough for a redial, short enough that a peer which
 /// is gone pins nothing.
-pub(crate) const HOLD: Duration = Duration::from_secs(2);
+pub(crate) const REDIAL_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What may wait in a lane although the node's limit is reached: a snapshot must not shut out appends.
 const GUARANTEED_BYTES: usize = 4 << 20;
@@ -132,7 +132,7 @@ impl Outbox {
         self.waiting_bytes() >= GUARANTEED_BYTES && frame.encoded_len() > SMALL_FRAME
     }
 
-    /// Takes a frame, or gives it back: the lane is full, or has had no stream for [`HOLD`].
+    /// Takes a frame, or gives it back: the lane is full, or has had no stream for [`REDIAL_HOLD_TIMEOUT`].
     #[allow(clippy::result_large_err, reason = "giving the frame back is the point")]
     pub(crate) fn push(&self, frame: Frame) -> Result<(), Frame> {
         let bounds = self.lane.bounds();
@@ -141,7 +141,7 @@ impl Outbox {
         let mut state = self.state.lock();
         match state.phase {
             LaneState::Open => {}
-            LaneState::DownSince(at) if at.elapsed() < HOLD => {}
+            LaneState::DownSince(at) if at.elapsed() < REDIAL_HOLD_TIMEOUT => {}
             LaneState::DownSince(_) | LaneState::Closed => return Err(frame),
         }
         let frames = self.frames.load(Ordering::Relaxed);
@@ -214,7 +214,7 @@ impl Outbox {
     }
 
     /// The attempt is over. Frames accepted for a stream that was open are lost with it, so that none is delivered
-    /// after a gap that the sender was not told of; before, they may wait for the next attempt, up to [`HOLD`].
+    /// after a gap that the sender was not told of; before, they may wait for the next attempt, up to [`REDIAL_HOLD_TIMEOUT`].
     /// Answers whether the lane had been open.
     pub(crate) fn detach(&self) -> bool {
         let mut state = self.state.lock();
@@ -226,7 +226,7 @@ impl Outbox {
                 true
             }
             LaneState::DownSince(at) => {
-                if at.elapsed() >= HOLD {
+                if at.elapsed() >= REDIAL_HOLD_TIMEOUT {
                     self.clear(&mut state);
                 }
                 false

@@ -37,7 +37,7 @@ use super::wire::peer_server::{Peer, PeerServer};
 use super::{Inner, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, PeerEvent};
 
 /// Of how many beats one is answered, where this node's own do not: enough for a peer whose silence limit is ten.
-const ANSWER_EVERY: u64 = 3;
+const BEATS_PER_REPLY: u64 = 3;
 
 /// Interval between checks of a throttled lane.
 const THROTTLE_POLL: Duration = Duration::from_millis(1);
@@ -287,7 +287,7 @@ impl PeerService {
             inlet.received.fetch_add(frame.encoded_len() as u64, Ordering::Relaxed);
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.noted(peer.node, life, beat);
-                if !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % ANSWER_EVERY == 0 {
+                if !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % BEATS_PER_REPLY == 0 {
                     // An answer that still waits to be sent says as much.
                     let _ = acks.try_send(Ok(LaneAck {}));
                 }

@@ -81,7 +81,7 @@ const QUIET_KEEPALIVE: Duration = Duration::from_secs(20);
 /// A node's own beats are due so soon after the last that another's bring them forward.
 const FOLLOW_AFTER: Duration = Duration::from_millis(80);
 /// So much longer than the one that it follows does a node wait before it begins by itself.
-const FOLLOWS_LATER: Duration = Duration::from_millis(10);
+const FOLLOWER_BEAT_DELAY: Duration = Duration::from_millis(10);
 /// HTTP/2 flow control: what may be under way on a connection.
 const WINDOW: u32 = 4 << 20;
 /// Largest message taken from a peer. Callers keep frames below 8 MiB where they can; a client's message, of 512 MiB at most, goes in
@@ -556,7 +556,7 @@ impl Inner {
                 }
             };
             let now = Instant::now();
-            next = now + if leads { BEAT_INTERVAL } else { BEAT_INTERVAL + FOLLOWS_LATER };
+            next = now + if leads { BEAT_INTERVAL } else { BEAT_INTERVAL + FOLLOWER_BEAT_DELAY };
             let late = now.saturating_duration_since(last).saturating_sub(BEAT_INTERVAL);
             // Scheduling noise is part of what the detector measures; a suspended process is not.
             let stalled = if late > BEAT_INTERVAL { late } else { Duration::ZERO };

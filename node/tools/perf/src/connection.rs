@@ -17,7 +17,7 @@ use super::inbox::Inbox;
 use crate::Uri;
 
 /// How long a broker may take to answer a request. Declaring queues on a loaded cluster takes seconds.
-const ANSWER: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 pub use warren_client::amqp091::CHANNEL;
 
 /// An open connection with an open channel.
@@ -128,7 +128,7 @@ impl Connection {
     ) -> io::Result<T> {
         method.into().write_frame(channel, &mut self.out);
         self.send().await?;
-        let received = timeout(ANSWER, self.receive()).await??;
+        let received = timeout(REPLY_TIMEOUT, self.receive()).await??;
         reply(received).ok_or_else(unexpected)
     }
 

@@ -41,9 +41,9 @@ pub use warren_client::stream::Client as StreamClient;
 /// How often the end of the run is looked for.
 const POLL: Duration = Duration::from_millis(20);
 /// How long consumers may lag behind the producers' end.
-const DRAIN: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Consumers that get nothing for this long after the producers' end are done.
-const QUIET: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What producers and consumers speak.
 #[derive(Debug, Clone, Copy)]
@@ -201,7 +201,7 @@ async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
     while producers.join_next().await.is_some() {}
     drain(plan, &run, &consumers).await;
     run.stop_consuming.store(true, Relaxed);
-    let _ = timeout(DRAIN, async { while consumers.join_next().await.is_some() {} }).await;
+    let _ = timeout(DRAIN_TIMEOUT, async { while consumers.join_next().await.is_some() {} }).await;
     if let Some(display) = display {
         display.abort();
         progress::clear();
@@ -249,7 +249,7 @@ async fn drain(plan: &Plan, run: &Run, consumers: &JoinSet<()>) {
     if plan.consumers.is_empty() || plan.producers.is_empty() {
         return;
     }
-    let deadline = Instant::now() + DRAIN;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     let mut last = (run.totals.consumed.load(Relaxed), Instant::now());
     while Instant::now() < deadline && !consumers.is_empty() {
         let totals = &run.totals;
@@ -258,7 +258,7 @@ async fn drain(plan: &Plan, run: &Run, consumers: &JoinSet<()>) {
             last = (consumed, Instant::now());
         }
         let caught_up = consumed >= totals.published.load(Relaxed);
-        if caught_up || last.1.elapsed() > QUIET {
+        if caught_up || last.1.elapsed() > IDLE_TIMEOUT {
             return;
         }
         sleep(POLL).await;

@@ -32,7 +32,7 @@ const USER: &str = "definitions";
 const MAX_NOTICES: usize = 1000;
 
 /// Pause before what waited for the cluster's nodes is imported again.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How far an import is, for whoever looks.
 #[derive(Debug, Default)]
@@ -160,7 +160,7 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
             Err(error) if error.timed_out => {
                 tracing::warn!(%error, "queues and bindings of definitions were not all imported yet");
                 drop(here);
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             Err(error) => tracing::error!(%error, "queues and bindings of definitions were not all imported"),

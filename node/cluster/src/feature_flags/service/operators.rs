@@ -15,7 +15,7 @@ use crate::feature_flags::states::State;
 use crate::metadata::Metadata;
 
 /// How long a node has to answer about others.
-const OTHERS: Duration = Duration::from_secs(10);
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl FeatureFlags {
     /// All flags and deprecated features of this node with their state: `enabled`, `disabled`, `state_changing`, and
@@ -39,7 +39,7 @@ impl FeatureFlags {
     pub async fn inventories(&self) -> Vec<Inventory> {
         let me = self.member.node().to_owned();
         let nodes = self.cluster.members().into_iter().filter(|node| *node != me && self.cluster.is_running(node));
-        let asked: Vec<_> = nodes.map(|node| self.cluster.ask(&node, Ask::Inventory, OTHERS)).collect();
+        let asked: Vec<_> = nodes.map(|node| self.cluster.ask(&node, Ask::Inventory, INVENTORY_TIMEOUT)).collect();
         let mut all = vec![self.inventory()];
         all.extend(join_all(asked).await.into_iter().filter_map(|reply| match reply {
             Ok(AskReply::Inventory(inventory)) => Some(*inventory),

@@ -28,7 +28,7 @@ const JOIN_TIME: Duration = Duration::from_secs(300);
 /// How long it may hold the turn.
 const JOIN_HOLD: Duration = Duration::from_secs(120);
 /// A node that is asked is given up soon after it is seen down.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl FeatureFlags {
     /// Registers the calls by which other nodes read and change this node's flags.
@@ -176,7 +176,7 @@ impl Nodes for Cluster {
             let payload = serde_json::to_vec(&ask).map_err(|error| AskError::Failed(error.to_string()))?;
             let down = async {
                 while transport.is_up(id) {
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
             let asked = async {

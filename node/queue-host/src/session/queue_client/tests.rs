@@ -197,7 +197,7 @@ fn a_first_publish_of_a_session_that_waits_for_leaders_is_never_refused() {
     f.client.waits_for_leader = true;
     f.publish(1..=2);
     f.flush(None);
-    assert!(f.tick(FIRST_LEADER * 100));
+    assert!(f.tick(FIRST_LEADER_TIMEOUT * 100));
     f.client.resend(A, f.now, &mut f.sent);
     assert_eq!((f.publishes(), f.resolved), (vec![(A, 1, 2)], Vec::new()));
 }
@@ -211,7 +211,7 @@ fn a_first_publish_that_an_unanswered_attempt_may_have_proposed_is_not_refused()
     assert!(f.tick(RESEND_AFTER));
     f.client.resend(A, f.now, &mut f.sent);
     f.client.refused(None, A, false, Some(1), f.now);
-    f.tick(FIRST_LEADER * 2);
+    f.tick(FIRST_LEADER_TIMEOUT * 2);
     assert!(f.resolved.is_empty());
     assert!(!f.enqueued(1, 1, EnqueueOutcome::Enqueued));
     assert_eq!(f.resolved, [(1, true)]);
