@@ -12,7 +12,7 @@ mod classic_queues;
 mod clients;
 mod clocks;
 mod command_line;
-mod damage;
+mod corruption;
 mod definitions;
 mod deployment;
 mod differential;

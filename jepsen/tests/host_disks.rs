@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use warren_jepsen::host::folder::DirectoryDisk;
+use warren_jepsen::host::directory::DirectoryDisk;
 use warren_jepsen::host::image::{FileSystem, ImageDisk};
 use warren_jepsen::host::runs::Claim;
 use warren_jepsen::host::{Ability, Disk, DiskFault, clean, fault};

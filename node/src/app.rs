@@ -5,7 +5,7 @@
 //! id, arguments and environment. So nothing of an app outlives it: no thread, open file or half of a state. The two sockets
 //! are away for as long as that takes; the lock of the data directory is held meanwhile. What is to happen to the data, as
 //! for `reset`, is written down before and done by the process that starts, which alone has no database open
-//! (`warren_broker::membership::next_life`).
+//! (`warren_broker::membership::reset_or_join`).
 
 use std::io;
 use std::os::unix::process::CommandExt as _;

@@ -17,7 +17,7 @@ use warren_broker::feature_flags::{FeatureFlags, FlagSettings, FlagsError};
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::{IdentityError, NodeIdentity};
-use warren_broker::membership::{dns, next_life};
+use warren_broker::membership::{dns, reset_or_join};
 use warren_broker::metadata::WriteLimits;
 use warren_broker::start::StartError;
 use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
@@ -285,7 +285,7 @@ impl Server {
         let definitions = Definitions::read(&settings.definitions)
             .map_err(|why| Refused::new(Exit::Config, format!("failed to import definitions: {why}")))?;
         let mut node_config = self.node_config();
-        next_life::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
+        reset_or_join::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
         // What the node would have without its data: all that a node whose app is stopped says.
         let blank_flags = FeatureFlags::open(

@@ -7,7 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::amqp091::ShortStr;
-use crate::amqp091::octets::{ByteReader, put_long, put_short, put_sized};
+use crate::amqp091::primitives::{ByteReader, put_long, put_short, put_sized};
 
 /// Tables and arrays inside each other, at most, so that a hostile table cannot exhaust the stack.
 pub const MAX_DEPTH: usize = 128;

@@ -276,7 +276,7 @@ async fn fails_syncs(ground: &Ground) -> Tried {
     if let Err(error) = &ground.library {
         return refuse(&error.to_string());
     }
-    let disk = super::folder::DirectoryDisk::create(
+    let disk = super::directory::DirectoryDisk::create(
         ground.run,
         &ground.run.directory(),
         2,

@@ -1,12 +1,12 @@
 //! What a run needs of its host: a network between the nodes, a disk for each, both of which can be broken.
 
 pub mod clean;
+pub mod directory;
 pub mod doctor;
 pub mod fault;
-pub mod folder;
 pub mod image;
-pub mod links;
 pub mod netns;
+pub mod network_state;
 pub mod probe;
 pub mod proxy;
 pub mod runs;
@@ -27,10 +27,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-pub use links::{Cut, NetworkState, PathState, Shape};
+pub use network_state::{Cut, NetworkState, PathState, Shape};
 
 use crate::options::{DiskKind, NetKind};
-use folder::DirectoryDisk;
+use directory::DirectoryDisk;
 use image::{FileSystem, ImageDisk};
 use netns::NetnsNetwork;
 use runs::{Claim, RunId};

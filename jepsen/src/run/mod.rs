@@ -1,7 +1,7 @@
 //! The phases of a run: nodes start, clients work, faults come and go, everything is healed, and the cluster has to be well
 //! again before the last reads.
 
-mod folder;
+mod directory;
 mod gate;
 mod metrics;
 mod progress;
@@ -29,7 +29,7 @@ use crate::random::Streams;
 use crate::report;
 use crate::workload::{self, Workload};
 
-pub use folder::utc;
+pub use directory::utc;
 
 /// Time without faults after the clients began.
 const QUIET: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
     if options.nodes == 0 || options.nodes > 9 {
         return Err(Failure::Arguments("--nodes takes 1 to 9".to_owned()));
     }
-    let directory = folder::create(&options, seed)?;
+    let directory = directory::create(&options, seed)?;
     let spare = if nemesis::joins(&options) || options.workload.iter().any(|name| name == "members") {
         nemesis::SPARE
     } else {

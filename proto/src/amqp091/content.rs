@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::Frame;
-use super::octets::ByteReader;
+use super::primitives::ByteReader;
 use super::properties::PropertiesRef;
 use super::reply::{ProtocolError, ReplyCode};
 

@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::{FRAME_END, FrameKind};
-use super::octets::{Argument, ArgumentReader, ArgumentWriter, MalformedArguments, Reserved};
+use super::primitives::{Argument, ArgumentReader, ArgumentWriter, MalformedArguments, Reserved};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::ShortStr;
 use crate::table::FieldTable;

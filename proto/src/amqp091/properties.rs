@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::octets::{ByteReader, MalformedArguments, put_short, put_sized};
+use super::primitives::{ByteReader, MalformedArguments, put_short, put_sized};
 use super::short_str::ShortStr;
 use crate::table::{FieldTable, FieldValue, TableRef};
 

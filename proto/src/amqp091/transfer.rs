@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::content::BASIC_CLASS;
 use super::frame::{FRAME_END, FRAME_OVERHEAD, FrameKind, put_frame_head};
 use super::method::{BasicAck, BasicDeliver, BasicGetOk, BasicPublish, BasicReturn};
-use super::octets::{ByteReader, MalformedArguments, put_short};
+use super::primitives::{ByteReader, MalformedArguments, put_short};
 use super::reply::{ProtocolError, ReplyCode};
 use super::short_str::fitting;
 use crate::egress::FrameSink;

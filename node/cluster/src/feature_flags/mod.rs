@@ -6,7 +6,7 @@
 //! a node's flags, a [`Controller`](controller::Controller) changes those of all nodes, and [`FeatureFlags`] is both with
 //! what a node needs of them.
 
-mod card;
+mod advertised;
 pub mod catalogue;
 pub mod controller;
 mod defect;

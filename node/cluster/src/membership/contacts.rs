@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::LocalMember;
 use super::formation::Peer;
 use super::identity_file::IdentityError;
-use super::next_life::write;
+use super::reset_or_join::write;
 
 const CONTACTS: &str = "contacts.json";
 

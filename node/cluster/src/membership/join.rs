@@ -12,8 +12,8 @@ use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::formation::{self, Hello, NoHello, Peer};
 use super::identity_file::{Cluster, NodeIdentity};
-use super::next_life::PendingResetOrJoin;
 use super::removal::{self, Question};
+use super::reset_or_join::PendingResetOrJoin;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{Inventory, join_turn};
 

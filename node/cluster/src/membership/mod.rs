@@ -10,8 +10,8 @@ pub mod hello;
 pub mod identity_file;
 pub mod join;
 mod local_member;
-pub mod next_life;
 pub mod removal;
+pub mod reset_or_join;
 pub mod standalone;
 pub mod voters;
 

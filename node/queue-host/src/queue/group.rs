@@ -21,8 +21,8 @@ use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreEr
 
 use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
-use crate::queue::links::QueueTransport;
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
+use crate::queue::queue_transport::QueueTransport;
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 

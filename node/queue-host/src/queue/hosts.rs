@@ -16,9 +16,9 @@ use warren_raft::runtime::{CreateError, Host, HostError};
 
 use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
-use super::links::{LocalQueues, QueueTransport};
 use super::machine::GroupMachine;
 use super::protocol::{NO_TERM, QueueItem, ToQueue};
+use super::queue_transport::{LocalQueues, QueueTransport};
 use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.

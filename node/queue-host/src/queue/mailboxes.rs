@@ -2,8 +2,8 @@
 
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::links::QueueTransport;
 use super::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+use super::queue_transport::QueueTransport;
 
 /// The stats of this node's queues: all, or those among `only`.
 pub(super) fn local_stats(

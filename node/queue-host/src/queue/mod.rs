@@ -14,4 +14,4 @@ pub mod policies;
 pub mod quarantine;
 mod stream;
 
-pub use crate::queue_rpc::{links, protocol};
+pub use crate::queue_rpc::{protocol, queue_transport};

@@ -17,7 +17,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
-use super::links::QueueTransport;
+use super::queue_transport::QueueTransport;
 use super::router::QueueRouter;
 
 /// How long a new connection waits for older ones to end.

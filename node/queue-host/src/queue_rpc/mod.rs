@@ -3,9 +3,9 @@
 pub mod client_ids;
 mod home;
 mod lifecycle;
-pub mod links;
 pub mod mailbox;
 pub mod protocol;
+pub mod queue_transport;
 pub mod registry;
 pub mod router;
 pub(crate) mod small;

@@ -12,8 +12,8 @@ use warren_raft::machine::EntryReader;
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Failure, Unavailable};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
-use crate::queue_rpc::links::QueueTransport;
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
+use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 
 /// How long an operation waits for a queue that has no leader.

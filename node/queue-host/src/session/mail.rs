@@ -8,9 +8,9 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 
-use crate::queue_rpc::links::QueueTransport;
 use crate::queue_rpc::mailbox::MailBatch;
 use crate::queue_rpc::protocol::QueuedMessage;
+use crate::queue_rpc::queue_transport::QueueTransport;
 
 /// Bytes at which a batch is closed. A subscriber encodes a whole batch at once.
 const BATCH_BYTES: usize = 60 << 10;

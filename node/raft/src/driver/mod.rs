@@ -13,7 +13,6 @@ mod counters;
 mod election;
 mod entry_cache;
 mod fault;
-mod figures;
 mod group;
 mod hibernation;
 mod log;
@@ -29,11 +28,12 @@ mod shared;
 mod snapshot_receive;
 mod snapshot_send;
 mod snapshot_take;
+mod stats;
 mod status;
 #[cfg(test)]
 mod tests;
+mod verified_prefix;
 mod versions;
-mod vouch;
 mod wire;
 
 use std::collections::VecDeque;
@@ -48,7 +48,6 @@ pub use config::DriverConfig;
 pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
 pub use fault::Fault;
-pub use figures::DriverStats;
 #[cfg(any(test, fuzzing))]
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
@@ -56,6 +55,7 @@ pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopR
 pub use read_quota::ReadQuota;
 #[cfg(any(test, fuzzing))]
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
+pub use stats::DriverStats;
 pub use status::{GroupStatus, MemberStatus};
 
 use crate::log_store::{LogStore, Write};

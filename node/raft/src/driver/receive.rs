@@ -8,7 +8,7 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind};
 use super::group::Group;
 use super::output::StopReason;
 use super::shared::Shared;
-use super::vouch::VerifiedPrefix;
+use super::verified_prefix::VerifiedPrefix;
 use super::{Driver, wire};
 use crate::machine::StateMachine;
 

@@ -1,6 +1,6 @@
 //! The store on real directories: what is written comes back, now and after a restart.
 
-mod damage;
+mod corruption;
 mod huge;
 mod segment_size;
 
@@ -170,7 +170,7 @@ fn a_process_killed_during_a_flush_leaves_two_logs_with_room_and_lost_records_ar
     let newer = newest_wal(&dir);
     assert_ne!(newer.file_name().unwrap(), older);
     fs::copy(&newer, killed.path().join(newer.file_name().unwrap())).unwrap();
-    let corrupted = damage::copy_of(&killed);
+    let corrupted = corruption::copy_of(&killed);
     assert_eq!(open(&killed).entries(G, 1, u64::MAX, u64::MAX).unwrap(), entries(1..=300, 1, 60));
 
     let mut log = fs::read(corrupted.path().join(&older)).unwrap();

@@ -13,9 +13,9 @@
 mod call;
 mod connection;
 mod dial;
+mod dialer;
 mod fragment;
 mod lane;
-mod link;
 mod listener;
 mod liveness;
 mod relay;
@@ -64,7 +64,7 @@ pub use tested::MetaKv;
 pub use traffic::PeerTraffic;
 
 use dial::Identity;
-use link::RemotePeer;
+use dialer::RemotePeer;
 use listener::Inlet;
 use liveness::{Change, Detector};
 use threads::Threads;
@@ -308,7 +308,7 @@ impl Transport {
         }
         let remote =
             Arc::new(RemotePeer::new(node, name.to_owned(), address.to_owned(), self.inner.stop.child_token()));
-        link::start(&self.inner, &remote);
+        dialer::start(&self.inner, &remote);
         remotes.insert(node, remote);
     }
 

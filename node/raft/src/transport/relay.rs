@@ -28,7 +28,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{RelayGrant, RelayRequest};
 
 use super::dial::{self, CONNECT_TIME, DialError, not_connected};
-use super::link::RemotePeer;
+use super::dialer::RemotePeer;
 use super::secret::{self, NONCE_LEN};
 use super::wire::peer_client::PeerClient;
 use super::{Inner, Transport};

@@ -9,7 +9,7 @@ use serde::Serialize;
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::join::{Joined, join};
-use warren_broker::membership::next_life::PendingResetOrJoin;
+use warren_broker::membership::reset_or_join::PendingResetOrJoin;
 use warren_raft::transport::{CallError, CallTarget};
 
 use crate::forget::{self, LastReplica};

@@ -14,7 +14,7 @@
 mod cache;
 mod checkpoint;
 mod compaction;
-mod damage;
+mod corruption;
 mod directory;
 mod driver;
 mod error;
@@ -31,7 +31,7 @@ mod store;
 mod traffic;
 mod writer;
 
-pub use damage::Corruption;
+pub use corruption::Corruption;
 pub use error::StoreError;
 pub use reader::Reader;
 pub use record::NewMessage;

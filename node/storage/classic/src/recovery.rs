@@ -8,7 +8,7 @@ use warren_proto::ids::GroupId;
 use warren_queues::classic::Entry;
 
 use crate::checkpoint::{self, Checkpoint, CleanShutdown, MessageCounts};
-use crate::damage::Corruption;
+use crate::corruption::Corruption;
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::Result;
 use crate::index::{Block, Index, Usage};

@@ -11,7 +11,7 @@ use warren_proto::ids::GroupId;
 use warren_queues::MsgIds;
 
 use crate::checkpoint::{self, CleanShutdown};
-use crate::damage::Corruption;
+use crate::corruption::Corruption;
 use crate::directory::{Directory, MANIFEST};
 use crate::driver::{Driver, Signal};
 use crate::error::{Result, StoreError, at};

@@ -11,7 +11,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallReplies, CallTarget, Incompatibility, Introduction, Replies, Transport};
 
 use super::FeatureFlags;
-use crate::feature_flags::card::AdvertisedFlags;
+use crate::feature_flags::advertised::AdvertisedFlags;
 use crate::feature_flags::controller::Nodes;
 use crate::feature_flags::inventory::{Incompatible, Inventory, check_compatible};
 use crate::feature_flags::member::{Ask, AskError, AskReply, Member};

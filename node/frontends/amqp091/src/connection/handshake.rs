@@ -14,7 +14,7 @@ use warren_proto::amqp091::{
     Method, ProtocolError, ReplyCode, Tuning,
 };
 
-use super::link::{FramedError, FramedSocket};
+use super::framed_socket::{FramedError, FramedSocket};
 use super::login::{Mechanism, login};
 use crate::errors::from_broker;
 use crate::settings::Settings;

@@ -1,9 +1,9 @@
 //! One connection: a task that reads, handles and writes, and owns the channels.
 
 mod blocked;
+mod framed_socket;
 pub mod handshake;
 mod heartbeat;
-mod link;
 pub mod login;
 mod running;
 
@@ -16,8 +16,8 @@ use warren_net::{Handler, Socket};
 use warren_proto::amqp091::{ConnectionClose, HEADER_0_9_1, ProtocolError};
 
 use crate::settings::Settings;
+use framed_socket::{FramedError, FramedSocket};
 use handshake::{Opened, handshake};
-use link::{FramedError, FramedSocket};
 use running::Running;
 
 /// Serves clients whose protocol header has been read.

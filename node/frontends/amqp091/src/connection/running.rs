@@ -29,8 +29,8 @@ use warren_proto::amqp091::{
 use warren_proto::ids::SessionRef;
 
 use super::blocked::{self, Blocked};
+use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, Wake};
 use super::handshake::Opened;
-use super::link::{FLUSH_AT, FramedError, FramedSocket, Wake};
 use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
 use busy::{Busy, Late, Operation};

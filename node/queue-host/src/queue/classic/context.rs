@@ -10,7 +10,7 @@ use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::dead_letter::DeadLetters;
-use crate::queue::links::QueueTransport;
+use crate::queue::queue_transport::QueueTransport;
 
 /// What the classic queues of this node share.
 pub struct Context {

@@ -5,7 +5,7 @@
 //! of what it has written. A message that is not in the store's cache is read by the receiving side, when its turn comes.
 
 mod context;
-mod damage;
+mod corruption;
 mod deliveries;
 mod host;
 mod publish;
@@ -14,6 +14,6 @@ mod requests;
 mod stats;
 
 pub use context::Context;
-pub use damage::report_corruption;
+pub use corruption::report_corruption;
 pub use host::ClassicHost;
 pub use host::{Machines, recover};

@@ -7,10 +7,10 @@ use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, 
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::{Awaited, AwaitedEntry, Awaits, QuorumMachine, Staged};
-use crate::queue::links::QueueTransport;
 use crate::queue::protocol::{
     EnqueueOutcome, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue, ToSession,
 };
+use crate::queue::queue_transport::QueueTransport;
 
 impl QuorumMachine {
     /// Confirms what nobody else may have yet.

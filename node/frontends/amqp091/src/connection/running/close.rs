@@ -12,7 +12,7 @@ use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolE
 use super::{End, Running, Slot, method_of};
 use crate::channel::{Channel, TEARDOWN_TIMEOUT};
 use crate::connection::close_method;
-use crate::connection::link::{FramedError, FramedSocket};
+use crate::connection::framed_socket::{FramedError, FramedSocket};
 
 /// How long the close handshake may take, if the heartbeat interval is not shorter.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
