@@ -95,7 +95,7 @@ fn an_orderly_stop_is_quick_says_goodbye_to_clients_and_exits_with_zero() {
 }
 
 #[test]
-fn a_second_process_on_a_data_folder_refuses_to_start() {
+fn a_second_process_on_a_data_directory_refuses_to_start() {
     let cluster = Cluster::start(1);
     let output = cluster[0].server_command().output().unwrap();
     assert_eq!(output.status.code(), Some(78));

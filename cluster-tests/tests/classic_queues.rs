@@ -75,7 +75,7 @@ fn clients_of_another_node_go_on_after_either_node_stood_still() {
 }
 
 #[test]
-fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_answers_mean_nothing() {
+fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_settlements_mean_nothing() {
     let mut cluster = Cluster::start(3);
     let runtime = runtime();
     let (connection, far, mut consumer, old) = runtime.block_on(async {
@@ -215,7 +215,7 @@ fn publishers_of_a_fanout_go_on_when_the_node_of_one_queue_is_down() {
 }
 
 #[test]
-fn a_closed_channel_gives_back_what_it_holds_although_another_queue_has_lost_its_majority() {
+fn a_closed_channel_requeues_what_it_holds_although_another_queue_has_lost_its_majority() {
     let cluster = Cluster::start(3);
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();

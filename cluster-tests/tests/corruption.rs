@@ -275,7 +275,7 @@ fn a_bit_in_the_metadata_is_refused_and_the_queues_outlive_the_repair() {
 }
 
 #[test]
-fn damaged_metadata_snapshots_on_two_of_five_nodes_cost_no_queue() {
+fn corrupted_metadata_snapshots_on_two_of_five_nodes_cost_no_queue() {
     let mut cluster = Setup::new().line("metadata_store.khepri.snapshot_interval = 20").start(5);
     let queues: Vec<String> = (0..10).map(|number| format!("five-{number}")).collect();
     runtime().block_on(async {

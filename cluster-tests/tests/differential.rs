@@ -15,7 +15,7 @@ fn the_tester_allows_only_documented_differences() {
 
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
-fn rabbitmq_4_2_answers_alike() {
+fn rabbitmq_4_2_replies_alike() {
     let (cluster, rabbitmq) = (Setup::new().http().start(1), RabbitMq::start("4.2.5", "rabbit1"));
     let (ports, seconds) = (&rabbitmq.describe()[0], variable("WARREN_TEST_SECONDS", 600));
     Program::python("differential_suite.py")

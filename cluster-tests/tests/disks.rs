@@ -166,7 +166,7 @@ fn corrupt(file: &Path) {
 }
 
 #[test]
-fn damage_before_the_logs_end_is_refused_with_the_files_name_and_the_way_out() {
+fn corruption_before_the_logs_end_is_refused_with_the_files_name_and_the_way_out() {
     let mut cluster = Cluster::start(3);
     let queue = "damaged";
     let runtime = runtime();

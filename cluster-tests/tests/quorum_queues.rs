@@ -278,7 +278,7 @@ fn amqplib_programs_use_them_as_well() {
 
 /// One that is cut off for less than that keeps them, and may answer.
 #[test]
-fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_answers_them() {
+fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_settles_them() {
     let cluster = Cluster::start(3);
     let counts = |node: usize| {
         let rows = cluster[node].ctl_rows(&["list_queues", "messages_ready", "messages_unacknowledged"])?;

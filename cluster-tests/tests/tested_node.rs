@@ -119,7 +119,7 @@ fn registers_and_lists_are_the_same_on_every_node() {
 }
 
 #[test]
-fn only_who_knows_the_secret_is_answered_and_keeps_the_connection() {
+fn only_who_knows_the_secret_gets_a_reply_and_keeps_the_connection() {
     let cluster = Setup::new().tested().start(1);
     runtime().block_on(async {
         for wrong in ["", "secret", &format!("{}x", cluster[0].secret())] {
@@ -244,7 +244,7 @@ fn a_node_that_does_not_sync_notices_no_failed_sync() {
 }
 
 #[test]
-fn a_node_cut_off_answers_reads_only_where_it_breaks_its_promise() {
+fn a_node_cut_off_serves_reads_only_where_it_breaks_its_promise() {
     let mut cluster = Setup::new().tested().lay_out(3);
     cluster[2].add_argument("--unsafe-local-reads");
     cluster.start_all();

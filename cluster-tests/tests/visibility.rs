@@ -14,7 +14,7 @@ use warren_proto::test_service::{FailpointRequest, GroupsRequest};
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_binding_routes_on_every_node_once_it_is_answered() {
+fn a_binding_routes_on_every_node_once_it_gets_a_reply() {
     let mut cluster = Cluster::start(3);
     Program::python("visible.py").arg("--ports", cluster.ports()).pass();
     // Nobody waits for a node that is down.

@@ -152,7 +152,7 @@ async fn ext4_syncs_are_slow_or_fail_once_as_the_library_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_is_full_and_stands_still_for_those_that_use_it() {
+async fn a_directory_is_full_and_stands_still_for_those_that_use_it() {
     let run = Run::new();
     let disk = DirectoryDisk::create(run.0.run, &run.0.run.directory(), 0, Some(run.library())).unwrap();
     assert!(disk.can(Ability::Fill) && disk.can(Ability::Freeze) && !disk.can(Ability::PowerLoss));

@@ -140,7 +140,7 @@ async fn delay_and_bandwidth_are_as_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_without_rights_has_proxies_and_folders() {
+async fn a_host_without_rights_has_proxies_and_directories() {
     let directory = tempfile::tempdir().unwrap();
     let wanted = Wanted { net: NetKind::Proxy, disk: DiskKind::Dir, nodes: 2, directory: directory.path().to_owned() };
     let host = open(&wanted).await.unwrap();

@@ -136,7 +136,7 @@ fn datagrams(network: &TapNetwork, from: usize, to: usize) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_are_lost_doubled_overtaken_and_damaged_as_often_as_asked_for() {
+async fn frames_are_lost_doubled_overtaken_and_corrupted_as_often_as_asked_for() {
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 2).unwrap();
     let try_shape = async |shape| {

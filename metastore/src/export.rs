@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_damaged_is_refused_with_its_line() {
+    fn what_is_cut_off_or_corrupted_is_refused_with_its_line() {
         let text = exported(&started());
         let import = |lines: &[String]| super::import(lines.iter().map(String::as_str)).unwrap_err();
         let nodes = text.len() as u64 - 1;

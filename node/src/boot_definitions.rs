@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_read_in_the_order_of_its_names_and_its_other_files_are_not() {
+    fn a_directory_is_read_in_the_order_of_its_names_and_its_other_files_are_not() {
         let directory = tempfile::tempdir().unwrap();
         for (name, text) in [("b.json", "{}"), ("a.json", "{\"users\": []}"), ("notes.txt", "not JSON")] {
             std::fs::write(directory.path().join(name), text).unwrap();

@@ -264,7 +264,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_batch_is_refused_or_read(
+        fn a_corrupted_batch_is_refused_or_read(
             commands: Vec<Vec<u8>>,
             corruption in proptest::collection::vec((proptest::prelude::any::<proptest::sample::Index>(), 0u8..8), 0..3),
             cut: proptest::sample::Index,

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_depends_on_every_octet() {
+    fn a_digest_depends_on_every_byte() {
         let bytes: Vec<u8> = (0..21).collect();
         let changed = (0..21).map(|at| {
             let mut other = bytes.clone();

@@ -29,7 +29,7 @@ fn old(outcome: &Outcome) -> Option<i64> {
 }
 
 #[test]
-fn a_repeated_request_gets_its_first_answer_and_is_not_done_again_until_acknowledged() {
+fn a_repeated_request_gets_its_first_reply_and_is_not_done_again_until_acknowledged() {
     let mut log = Log::default();
     let command = count().to_bytes(Some(&request(1, 60_000)));
     let first = {
@@ -103,7 +103,7 @@ fn expired_replies_are_found_for_the_leader_to_drop() {
 }
 
 #[test]
-fn creating_what_exists_changes_nothing_and_answers_what_is_there() {
+fn creating_what_exists_changes_nothing_and_returns_what_is_there() {
     let mut log = Log::default();
     log.write(&Vhost::named("v").create(None));
     let queue = Queue { vhost: "v".into(), name: "q".into(), durable: true, ..Queue::default() };
@@ -146,7 +146,7 @@ fn a_command_with_a_part_that_nobody_knows_is_not_done_in_part() {
 }
 
 #[test]
-fn a_machine_version_that_this_binary_lacks_is_answered_and_not_applied() {
+fn a_machine_version_that_this_binary_lacks_gets_a_reply_and_is_not_applied() {
     let mut log = Log::default();
     let newer = MachineVersion(Machine::VERSIONS.end().0 + 1);
     let meta = Meta { version: newer, ..log.meta() };
@@ -154,7 +154,7 @@ fn a_machine_version_that_this_binary_lacks_is_answered_and_not_applied() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_refused() {
+fn a_corrupted_snapshot_is_refused() {
     let mut log = Log::default();
     log.write(&Vhost::named("v").create(None));
     let good = log.machine.snapshot();
@@ -295,7 +295,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_answered_with_an_error_and_change_nothing(bytes: Vec<u8>) {
+    fn arbitrary_bytes_get_an_error_and_change_nothing(bytes: Vec<u8>) {
         let mut log = Log::default();
         let meta = log.meta();
         let outcome = log.machine.apply(meta, &bytes);
@@ -305,7 +305,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_commands_never_panic(acts in vec(act(), 1..20), flips in vec((any::<u16>(), any::<u8>()), 1..4)) {
+    fn corrupted_commands_never_panic(acts in vec(act(), 1..20), flips in vec((any::<u16>(), any::<u8>()), 1..4)) {
         // Records of damaged commands may not be readable, so what to write is read elsewhere.
         let mut log = Log::default();
         let mut corrupted = Log::default();

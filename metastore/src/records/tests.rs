@@ -88,7 +88,7 @@ fn records_survive_their_encoding_and_keep_fields_that_they_do_not_know() {
 }
 
 #[test]
-fn octets_that_are_no_record_are_invalid_rather_than_absent() {
+fn bytes_that_are_no_record_are_invalid_rather_than_absent() {
     assert!(Queue::decode(&auto_delete("x").encode()).is_err());
     let broken = Payload { bytes: vec![0xff, 0xff].into(), ..queue("q").encode() };
     assert_eq!(Queue::decode(&broken), Err(Invalid { what: "queue" }));
@@ -104,7 +104,7 @@ fn read<R: Record>(payload: &Payload) {
 
 proptest! {
     #[test]
-    fn damaged_records_are_refused_or_read(
+    fn corrupted_records_are_refused_or_read(
         which in 0usize..11, corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), rest: Vec<u8>
     ) {
         let owner = SessionOwner { node: NodeId(1), incarnation: 2, connection: 3 };
@@ -304,7 +304,7 @@ fn a_topic_permission_waits_for_its_exchange_and_goes_with_it() {
 }
 
 #[test]
-fn names_of_any_octets_and_lengths_lie_beside_each_other() {
+fn names_of_any_bytes_and_lengths_lie_beside_each_other() {
     let mut log = broker();
     let long = "é".repeat(125);
     for name in [long.as_str(), "a/b", ".", "*", "queue"] {

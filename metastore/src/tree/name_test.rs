@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_in_a_name_pattern_stands_for_any_octets() {
+    fn a_star_in_a_name_pattern_stands_for_any_bytes() {
         for (glob, text, expected) in [
             ("*", "", true),
             ("a*b", "ab", true),

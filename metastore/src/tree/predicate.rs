@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_field_answers_no_to_everything_but_a_negation() {
+    fn a_missing_field_says_no_to_everything_but_a_negation() {
         let missing = |test| Predicate::Field("g".into(), test);
         for test in [FieldTest::IsSet, FieldTest::Ne(1.into()), FieldTest::Eq(1.into())] {
             assert!(!missing(test.clone()).holds(&|_| None));

@@ -720,7 +720,7 @@ fn a_watched_pattern_is_met_while_something_matches() {
 }
 
 #[test]
-fn counters_and_sets_answer_what_they_changed() {
+fn counters_and_sets_return_what_they_changed() {
     let set =
         |element: &[u8]| Op::SetAdd { path: at("s"), kind: 1, schema: 1, element: element.into(), keep_while: None };
     let unset =

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_cannot_be_folders_are_refused() {
+    fn names_that_cannot_be_directories_are_refused() {
         for wrong in ["", "@h", "a b@h", "a@", "a@../x", "../a@h", "a@h/../..", "é@h"] {
             assert!(NodeName::parse(wrong, "box").is_err(), "{wrong}");
         }

@@ -288,7 +288,7 @@ fn later_values_win() {
 }
 
 #[test]
-fn a_folder_of_files_comes_after_the_main_file_in_order() {
+fn a_directory_of_files_comes_after_the_main_file_in_order() {
     let directory = tempfile::tempdir().unwrap();
     let main = directory.path().join("w.conf");
     let more = directory.path().join("conf.d");

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_without_limits_takes_any_answer() {
+    fn an_offer_without_limits_takes_any_reply() {
         let offer = Tuning { channel_max: 0, frame_max: 0, heartbeat: 0 };
         assert!(offer.agree(&tune_ok(0, 0, 500)).is_ok());
         assert!(offer.agree(&tune_ok(65535, u32::MAX, 0)).is_ok());

@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_message_is_refused_or_read(
+    fn a_corrupted_message_is_refused_or_read(
         corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: prop::sample::Index
     ) {
         let keys = FieldValue::Array([FieldValue::from("a"), FieldValue::from("b")].into_iter().collect());

@@ -76,7 +76,7 @@ fn a_queue_without_dedup_is_found_by_what_consumers_get() {
 }
 
 #[test]
-fn a_tree_that_forgets_answered_requests_is_found_by_a_wrong_answer() {
+fn a_tree_that_forgets_completed_requests_is_found_by_a_wrong_reply() {
     let wrong = found(Defect::ForgottenRequests, OUTCOMES, 100);
     assert!(wrong.contains("was answered"), "{wrong}");
 }

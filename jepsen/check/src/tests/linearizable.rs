@@ -52,7 +52,7 @@ fn a_stale_read_is_found_and_the_place_is_named() {
 }
 
 #[test]
-fn a_call_without_an_answer_takes_effect_later_or_never() {
+fn a_call_without_a_reply_takes_effect_later_or_never() {
     let history = |found: Option<u64>, last: Option<u64>| {
         vec![timed(0, None, write(1, 5)), timed(10, Some(11), read(1, found)), timed(12, Some(13), read(1, last))]
     };

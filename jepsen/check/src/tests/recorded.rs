@@ -72,7 +72,7 @@ fn lost_messages_are_counted_by_where_they_lie_and_examples_name_the_publish() {
 }
 
 #[test]
-fn a_message_that_a_consumer_never_answered_is_lost_with_an_empty_queue() {
+fn a_message_that_a_consumer_never_settled_is_lost_with_an_empty_queue() {
     let pending = vec![(Kind::Ok, "dequeue", message(2))];
     let begin = [enqueued(1), enqueued(2), consumed(1), pending].concat();
     assert_eq!(total([begin.clone(), drained()].concat()).count("abandoned"), 1);
@@ -195,7 +195,7 @@ fn when_all_is_well_the_consumer_with_the_highest_priority_is_served() {
 }
 
 #[test]
-fn what_a_replaced_consumer_answers_is_delivered_again() {
+fn what_a_replaced_consumer_settles_is_delivered_again() {
     let judged = |parts: &[&[(u64, Kind, &'static str, Json)]]| {
         single_active_rules::late_settlements(&refs(&told_by(&parts.concat())))
     };

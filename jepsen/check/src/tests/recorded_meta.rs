@@ -289,7 +289,7 @@ fn found(value: u64, version: u64, local: bool) -> [(u64, Kind, &'static str, Js
 }
 
 #[test]
-fn a_write_without_an_answer_may_be_found_later_under_a_version_that_nobody_was_told() {
+fn a_write_without_a_reply_may_be_found_later_under_a_version_that_nobody_was_told() {
     let begin = [
         write(1, Kind::Invoke, 5, None),
         write(1, Kind::Ok, 5, Some(10)),

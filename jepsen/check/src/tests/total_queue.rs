@@ -12,7 +12,7 @@ fn what_is_confirmed_and_settled_is_valid() {
 }
 
 #[test]
-fn what_was_never_answered_to_the_publisher_may_come_or_not() {
+fn what_was_never_confirmed_to_the_publisher_may_come_or_not() {
     let events = [published(2), vec![publish(v(3)), publish(v(4))], consumed([1, 2, 3])].concat();
     assert_eq!(judged(events.clone()), Verdict::Valid);
     let mut checker = TotalQueue::new(Until::Settled);

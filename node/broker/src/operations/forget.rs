@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_about_a_node_are_gathered_and_each_is_answered_once() {
+    fn questions_about_a_node_are_gathered_and_each_gets_one_reply() {
         let unreachable = Unreachable::default();
         for (group, node) in [(1, 7), (2, 7), (1, 7), (1, 8)] {
             unreachable.note(GroupId(group), NodeId(node));

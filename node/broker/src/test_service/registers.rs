@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_begins_with_zero_and_answers_what_it_is() {
+    fn a_counter_begins_with_zero_and_returns_what_it_is() {
         let mut log = Log::default();
         let mut add = |key, delta| counted(&log.apply(&add(counter(key).unwrap(), delta)).unwrap(), delta).unwrap();
         assert_eq!([add("a", 0), add("a", 3), add("b", 1), add("a", -5), add("a", 0)], [0, 3, 1, -2, -2]);

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_version_of_control_groups_has_its_own_folder_and_file() {
+    fn the_first_version_of_control_groups_has_its_own_directory_and_file() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         let own = "12:cpu,cpuacct:/docker/x\n5:memory:/docker/x\n1:name=systemd:/docker/x\n0::/docker/x\n";

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_card_tells_what_compatibility_depends_on_and_fits_the_handshake() {
+    fn advertised_flags_tell_what_compatibility_depends_on_and_fit_the_handshake() {
         let mut own = node("a", &["x", "y", "z"], &["x"]);
         own.unsupported.insert("y".into());
         own.providers.insert("plugin".into());

@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_with_ids_or_a_cluster_that_cannot_be_is_not_believed() {
+    fn a_reply_with_ids_or_a_cluster_that_cannot_be_is_not_believed() {
         let initial_member = json!({ "name": "a@h", "incarnation": 1, "uid": 2, "address": "h:1" });
         let hello = |incarnation: u64, initial_members: &[&serde_json::Value]| {
             let cluster = json!({ "id": 3, "founders": initial_members, "uid": 2 });

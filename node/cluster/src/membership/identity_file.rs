@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_with_its_name_and_the_repair() {
+    fn a_corrupted_file_is_refused_with_its_name_and_the_repair() {
         let dir = tempfile::tempdir().unwrap();
         identity().store(dir.path()).unwrap();
         assert_eq!(NodeIdentity::load_or_create(dir.path(), "b@h").unwrap(), identity());
@@ -341,7 +341,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_written_and_damaged_is_read_or_refused(
+        fn what_was_written_and_corrupted_is_read_or_refused(
             corruption in vec((any::<Index>(), prop_oneof![any::<u8>(), select(&b"\"{}[]:,01eE-.\\"[..])]), 0..4),
             cut in prop::option::of(any::<Index>()),
         ) {

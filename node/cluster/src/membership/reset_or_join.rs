@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_word_on_its_next_life_a_node_keeps_what_it_has() {
+    fn without_a_pending_reset_or_join_a_node_keeps_what_it_has() {
         let (dir, identity) = with_data();
         begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         assert!(dir.path().join("metadata/file").exists());

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_bounded_by_objects_and_by_octets() {
+    fn commands_are_bounded_by_objects_and_by_bytes() {
         assert_eq!(sizes(&[10; 1201]), [500, 500, 201]);
         assert_eq!(sizes(&[BYTES / 2, BYTES / 2, 1, BYTES * 2, 1]), [2, 1, 1, 1]);
         assert!(sizes(&[]).is_empty());

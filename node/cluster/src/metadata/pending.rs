@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_held_back_until_others_have_seen_it() {
+    fn a_reply_is_held_back_until_others_have_seen_it() {
         let mut pending = Pending::default();
         let mut all: Vec<_> = (1..=4).map(|seq| pending.begin(seq)).collect();
         pending.done(1, reply(), 10, 10);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn who_hurries_gets_the_answer_at_once() {
+    fn who_hurries_gets_the_reply_at_once() {
         let mut pending = Pending::default();
         let (_early, mut late) = (pending.begin(1), pending.begin(2));
         pending.done(1, reply(), 10, 0);

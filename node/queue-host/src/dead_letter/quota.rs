@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_whose_target_answers_gets_large_leases_from_a_scarce_pool() {
+    fn a_queue_whose_target_replies_gets_large_leases_from_a_scarce_pool() {
         let (pools, size) = (Pools::new(LIMIT), 1024 - OVERHEAD);
         let [_stalled, mut healthy] = [(); 2].map(|()| stalled(&pools, size));
         assert_eq!(sent(&healthy), RESERVE / 1024);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_answered_singly_and_up_to_one() {
+    fn tags_are_settled_singly_and_up_to_one() {
         let mut u = UnackedDeliveries::default();
         for id in 10..15 {
             u.deliver(delivery(id));

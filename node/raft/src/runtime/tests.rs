@@ -279,7 +279,7 @@ async fn requests_of_one_turn_of_the_runtime_share_an_entry() {
 
 /// Threads and timers too: shards whose groups all sleep are not ticked, and still hear of requests and verdicts.
 #[tokio::test]
-async fn a_group_without_work_sleeps_until_a_request_or_a_verdict_wakes_it() {
+async fn a_group_without_work_sleeps_until_a_request_or_a_peer_status_wakes_it() {
     let three = three().await;
     let leader = three.leader().await.clone();
     let asleep = || three.hosts.iter().all(|h| h.status(GROUP).is_some_and(|s| s.asleep));

@@ -608,7 +608,7 @@ fn a_torn_last_record_is_cut_and_everything_before_it_is_there() {
 }
 
 #[test]
-fn damage_before_the_tail_is_refused_and_names_the_file_and_the_repair() {
+fn corruption_before_the_tail_is_refused_and_names_the_file_and_the_repair() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
     store.write(&[Write::Create(record(G))]).unwrap();

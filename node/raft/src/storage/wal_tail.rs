@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn any_damaged_byte_of_the_last_record_makes_a_torn_tail_and_any_before_it_is_damage() {
+    fn any_corrupted_byte_of_the_last_record_makes_a_torn_tail_and_any_before_it_is_corruption() {
         let (log, last) = records();
         assert_eq!(tail_of(&log), Tail::Whole);
         for at in 0..log.len() {
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn zeroes_in_the_middle_are_damage_and_at_the_end_a_torn_tail() {
+    fn zeroes_in_the_middle_are_corruption_and_at_the_end_a_torn_tail() {
         let mut log = Vec::new();
         for i in 0..3000 {
             put_record(&mut log, &batch(i, 100));
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_before_a_torn_one_is_damage_and_a_message_that_looks_like_a_record_is_none() {
+    fn a_corrupted_record_before_a_torn_one_is_corruption_and_a_message_that_looks_like_a_record_is_none() {
         let (mut log, last) = records();
         log.truncate(last + 200);
         log[last - 108] ^= 1;

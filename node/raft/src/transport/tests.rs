@@ -189,7 +189,7 @@ async fn a_wrong_secret_gets_nothing_but_the_challenge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_skips_the_challenge_is_refused() {
+async fn an_unknown_peer_that_skips_the_challenge_is_refused() {
     let address = free_address();
     let a = Transport::start(config(A, address)).unwrap();
     a.on_call(Arc::new(Echo));

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_leave_by_age_and_by_size() {
+    fn replies_leave_by_age_and_by_size() {
         let (now, ttl) = (Instant::now(), Duration::from_secs(15));
         let mut cache = Cache::new(ttl, 3 * ENTRY_OVERHEAD);
         (1..=3).for_each(|n| cache.insert([n; 32], "allow", now));

@@ -14,7 +14,7 @@ fn settle(key: ConsumerKey, ids: impl IntoIterator<Item = u64>) -> Command {
 }
 
 #[test]
-fn what_is_given_back_returns_to_its_original_position() {
+fn what_is_requeued_returns_to_its_original_position() {
     let mut h = Home::default();
     h.publish(["1", "2", "3", "4", "5"]);
     let key = h.attach(&consumer(1, "c"), 4);
@@ -124,7 +124,7 @@ fn the_host_learns_that_the_last_consumer_has_gone_and_not_before_there_was_one(
 }
 
 #[test]
-fn a_consumer_that_is_cut_off_gives_back_what_it_holds_and_goes_on_when_it_is_back() {
+fn a_consumer_that_is_cut_off_requeues_what_it_holds_and_goes_on_when_it_is_back() {
     let mut h = Home::default();
     let key = h.attach(&consumer(2, "a"), 2);
     h.publish(["1", "2", "3"]);
@@ -184,7 +184,7 @@ fn a_higher_priority_is_served_first_and_equals_take_turns() {
 }
 
 #[test]
-fn a_get_that_is_asked_again_answers_the_same_message() {
+fn a_get_that_is_asked_again_returns_the_same_message() {
     let mut h = Home::default();
     h.publish(["1", "2"]);
     let get = || Command::Dequeue { consumer: consumer(1, "g"), settled: false };

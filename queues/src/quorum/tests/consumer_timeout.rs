@@ -48,7 +48,7 @@ fn a_message_held_too_long_is_ready_again_and_its_consumer_gets_no_more() {
 }
 
 #[test]
-fn deliveries_go_on_when_every_message_that_was_taken_away_is_answered() {
+fn deliveries_go_on_when_every_message_that_was_taken_away_is_settled() {
     // Acceptance 27.
     for outcome in 0..3 {
         let mut m = queue(Some(1000));
@@ -131,7 +131,7 @@ fn a_get_and_a_cancelled_consumer_go_with_what_is_taken_from_them() {
 }
 
 #[test]
-fn one_that_is_cut_off_and_back_still_owes_its_answer() {
+fn one_that_is_cut_off_and_back_still_owes_its_settlement() {
     let mut m = queue(Some(1000));
     m.publish(1);
     let key = m.attach(&consumer(1, "c"), 1);

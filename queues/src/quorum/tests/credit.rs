@@ -115,7 +115,7 @@ fn one_that_waits_is_told_that_nothing_is_available() {
 }
 
 #[test]
-fn a_drain_of_more_than_one_apply_hands_out_is_answered_when_all_is_out() {
+fn a_drain_of_more_than_one_apply_hands_out_gets_its_reply_when_all_is_out() {
     for (more, credit) in [(6, 20_000), (10, 16_394)] {
         let mut m = Member::new(MV2);
         m.fill(16_384 + more);
@@ -144,7 +144,7 @@ fn an_unknown_consumer_and_one_that_has_a_prefetch_count_take_no_credit() {
 }
 
 #[test]
-fn a_consumer_that_detaches_gives_back_in_order_and_without_a_failure() {
+fn a_consumer_that_detaches_requeues_in_order_and_without_a_failure() {
     // Acceptance 24: DETACH with three unsettled; then the same with a lost connection.
     let mut m = Member::new(MV2);
     m.publish(3);

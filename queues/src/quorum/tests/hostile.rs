@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_commands_are_applied_without_panic(
+    fn corrupted_commands_are_applied_without_panic(
         ops in vec(op(), 0..40),
         config in any::<[u8; OP_BYTES]>(),
         commands in vec((any_command(), vec((any::<prop::sample::Index>(), any::<u8>()), 1..3)), 1..30),
@@ -212,7 +212,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_state_is_refused_or_consistent(
+    fn a_corrupted_state_is_refused_or_consistent(
         ops in vec(op(), 0..60),
         config in any::<[u8; OP_BYTES]>(),
         corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),

@@ -50,7 +50,7 @@ fn attaching_tells_whether_it_is_ones_turn() {
 }
 
 #[test]
-fn a_higher_priority_takes_over_when_the_active_one_has_answered() {
+fn a_higher_priority_takes_over_when_the_active_one_has_settled() {
     // Acceptance 19.
     let mut m = queue(MV2);
     m.publish(1);
@@ -130,7 +130,7 @@ fn in_version_1_one_that_is_cut_off_loses_its_turn_at_once() {
 }
 
 #[test]
-fn one_that_held_a_message_too_long_loses_its_turn_and_gets_it_back_with_the_answer() {
+fn one_that_held_a_message_too_long_loses_its_turn_and_gets_it_back_by_settling() {
     let mut m = queue(MV2);
     m.apply(Command::UpdateConfig(Config { consumer_timeout_ms: Some(100), ..Config::default() }));
     m.publish(1);
@@ -143,7 +143,7 @@ fn one_that_held_a_message_too_long_loses_its_turn_and_gets_it_back_with_the_ans
 }
 
 #[test]
-fn who_holds_other_messages_goes_on_after_the_answer_if_nobody_took_over() {
+fn who_holds_other_messages_goes_on_after_settling_if_nobody_took_over() {
     let mut m = queue(MV2);
     m.apply(Command::UpdateConfig(Config { consumer_timeout_ms: Some(100), ..Config::default() }));
     m.publish(1);

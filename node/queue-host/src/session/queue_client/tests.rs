@@ -147,7 +147,7 @@ fn publishes_are_sent_once_in_order_and_confirmed_when_applied() {
 }
 
 #[test]
-fn a_new_leader_gets_everything_that_is_pending_and_a_second_answer_confirms_nothing() {
+fn a_new_leader_gets_everything_that_is_pending_and_a_second_reply_confirms_nothing() {
     let mut f = Fixture::new();
     f.publish(1..=5);
     f.flush(Some(A));
@@ -162,7 +162,7 @@ fn a_new_leader_gets_everything_that_is_pending_and_a_second_answer_confirms_not
 }
 
 #[test]
-fn an_answer_to_later_publishes_only_makes_the_earlier_ones_be_asked_for() {
+fn a_reply_to_later_publishes_only_makes_the_earlier_ones_be_asked_for() {
     let mut f = Fixture::new();
     f.publish(1..=4);
     f.flush(Some(A));
@@ -203,7 +203,7 @@ fn a_first_publish_of_a_session_that_waits_for_leaders_is_never_refused() {
 }
 
 #[test]
-fn a_first_publish_that_an_unanswered_attempt_may_have_proposed_is_not_refused() {
+fn a_first_publish_that_a_pending_attempt_may_have_proposed_is_not_refused() {
     let mut f = Fixture::new();
     f.publish(1..=1);
     f.flush(Some(A));
@@ -234,7 +234,7 @@ fn a_publisher_that_the_queue_knows_waits_for_a_leader_instead() {
 }
 
 #[test]
-fn publishes_that_a_deleted_queue_has_not_answered_are_handed_back() {
+fn publishes_that_a_deleted_queue_has_not_confirmed_are_handed_back() {
     let mut f = Fixture::new();
     f.publish(11..=13);
     f.flush(Some(A));
@@ -274,7 +274,7 @@ fn acknowledgements_of_one_consumer_become_one_command_and_requeues_keep_their_o
 }
 
 #[test]
-fn too_much_without_an_answer_blocks_and_the_answer_unblocks() {
+fn too_much_without_a_reply_blocks_and_the_reply_unblocks() {
     let mut f = Fixture::new();
     for tag in 1..=REQUESTS_SOFT_LIMIT as u64 {
         f.publish(tag..=tag);

@@ -40,7 +40,7 @@ fn awake(config: &mut DriverConfig) {
 }
 
 #[test]
-fn a_commit_beyond_the_log_is_amnesia_and_no_panic() {
+fn a_commit_beyond_the_log_means_lost_writes_and_no_panic() {
     let mut c = Cluster::new(3, 3, 26, plain);
     let leader = c.wait_leader();
     c.ask(leader, &pushes(0..10));
@@ -94,7 +94,7 @@ fn a_member_that_lost_entries_below_the_leaders_log_gets_the_snapshot() {
 
 /// The leader's heartbeat gets through, its entries do not.
 #[test]
-fn a_member_in_amnesia_neither_votes_nor_stands_also_after_a_restart() {
+fn a_member_with_lost_writes_neither_votes_nor_stands_also_after_a_restart() {
     let (mut c, leader, follower, then) = about_to_forget(203, awake);
     let third = 3 - leader - follower;
     let last = c.status(leader).unwrap().last_index;

@@ -137,7 +137,7 @@ fn a_dead_leader_is_replaced_and_its_committed_entries_stay() {
 }
 
 #[test]
-fn the_verdict_that_the_leaders_node_is_down_brings_a_new_one_within_half_a_second() {
+fn news_that_the_leaders_node_is_down_brings_a_new_one_within_half_a_second() {
     for seed in 0..20 {
         let mut c = Cluster::new(3, 3, 600 + seed, plain);
         let old = c.wait_leader();
@@ -1010,7 +1010,7 @@ fn the_checks_find_a_member_that_counts_entries_before_they_are_synced() {
 }
 
 #[test]
-fn the_checks_find_a_member_that_answers_before_it_is_durable() {
+fn the_checks_find_a_member_that_replies_before_it_is_durable() {
     let sabotaged = |config: &mut DriverConfig| {
         small_snapshots(config);
         config.fault = Some(Fault::AckBeforeSync);

@@ -96,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_written_and_damaged_is_read_or_refused(
+    fn what_was_written_and_corrupted_is_read_or_refused(
         which: Pick, corruption in vec((any::<Pick>(), any::<u8>()), 0..4), cut in prop::option::of(any::<Pick>())
     ) {
         let mut bytes = which.get(&WRITTEN).clone();
@@ -145,7 +145,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn a_store_with_damaged_rows_is_refused_or_works(
+    fn a_store_with_corrupted_rows_is_refused_or_works(
         corruption in vec((any::<Pick>(), any::<Pick>(), any::<u8>(), prop::bool::weighted(0.2)), 1..3)
     ) {
         static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
@@ -200,7 +200,7 @@ fn numbers_that_no_log_reaches_are_refused() {
 
 /// Acknowledged records are behind the damage, so the store must not open without them.
 #[test]
-fn any_damage_before_the_last_record_of_the_log_is_refused() {
+fn any_corruption_before_the_last_record_of_the_log_is_refused() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
     store.write(&[Write::Create(record(G))]).unwrap();
@@ -290,7 +290,7 @@ fn a_flipped_byte_of_a_table_file_is_refused_or_of_no_consequence() {
 }
 
 #[test]
-fn a_missing_file_or_a_damaged_manifest_is_refused_and_names_the_repair() {
+fn a_missing_file_or_a_corrupted_manifest_is_refused_and_names_the_repair() {
     let manifest = fs::read_to_string(STORE.path().join("CURRENT")).unwrap();
     let table = files(STORE.path(), "sst")[0].file_name().unwrap().to_owned();
     for corruption in 0..4 {
@@ -356,7 +356,7 @@ fn a_group_that_is_set_aside_leaves_all_its_rows_and_nothing_of_others() {
 }
 
 #[test]
-fn damage_of_a_closed_segment_is_told_of_its_group_and_stops_neither_writes_nor_upkeep() {
+fn corruption_of_a_closed_segment_is_told_of_its_group_and_stops_neither_writes_nor_upkeep() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
     store.write(&[Write::Create(record(G)), Write::Create(record(GroupId(8)))]).unwrap();
@@ -403,7 +403,7 @@ fn damage_of_a_closed_segment_is_told_of_its_group_and_stops_neither_writes_nor_
 }
 
 #[test]
-fn a_damaged_file_that_stops_background_work_is_named_and_refused_at_the_next_start() {
+fn a_corrupted_file_that_stops_background_work_is_named_and_refused_at_the_next_start() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
     store.write(&[Write::Create(record(G)), Write::Create(record(GroupId(8)))]).unwrap();
