@@ -12,7 +12,7 @@ use lapin::{
 
 use crate::Node;
 
-/// How long a healthy cluster may take to answer a publish; generous, since the machine may be busy.
+/// How long a healthy cluster may take to reply to a publish; generous, since the machine may be busy.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects to the node as `guest`.
@@ -43,7 +43,7 @@ pub async fn ready(channel: &Channel, queue: &str) -> Result<u32> {
     Ok(queue.message_count())
 }
 
-/// Publishes one persistent message to a queue; the answer is for the caller to await.
+/// Publishes one persistent message to a queue; the reply is for the caller to await.
 pub async fn publish_for_confirm(channel: &Channel, queue: &str, body: &[u8]) -> Result<PublisherConfirm> {
     channel
         .basic_publish(
@@ -56,7 +56,7 @@ pub async fn publish_for_confirm(channel: &Channel, queue: &str, body: &[u8]) ->
         .await
 }
 
-/// Publishes one persistent message to a queue and waits for its answer; `None` when none comes in time.
+/// Publishes one persistent message to a queue and waits for its reply; `None` when none comes in time.
 pub async fn publish(channel: &Channel, queue: &str, body: &[u8], limit: Duration) -> Result<Option<bool>> {
     let reply = publish_for_confirm(channel, queue, body).await?;
     match tokio::time::timeout(limit, reply).await {
@@ -65,7 +65,7 @@ pub async fn publish(channel: &Channel, queue: &str, body: &[u8], limit: Duratio
     }
 }
 
-/// Takes every ready message with `basic.get`, acknowledging each; gives back the bodies.
+/// Takes every ready message with `basic.get`, acknowledging each; returns the bodies.
 pub async fn drain(channel: &Channel, queue: &str) -> Result<Vec<Vec<u8>>> {
     let mut bodies = Vec::new();
     while let Some(message) = channel.basic_get(queue.into(), BasicGetOptions::default()).await? {

@@ -54,7 +54,8 @@ impl Setup {
         self
     }
 
-    /// Gives every node's data folder a file system of its own, of so many megabytes. That needs root and loop devices.
+    /// Gives every node's data directory a file system of its own, of so many megabytes. That needs root and loop
+    /// devices.
     pub fn own_disks(mut self, megabytes: u64) -> Setup {
         self.own_disks = Some(megabytes);
         self
@@ -238,7 +239,7 @@ impl Cluster {
         ports.join(",")
     }
 
-    /// The folder that holds the nodes' folders, for a test's own files.
+    /// The directory that holds the nodes' directories, for a test's own files.
     pub fn directory(&self) -> PathBuf {
         self.directory.as_ref().map(|directory| directory.path().to_owned()).unwrap_or_default()
     }

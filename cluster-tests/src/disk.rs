@@ -29,7 +29,7 @@ impl DiskFault {
     }
 }
 
-/// The disk of one node: everything in its data folder.
+/// The disk of one node: everything in its data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultyDisk {
     library: PathBuf,
@@ -78,7 +78,7 @@ pub(crate) struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Makes a file system of that size in the file `image` and mounts it on the folder, which it creates.
+    /// Makes a file system of that size in the file `image` and mounts it on the directory, which it creates.
     pub fn mount(image: &Path, megabytes: u64, directory: PathBuf) -> LoopDisk {
         let file = fs::File::create(image).expect("a file can be made");
         file.set_len(megabytes << 20).expect("a sparse file can be made");

@@ -1,15 +1,15 @@
 //! Real `warren` processes and real clients, for tests that need a cluster.
 //!
-//! [`Cluster`] starts nodes on loopback ports, each with its own configuration and data folder, and gives them back as
-//! [`Node`]s that a test kills, stops, wipes and restarts by their process id. [`Program`] runs the client programs in
-//! `clients/` (pika and amqplib) against a cluster and reads their one-line verdict. [`amqp`] is the little that the tests
-//! written in Rust need on top of lapin.
+//! [`Cluster`] starts nodes on loopback ports, each with its own configuration and data directory, and gives them back
+//! as [`Node`]s that a test kills, stops, wipes and restarts by their process id. [`Program`] runs the client programs
+//! in `clients/` (pika and amqplib) against a cluster and reads their one-line verdict. [`amqp`] is the little that the
+//! tests written in Rust need on top of lapin.
 //!
 //! With [`Setup::faulty_disks`] a node's disk fails when a test says so; with [`Setup::own_disks`] it is a file system of its
 //! own, which can be frozen and filled up. That needs root and loop devices.
 //!
-//! The `warren` binary is `$WARREN_BIN`, else the one beside the test's own profile folder. When a test fails, the
-//! cluster's folder with its logs stays, and its path is printed.
+//! The `warren` binary is `$WARREN_BIN`, else the one beside the test's own profile directory. When a test fails, the
+//! cluster's directory with its logs stays, and its path is printed.
 
 pub mod amqp;
 mod cluster;

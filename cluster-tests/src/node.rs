@@ -39,7 +39,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Lays out a node's folder and configuration; starts nothing.
+    /// Lays out a node's directory and configuration; starts nothing.
     pub(crate) fn lay_out(
         name: String,
         (amqp_port, peer_port): (u16, u16),
@@ -94,7 +94,7 @@ impl Node {
         self.arguments.push(argument.to_owned());
     }
 
-    /// Puts the data folder on a disk that the test can break.
+    /// Puts the data directory on a disk that the test can break.
     pub(crate) fn put_on_faulty_disk(&mut self, library: &Path) {
         self.disk = Some(FaultyDisk::new(library, self.data_dir(), self.directory.join("disk-fault")));
     }
@@ -134,12 +134,12 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
-    /// The folder that `--data-dir` names.
+    /// The directory that `--data-dir` names.
     pub fn data_dir(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// The folder of one of the node's databases: `queues` or `metadata`.
+    /// The directory of one of the node's databases: `queues` or `metadata`.
     pub fn database(&self, name: &str) -> PathBuf {
         self.data_dir().join(&self.name).join(name)
     }
@@ -253,7 +253,8 @@ impl Node {
         }
     }
 
-    /// Waits until a node that was started ends by itself, and gives back its exit code and what it has printed in this life.
+    /// Waits until a node that was started ends by itself, and returns its exit code and what it has printed in this
+    /// life.
     pub fn refused_start(&mut self, limit: Duration) -> (Option<i32>, String) {
         let before = self.log().len();
         self.start();
@@ -347,7 +348,7 @@ impl Node {
             .unwrap_or_else(|error| panic!("{} cannot be run: {error}", self.binary.display()))
     }
 
-    /// Runs `warren ctl`, which must succeed, and gives back what it printed.
+    /// Runs `warren ctl`, which must succeed, and returns what it printed.
     pub fn ctl_ok(&self, arguments: &[&str]) -> String {
         let output = self.ctl(arguments);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -361,7 +362,7 @@ impl Node {
         text
     }
 
-    /// Runs a listing verb with the JSON formatter and gives back its rows; none where the node does not answer.
+    /// Runs a listing verb with the JSON formatter and returns its rows; none where the node does not reply.
     pub fn ctl_rows(&self, arguments: &[&str]) -> Option<Vec<serde_json::Value>> {
         let output = self.ctl(&[arguments, &["--formatter", "json"]].concat());
         if !output.status.success() {

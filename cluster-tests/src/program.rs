@@ -6,12 +6,12 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-/// The folder with the client programs.
+/// The directory with the client programs.
 pub fn clients_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }
 
-/// The folder that `make setup` filled with the clients' libraries.
+/// The directory that `make setup` filled with the clients' libraries.
 fn environment_directory() -> PathBuf {
     match std::env::var_os("WARREN_TEST_ENV") {
         Some(directory) => PathBuf::from(directory),
@@ -61,7 +61,7 @@ impl Program {
         assert!(status.success(), "{module}: {status}");
     }
 
-    /// Runs Python text as if it were pasted at a prompt; gives back what it printed.
+    /// Runs Python text as if it were pasted at a prompt; returns what it printed.
     pub fn paste(text: &str) -> String {
         let output = python().args(["-c", text]).output().expect("python can be run; `make setup` installs it");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -20,7 +20,7 @@ const WINDOW: u32 = 20_000;
 /// Deliveries between two acknowledgements.
 const ACK_EVERY: u32 = 1_000;
 
-/// 12 to 100 octets that begin with the message's number.
+/// 12 to 100 bytes that begin with the message's number.
 fn body(number: u32) -> String {
     let length = 12 + number as usize % 89;
     format!("{number:0>12}{:.<1$}", "", length - 12)

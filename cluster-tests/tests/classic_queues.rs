@@ -35,7 +35,7 @@ async fn next(consumer: &mut Consumer) -> Delivery {
     delivery.expect("the consumer goes on").expect("the connection goes on")
 }
 
-/// The consumer gets what is published from now on, perhaps behind something whose answer was lost.
+/// The consumer gets what is published from now on, perhaps behind something whose reply was lost.
 async fn serves(channel: &Channel, queue: &str, consumer: &mut Consumer, body: &str) {
     publish(channel, queue, body).await;
     loop {

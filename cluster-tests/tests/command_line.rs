@@ -106,7 +106,7 @@ fn exit_codes_of_users_are_those_of_rabbitmqctl() {
     node.ctl_ok(&["add_user", "hashed", "plain"]);
     node.ctl_ok(&["authenticate_user", "hashed", "plain"]);
     let address = node.peer_address().to_string();
-    // Another node answers where it is looked for.
+    // Another node replies where it is looked for.
     for verb in ["ping", "report"] {
         fails(node, &["-n", "no@localhost", "--address", &address, "--erlang-cookie", node.secret(), verb], 69);
     }

@@ -38,7 +38,7 @@ async fn drain(channel: &Channel, queue: &str, count: u32) {
     assert!(bodies == expected, "{queue} gives back other messages");
 }
 
-/// Starts a node whose data is damaged. `None`: it serves clients. Else what it said before it gave up.
+/// Starts a node whose data is corrupted. `None`: it serves clients. Else what it said before it gave up.
 fn start(node: &mut Node) -> Option<String> {
     let said_before = node.log().len();
     node.start();
@@ -204,7 +204,7 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
     assert!(!cluster.iter().any(|node| node.log().contains("panicked")));
 }
 
-/// Starts a node whose metadata is damaged, in one of these files at least, and does what it says.
+/// Starts a node whose metadata is corrupted, in one of these files at least, and does what it says.
 fn repair_metadata(node: &mut Node, files: &[PathBuf]) {
     let said = start(node).expect("a node with damaged metadata is refused");
     assert!(files.iter().any(|file| said.contains(&file_name(file))), "no file is named: {said}");

@@ -13,7 +13,7 @@ const LOG_FAILED: i32 = 74;
 /// Liveness limit for a node to exit after a disk failure.
 const END_LIMIT: Duration = Duration::from_secs(30);
 
-/// Publishes numbers from `first` on and awaits each answer, until one is not confirmed or `most` are. Gives back how many
+/// Publishes numbers from `first` on and awaits each reply, until one is not confirmed or `most` are. Returns how many
 /// were.
 async fn publish_numbers(channel: &Channel, queue: &str, first: u32, most: u32) -> u32 {
     for number in first..first + most {
@@ -26,7 +26,7 @@ async fn publish_numbers(channel: &Channel, queue: &str, first: u32, most: u32) 
     most
 }
 
-/// Takes everything out of the queue; it must be the numbers from 0 on, each once and in order. Gives back how many.
+/// Takes everything out of the queue; it must be the numbers from 0 on, each once and in order. Returns how many.
 async fn drain_numbers(channel: &Channel, queue: &str) -> u32 {
     let bodies = amqp::drain(channel, queue).await.expect("the queue can be read");
     let numbers: Vec<u32> =
@@ -36,7 +36,7 @@ async fn drain_numbers(channel: &Channel, queue: &str) -> u32 {
     count
 }
 
-/// Waits until the node has ended by itself, which must be for its log. Gives back how long it took.
+/// Waits until the node has ended by itself, which must be for its log. Returns how long it took.
 fn ends_for_its_log(cluster: &mut Cluster, index: usize, limit: Duration) -> Duration {
     let started = Instant::now();
     let status = wait_for("the node to end", limit, || cluster[index].exited());
@@ -243,7 +243,7 @@ fn a_disk_that_stalls_costs_the_leadership_and_in_the_end_the_process() {
     });
 }
 
-/// Publishes the next number through a node other than `without` until it is confirmed. Gives back how long it took.
+/// Publishes the next number through a node other than `without` until it is confirmed. Returns how long it took.
 fn confirms_again(
     cluster: &Cluster,
     runtime: &tokio::runtime::Runtime,

@@ -335,7 +335,7 @@ fn wait_half_way(cluster: &Cluster) {
     });
 }
 
-/// Waits until no node has the flag undecided and all that run agree; gives back on what.
+/// Waits until no node has the flag undecided and all that run agree; returns on what.
 fn agreed(nodes: &[&Node], flag: &str) -> String {
     wait_for(&format!("the nodes to agree on {flag}"), SOON, || {
         let found: Vec<String> = nodes.iter().map(|node| state(node, flag)).collect();
@@ -501,7 +501,7 @@ fn a_node_starts_only_with_flags_that_it_knows_and_with_all_that_are_required() 
 fn a_flag_that_cannot_be_written_is_in_force_and_written_later() {
     let definitions = json!({"flags": [{"name": "new"}]});
     let cluster = upgraded([&definitions; 3]);
-    // A folder in the place of the file that is written first.
+    // A directory in the place of the file that is written first.
     let obstacle = cluster[1].database("feature_flags.json.new");
     fs::create_dir(&obstacle).unwrap();
     cluster[0].ctl_ok(&["enable_feature_flag", "new"]);
@@ -798,7 +798,8 @@ fn a_node_that_denies_what_is_in_use_does_not_start() {
     runtime().block_on(declared(&cluster[2], "passing", Default::default())).unwrap();
 }
 
-/// What two consumers of one channel with a global prefetch of 1 are given before they answer, and after one answer.
+/// What two consumers of one channel with a global prefetch of 1 are given before they settle, and after one
+/// settlement.
 async fn given(node: &Node) -> (usize, usize) {
     use futures_util::StreamExt as _;
     use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions};
@@ -811,7 +812,7 @@ async fn given(node: &Node) -> (usize, usize) {
     for body in 0..20_u8 {
         assert_eq!(amqp::publish(&channel, "shared", &[body], amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
     }
-    // A delivery comes before the answer to what is asked after it.
+    // A delivery comes before the reply to what is asked after it.
     let settle = async || {
         channel.queue_declare("shared".into(), QueueDeclareOptions::durable(), Default::default()).await.unwrap();
     };

@@ -90,8 +90,8 @@ fn many_queues_and_bindings_are_imported_on_three_nodes() {
     imports(3);
 }
 
-/// The client's goodbye is answered when its queues are gone, which takes a few commands rather than one for each queue; other
-/// clients declare meanwhile.
+/// The client's goodbye gets a reply when its queues are gone, which takes a few commands rather than one for each
+/// queue; other clients declare meanwhile.
 #[test]
 fn a_connection_takes_its_many_exclusive_queues_along_when_it_closes() {
     let cluster = Cluster::start(3);

@@ -30,7 +30,7 @@ async fn channels(node: &Node) -> (Vec<lapin::Connection>, Vec<Channel>) {
     all
 }
 
-/// Publishes one message into each queue, some at once, and answers how long each confirm took, sorted.
+/// Publishes one message into each queue, some at once, and returns how long each confirm took, sorted.
 async fn publish_all(channels: &[Channel], queues: &[String], at_once: usize) -> Vec<Duration> {
     let publishing = stream::iter(queues.iter().enumerate()).map(|(at, queue)| async move {
         let began = Instant::now();

@@ -79,7 +79,7 @@ async fn count(client: usize, ways: Vec<Way>, stop: Arc<AtomicBool>, known: Arc<
     }
 }
 
-/// The index of the node that leads the metadata group, if all nodes that answer agree.
+/// The index of the node that leads the metadata group, if all nodes that reply agree.
 async fn leader(cluster: &Cluster) -> Option<usize> {
     for (index, node) in cluster.iter().enumerate() {
         let groups = Way::to(node).open().await?.groups(GroupsRequest { digest: false }).await.ok()?.groups;

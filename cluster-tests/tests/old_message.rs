@@ -15,7 +15,7 @@ fn passing() -> u64 {
     std::env::var("WARREN_TEST_PASSING").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000)
 }
 
-/// What a node's folder may hold afterwards.
+/// What a node's directory may hold afterwards.
 const MOST_BYTES: u64 = 100 << 20;
 /// Time in which it must have come down to that.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -32,7 +32,8 @@ fn bytes_in(directory: &Path) -> u64 {
         .sum()
 }
 
-/// Publishes a message into a new queue and consumes it without an acknowledgement, for as long as what is given back lives.
+/// Publishes a message into a new queue and consumes it without an acknowledgement, for as long as the returned value
+/// lives.
 async fn hold_the_first(node: &Node, queue: &str) -> (Connection, Channel, Consumer) {
     let (connection, channel) = amqp::confirm_channel(node).await.unwrap();
     amqp::declare_quorum(&channel, queue).await.unwrap();

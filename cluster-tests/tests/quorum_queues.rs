@@ -276,7 +276,7 @@ fn amqplib_programs_use_them_as_well() {
     Program::node("quorum_queue.js").arg("--ports", cluster.ports()).pass();
 }
 
-/// One that is cut off for less than that keeps them, and may answer.
+/// One that is cut off for less than that keeps them, and may settle them.
 #[test]
 fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_settles_them() {
     let cluster = Cluster::start(3);

@@ -117,7 +117,8 @@ fn publishes_under_way_when_the_leader_cannot_be_reached_are_all_confirmed_in_or
     }
 }
 
-/// Publishes a thousand messages a second for so long, and answers how long most confirms took at most: all but one of a hundred.
+/// Publishes a thousand messages a second for so long, and returns how long most confirms took at most: all but one of
+/// a hundred.
 async fn confirmed_within(channel: &Channel, time: Duration) -> Duration {
     let mut tick = tokio::time::interval(Duration::from_millis(1));
     let (began, mut waiting) = (Instant::now(), JoinSet::new());

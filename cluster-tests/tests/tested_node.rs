@@ -96,7 +96,7 @@ fn registers_and_lists_are_the_same_on_every_node() {
         assert!(!all[1].cas(cas(0, 8)).await.unwrap().done);
         let swapped = all[2].cas(cas(first.version, 9)).await.unwrap();
         assert!(swapped.done && swapped.version > first.version);
-        // The node that answered a write has it.
+        // The node that replied to a write has it.
         assert_eq!(all[2].get(get("r", ReadMode::Local)).await.unwrap().value, Some(9));
         assert!(all[0].delete(DeleteRequest { key: "r".to_owned() }).await.unwrap().done);
         assert_eq!(all[1].get(linearizable("r")).await.unwrap(), GetReply::default());

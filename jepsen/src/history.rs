@@ -35,7 +35,7 @@ impl Recorder {
         self.began.elapsed().as_nanos() as u64
     }
 
-    /// Adds a record at the present time; gives back its index.
+    /// Adds a record at the present time; returns its index.
     pub fn add(&self, mut record: Record) -> u64 {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         record.time = self.now();
@@ -64,7 +64,7 @@ impl Recorder {
         look(&self.written.lock().unwrap_or_else(PoisonError::into_inner).records)
     }
 
-    /// Writes out what is buffered, and gives back all records. An error if the file could not be written.
+    /// Writes out what is buffered, and returns all records. An error if the file could not be written.
     pub fn finish(&self) -> io::Result<Vec<Record>> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(error) = written.failed.take() {

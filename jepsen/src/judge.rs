@@ -54,7 +54,7 @@ impl TestInfo {
         TestInfo { options: options.clone(), seed: options.seed.unwrap_or_default(), host, programs }
     }
 
-    /// Writes `test.json` into a run's folder.
+    /// Writes `test.json` into a run's directory.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         fs::write(directory.join("test.json"), serde_json::to_vec_pretty(self)?)
     }
@@ -233,7 +233,7 @@ fn unjudged(workload: &str) -> Outcome {
     outcome
 }
 
-/// The lines of the nodes' logs that must not be there, in a run's folder.
+/// The lines of the nodes' logs that must not be there, in a run's directory.
 pub fn alarms(directory: &Path) -> io::Result<Vec<LogLine>> {
     let mut lines = Vec::new();
     for (node, log) in node_logs(directory)? {

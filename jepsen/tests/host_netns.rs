@@ -34,7 +34,7 @@ async fn twenty_hosts_of_five_nodes_leave_nothing_behind() {
         let host = open(&wanted).await.unwrap();
         let run = host.run;
         assert_eq!(failing(&host.network.probe().await.unwrap()), []);
-        // Five namespaces, that of the bridge, a link, mounts and images of five disks, the folder.
+        // Five namespaces, that of the bridge, a link, mounts and images of five disks, the directory.
         assert_eq!(left(run).len(), 5 + 1 + 1 + 5 + 5 + 1);
         let mut node = Command::new("sleep");
         host.network.enter(2, node.arg("60").current_dir(host.disks[2].directory())).unwrap();

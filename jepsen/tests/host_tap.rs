@@ -1,4 +1,4 @@
-//! The network whose switch is the harness itself: how late, lost, doubled, damaged and cut frames are.
+//! The network whose switch is the harness itself: how late, lost, doubled, corrupted and cut frames are.
 
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -25,7 +25,7 @@ fn python(network: &TapNetwork, node: usize, script: &str) -> Command {
     command
 }
 
-/// Answers everything it is sent over TCP, until it is dropped.
+/// Replies to everything it is sent over TCP, until it is dropped.
 struct Echo(Child);
 
 impl Echo {
@@ -149,7 +149,7 @@ async fn frames_are_lost_doubled_overtaken_and_corrupted_as_often_as_asked_for()
     assert!((720..880).contains(&lossy), "{lossy} of 1,000 arrive");
     let doubled = try_shape(Shape { duplicate: 0.2, ..Shape::default() }).await.len();
     assert!((1120..1280).contains(&doubled), "{doubled} of 1,000 arrive");
-    // Checksums find the damage.
+    // Checksums find the corruption.
     let corrupted = try_shape(Shape { corrupt: 0.2, ..Shape::default() }).await.len();
     assert!((720..900).contains(&corrupted), "{corrupted} of 1,000 arrive");
     let overtaken = try_shape(Shape { reorder: 0.2, ..Shape::default() }).await;

@@ -84,7 +84,7 @@ fn count(history: &[Record], f: &str, kind: Kind) -> usize {
     history.iter().filter(|record| record.f == f && record.kind == kind).count()
 }
 
-/// A process whose operation nobody knows the end of does nothing after the answers that were still to come.
+/// A process whose operation nobody knows the end of does nothing after the replies that were still to come.
 fn assert_processes_replaced(history: &[Record]) {
     let mut unknown = BTreeSet::new();
     for record in history.iter().filter(|record| record.f == "enqueue") {

@@ -34,7 +34,7 @@ fn program() -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-/// A cluster of three nodes that runs, with places for more, and a folder for its results.
+/// A cluster of three nodes that runs, with places for more, and a directory for its results.
 struct Ground {
     host: Host,
     context: Arc<Context>,

@@ -25,7 +25,7 @@ const FORMAT: &str = "warren-metadata";
 const VERSION: u64 = 1;
 /// Operations in one command of an import, at most.
 const BATCH_OPS: usize = 500;
-/// Octets of payload in one command of an import, from which on the next begins.
+/// Bytes of payload in one command of an import, from which on the next begins.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Whether an export contains hashes of passwords.
@@ -112,7 +112,7 @@ pub fn line(path: &Path, node: &Node, secrets: Secrets) -> Value {
     Value::Object(out)
 }
 
-/// A field as JSON; octets as hexadecimal.
+/// A field as JSON; bytes as hexadecimal.
 pub fn json(value: &FieldValue) -> Value {
     match value {
         FieldValue::Text(text) => Value::from(text.as_str()),

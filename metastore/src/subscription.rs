@@ -13,7 +13,7 @@ use crate::tree::{Change, Changes, Path, Pattern};
 
 /// Nodes whose changes are kept, at most.
 const MAX_KEPT_NODES: usize = 65_536;
-/// Octets of payloads in these, at most.
+/// Bytes of payloads in these, at most.
 const MAX_KEPT_BYTES: usize = 16 << 20;
 
 /// What was asked for is not kept any more.

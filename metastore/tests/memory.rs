@@ -1,4 +1,4 @@
-//! What bindings cost in memory: octets that are allocated for them, without what the allocator adds.
+//! What bindings cost in memory: bytes that are allocated for them, without what the allocator adds.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,7 +47,7 @@ impl Store {
         }
     }
 
-    /// Octets that a binding takes where so many queues have so many each.
+    /// Bytes that a binding takes where so many queues have so many each.
     fn of_a_binding(queues: usize, each: usize, projected: bool) -> usize {
         let projections = projected.then(Projections::new);
         let mut store = Store { machine: Machine::new(), projections, index: 0 };

@@ -55,7 +55,7 @@ pub fn purge_above(bytes: u64) {
 /// What jemalloc says of itself, in bytes: allocated, active (whole pages of it), resident, retained (mapped without
 /// memory), metadata (its own records). 0 where it does not say.
 pub fn stats() -> [(&'static str, u64); 5] {
-    // Its figures are those of the last epoch.
+    // Its stats are those of the last epoch.
     let mut epoch: u64 = 1;
     let size = size_of::<u64>();
     // SAFETY: `epoch` is a u64 in and out, as the name requires.
@@ -77,7 +77,7 @@ pub fn stats() -> [(&'static str, u64); 5] {
     ]
 }
 
-/// A figure of type `size_t`.
+/// A value of type `size_t`.
 fn stat(name: &CStr) -> u64 {
     let mut value: usize = 0;
     let mut size = size_of::<usize>();

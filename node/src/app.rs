@@ -1,5 +1,5 @@
 //! The app of a node, in RabbitMQ's words: what serves clients and takes part in the cluster. `stop_app` ends it and leaves
-//! the process there, which still answers operators on its peer port and admin socket.
+//! the process there, which still replies to operators on its peer port and admin socket.
 //!
 //! To stop or start the app, the process ends it in order and then runs its own program again (`exec`), with the same process
 //! id, arguments and environment. So nothing of an app outlives it: no thread, open file or half of a state. The two sockets
@@ -21,7 +21,7 @@ pub fn of_process() -> App {
     if std::env::var_os(STOPPED).is_some() { App::Stopped } else { App::Started }
 }
 
-/// Runs this program again in place of this process; answers why that did not work.
+/// Runs this program again in place of this process; returns why that did not work.
 pub fn start_again(app: App) -> io::Error {
     let mut arguments = std::env::args_os();
     // The file that runs, whatever has become of its name since.

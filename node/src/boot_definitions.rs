@@ -1,4 +1,4 @@
-//! Definitions that a node imports when it starts: from files, and from folders of them.
+//! Definitions that a node imports when it starts: from files, and from directories of them.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,9 @@ use crate::config::settings::{self, DefinitionsHash};
 
 /// Time between two lines on how far an import is.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Octets of a file, at most.
+/// Bytes of a file, at most.
 const MAX_FILE: u64 = 192 << 20;
-/// Files of a folder, at most.
+/// Files of a directory, at most.
 const MAX_FILES: usize = 10_000;
 
 /// Why the definitions cannot be read.
@@ -102,7 +102,7 @@ impl Definitions {
     }
 }
 
-/// A file itself, or the `.json` files of a folder in the order of their names.
+/// A file itself, or the `.json` files of a directory in the order of their names.
 fn files(path: &Path) -> Result<Vec<PathBuf>, ReadError> {
     let wrong = |error| ReadError::Io { path: path.to_owned(), error };
     if !path.is_dir() {

@@ -12,12 +12,12 @@ const SECRET_FILE: &str = ".erlang.cookie";
 /// A longer secret is not one.
 const MAX_SECRET: u64 = 4096;
 
-/// The folder of a node.
+/// The directory of a node.
 pub fn node_dir(data_dir: &Path, node: &NodeName) -> PathBuf {
     data_dir.join(node.as_str())
 }
 
-/// Whether a node has booted in this folder. One that cannot be searched may have a node, and fails to open anyway.
+/// Whether a node has booted in this directory. One that cannot be searched may have a node, and fails to open anyway.
 pub fn has_node(dir: &Path) -> bool {
     !dir.join("node.json").symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
@@ -49,7 +49,7 @@ pub enum DataDirError {
     /// Another process uses it.
     #[error("the data directory {} is in use by process {holder}", .dir.display())]
     InUse {
-        /// The node's folder.
+        /// The node's directory.
         dir: PathBuf,
         /// The other process's id, or `?`.
         holder: String,
@@ -57,7 +57,7 @@ pub enum DataDirError {
     /// It cannot be created, read or written.
     #[error("{}: {error}", .path.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// What the system said.
         error: io::Error,
@@ -67,7 +67,7 @@ pub enum DataDirError {
     SecretExposed(PathBuf),
 }
 
-/// A node's folder, locked for as long as this lives.
+/// A node's directory, locked for as long as this lives.
 #[derive(Debug)]
 pub struct DataDir {
     /// `<data_dir>/<node name>`.
@@ -77,7 +77,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the folder if need be, locks it and writes the pid file.
+    /// Creates the directory if need be, locks it and writes the pid file.
     pub fn open(data_dir: &Path, node: &NodeName, pid_file: Option<&Path>) -> Result<Self, DataDirError> {
         let dir = node_dir(data_dir, node);
         create_private(&dir)?;

@@ -22,7 +22,7 @@ pub enum Exit {
     Unavailable = 69,
     /// An internal error; also "already exists" for users.
     Software = 70,
-    /// The server stopped itself after a failed write or sync of its log, or since its disk does not answer.
+    /// The server stopped itself after a failed write or sync of its log, or since its disk does not respond.
     Io = 74,
     /// Time ran out, including the wait for a majority.
     Timeout = 75,

@@ -105,7 +105,7 @@ impl<'a> MakeWriter<'a> for LogFile {
     }
 }
 
-/// Starts logging. Returns the log file, if there is one. `default_dir` is used where no folder is configured.
+/// Starts logging. Returns the log file, if there is one. `default_dir` is used where no directory is configured.
 pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<LogFile>> {
     let file = if log.file.enabled {
         let name = log.file_name.clone().unwrap_or_else(|| format!("{node}.log"));

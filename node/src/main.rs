@@ -3,7 +3,7 @@
 //! | invocation | module |
 //! |---|---|
 //! | `warren server`, `rabbitmq-server` | [`server`] |
-//! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; answered by [`admin`] |
+//! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; served by [`admin`] |
 //! | `warren local-cluster` | [`local_cluster`] |
 //! | `warren migrate`, `transfer` | [`warren_migrate`], through [`cli::migrate`] |
 //! | `warren perf` | [`warren_perf`] |

@@ -2,7 +2,7 @@
 
 /// The first feature that the binary was built for and that this processor lacks.
 ///
-/// The answer is the processor's own (CPUID leaf 1, ECX): `is_x86_feature_detected!` takes what the compiler was
+/// The result is the processor's own (CPUID leaf 1, ECX): `is_x86_feature_detected!` takes what the compiler was
 /// told for granted.
 #[cfg(target_arch = "x86_64")]
 pub fn missing() -> Option<&'static str> {

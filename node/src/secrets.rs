@@ -13,7 +13,7 @@ use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use crate::sealed::{self, DecryptError};
 
-/// Octets of the salt and of the initialisation vector.
+/// Bytes of the salt and of the initialisation vector.
 const SALT: usize = 16;
 /// Rounds of the key derivation, at most: more would only make whoever waits give up.
 const MAX_ITERATIONS: u32 = 10_000_000;

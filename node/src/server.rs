@@ -366,7 +366,7 @@ impl Server {
     }
 
     /// The nodes that a blank node finds by DNS or as pods. What cannot be looked up is tried again, so that a node never
-    /// forms a cluster of its own since its resolver did not answer.
+    /// forms a cluster of its own since its resolver did not respond.
     async fn discover(&self, state: &NodeState) -> Result<Vec<Peer>, Refused> {
         let cluster = &self.configuration.settings.cluster;
         if state.identity.cluster.is_some() {
@@ -393,7 +393,7 @@ impl Server {
         }
     }
 
-    /// Imports definitions, unless the node is told to stop meanwhile: then it answers what for.
+    /// Imports definitions, unless the node is told to stop meanwhile: then it returns why.
     async fn import(
         &self,
         definitions: Option<Definitions>,
@@ -452,8 +452,8 @@ impl Server {
         Ok(transition)
     }
 
-    /// The app is stopped: answers operators, and takes no part in the cluster. It dials no peer, so that others hear no sign
-    /// of life.
+    /// The app is stopped: replies to operators, and takes no part in the cluster. It dials no peer, so that others
+    /// hear no heartbeat.
     async fn serve_operators(
         &self,
         state: &Arc<NodeState>,

@@ -137,7 +137,7 @@ fn a_password_is_hashed_with_a_new_salt_each_time() {
     let hashed = || warren(&["ctl", "-s", "hash_password", "secret"]);
     let (first, second) = (hashed(), hashed());
     assert_eq!(first.code, Some(0), "{}", first.stderr);
-    // Salt of 4 octets and SHA-256 of 32, in base64.
+    // Salt of 4 bytes and SHA-256 of 32, in base64.
     assert_eq!(first.stdout.trim().len(), 48, "{}", first.stdout);
     assert_ne!(first.stdout, second.stdout);
     let mut command = Command::cargo_bin("warren").unwrap();

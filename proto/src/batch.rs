@@ -56,7 +56,7 @@ impl BatchBuilder {
         self.effective
     }
 
-    /// Appends one command that `encode` writes. Answers its position in the batch.
+    /// Appends one command that `encode` writes. Returns its position in the batch.
     pub fn push(
         &mut self,
         min_version: MachineVersion,

@@ -565,7 +565,7 @@ impl FieldTable {
         }
     }
 
-    /// Removes every field of that name and answers the first one's value.
+    /// Removes every field of that name and returns the first one's value.
     pub fn remove(&mut self, name: &str) -> Option<FieldValue> {
         let at = self.0.iter().position(|(n, _)| n == name)?;
         let (_, value) = self.0.remove(at);

@@ -45,7 +45,7 @@ impl<T> CheckedOut<T> {
         self.base + self.ring.len() as u64
     }
 
-    /// Adds a message and answers its id.
+    /// Adds a message and returns its id.
     pub fn push(&mut self, message: T) -> u64 {
         let id = self.next_id();
         self.ring.push_back(Some(message));

@@ -32,7 +32,7 @@ impl From<Reference> for ConsumerKey {
 /// Either name of a consumer. A session that lost its state after a cancel knows only the long one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsumerRef {
-    /// As answered to the attach.
+    /// As in the reply to the attach.
     Key(ConsumerKey),
     /// As given in the attach.
     Id(ConsumerId),

@@ -4,9 +4,9 @@
 /// A rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Defect {
-    /// A message that is given back is nowhere afterwards.
+    /// A message that is requeued is nowhere afterwards.
     ReturnLost,
-    /// A message that is given back goes behind those that were never handed out.
+    /// A message that is requeued goes behind those that were never handed out.
     ReturnToLane,
     /// A publish that is sent again is enqueued again.
     Duplicates,
@@ -20,7 +20,7 @@ pub enum Defect {
     LimitTooLow,
     /// A consumer holds one message more than its prefetch count.
     PrefetchOverrun,
-    /// A consumer that answers gets nothing for it.
+    /// A consumer that settles gets nothing for it.
     CreditNotRefilled,
     /// Delivery counts do not wrap around.
     CreditDoesNotWrap,
@@ -32,13 +32,13 @@ pub enum Defect {
     WorkerReturnsLast,
     /// Message ids of dead messages start at 0 with every worker.
     WorkerIdsReused,
-    /// A consumer gets messages though it has not answered those that it held too long.
+    /// A consumer gets messages though it has not settled those that it held too long.
     TimedOutServed,
     /// Who makes way for a higher priority gets messages as before.
     QuiescingServed,
     /// Publishers go on as soon as the queue is not over its limit.
     UnblockedEarly,
-    /// Delayed messages get ready in the order in which they were given back.
+    /// Delayed messages get ready in the order in which they were requeued.
     LateCountsUp,
 }
 

@@ -71,7 +71,7 @@ impl<E: Carries> Effects<E> {
         self.list.iter()
     }
 
-    /// Takes the effects out, in order. A delivery's vector can be given back with [`recycle`](Self::recycle).
+    /// Takes the effects out, in order. A delivery's vector can be returned with [`recycle`](Self::recycle).
     pub fn drain(&mut self) -> std::vec::Drain<'_, E> {
         self.list.drain(..)
     }

@@ -2,7 +2,7 @@
 //!
 //! [`quorum::Queue`] is replicated: every member of a Raft group applies the same commands and gets the same state;
 //! bodies stay in the log. [`classic::Machine`] lives on one node and leaves its bodies to its host. Both take a
-//! command, change their state, answer a [`Reply`] and push what must happen outside into an [`Effects`] buffer.
+//! command, change their state, return a [`Reply`] and push what must happen outside into an [`Effects`] buffer.
 
 pub mod classic;
 pub mod quorum;

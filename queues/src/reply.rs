@@ -1,8 +1,8 @@
-//! What a queue answers to a command.
+//! A queue's reply to a command.
 
 use crate::consumer::ConsumerKey;
 
-/// The answer to one command; `M` is a message as the queue hands it out. The answer to a publish is its confirm:
+/// The reply to one command; `M` is a message as the queue hands it out. The reply to a publish is its confirm:
 /// only [`Reply::Ok`] confirms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply<M> {

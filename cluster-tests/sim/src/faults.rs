@@ -5,7 +5,7 @@ use warren_raft::machine::Role;
 use crate::network::Arrivals;
 use crate::world::{Happening, World};
 
-/// Longest pause between the death of a process and its next life.
+/// Longest pause between the death of a process and its restart.
 const DEAD_US: u64 = 5_000_000;
 /// Longest time that a cut lasts.
 const CUT_US: u64 = 8_000_000;

@@ -47,7 +47,7 @@ impl World {
         self.service.seen.clear();
     }
 
-    /// Notes which groups serve; it is wrong if one takes too long. Answers one that does not yet.
+    /// Notes which groups serve; it is wrong if one takes too long. Returns one that does not yet.
     pub(crate) fn look_for_service(&mut self) -> Option<Unrest> {
         let groups: Vec<GroupId> = self.plan.groups.iter().map(|g| g.group).collect();
         let took = self.now_us - self.service.began_us;

@@ -162,7 +162,8 @@ impl World {
             && let Some(desk) = self.desk(node, me)
         {
             let Some(plan) = self.plan.groups.iter().find(|g| g.group == group) else { return };
-            // Who joins the metadata group is told of its founders: there is nobody else to say who its members are.
+            // Who joins the metadata group is told of its initial members: there is nobody else to say who its members
+            // are.
             let members = match group {
                 GroupId::METADATA => plan.members.clone(),
                 _ => self.directory.members(group, node),

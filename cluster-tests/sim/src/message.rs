@@ -51,11 +51,11 @@ pub enum Ask {
     DeadLetters(Vec<Bytes>),
     /// A queue whose member keeps dead messages: what their new queue tells the worker.
     WorkerHears(ToSession),
-    /// A queue: a command that is answered.
+    /// A queue: a command that gets a reply.
     Command {
         /// Who asks.
         from: SessionRef,
-        /// Comes back with the answer.
+        /// Comes back with the reply.
         correlation: u64,
         /// The command.
         command: Box<Command>,
@@ -104,7 +104,7 @@ pub enum QueueEvent {
     Replied {
         /// The command's.
         correlation: u64,
-        /// The answer.
+        /// The reply.
         reply: Box<Reply>,
         /// For a `Got`: whose message it is.
         uid: Option<u64>,
@@ -115,7 +115,7 @@ pub enum QueueEvent {
         key: ConsumerKey,
         /// The messages, ascending.
         messages: Vec<Handed>,
-        /// Whether this answers [`Ask::Redeliver`]: ids that are left out are not held any more.
+        /// Whether this is the reply to [`Ask::Redeliver`]: ids that are left out are not held any more.
         again: bool,
     },
     /// Whether new publishes are to be refused.

@@ -83,7 +83,7 @@ impl Network {
         !self.cut.contains(&(from, to))
     }
 
-    /// Sends a message. Answers false if it is lost, which the sender does not notice.
+    /// Sends a message. Returns false if it is lost, which the sender does not notice.
     pub fn send(&mut self, now_us: u64, from: usize, to: usize, envelope: Envelope, out: &mut Arrivals) -> bool {
         use warren_raft::driver::Lane;
         let (stream, raft) = match &envelope {
@@ -137,7 +137,7 @@ impl Network {
         self.cut.extend(pairs);
     }
 
-    /// Ends all cuts. What was held arrives now, in order, unless its connection was given up meanwhile. Answers the
+    /// Ends all cuts. What was held arrives now, in order, unless its connection was given up meanwhile. Returns the
     /// directed pairs that lost something.
     pub fn heal(&mut self, now_us: u64, out: &mut Arrivals) -> Vec<(usize, usize)> {
         self.cut.clear();

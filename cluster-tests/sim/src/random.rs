@@ -25,12 +25,12 @@ pub fn mix(parts: &[u64]) -> u64 {
     h
 }
 
-/// FNV-1a of some octets.
+/// FNV-1a of some bytes.
 pub fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// A digest of many octets, eight at once.
+/// A digest of many bytes, eight at once.
 pub fn digest_many(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let step = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);

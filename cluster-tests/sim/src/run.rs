@@ -16,7 +16,7 @@ use crate::random::{Random, mix};
 use crate::world::World;
 
 /// Time in which everything must come to rest when the faults are over, counted from the last message that a consumer
-/// answered: a long backlog takes its time.
+/// settled: a long backlog takes its time.
 const PEACE_US: u64 = 30_000_000;
 
 /// How a run is watched.
@@ -57,9 +57,9 @@ pub struct RunStats {
     pub virtual_ms: u64,
     /// Publishes confirmed.
     pub confirms: u64,
-    /// Messages that a consumer answered.
+    /// Messages that a consumer settled.
     pub settlements: u64,
-    /// Reads answered.
+    /// Reads served.
     pub reads: u64,
     /// Calls on shared registers.
     pub register_calls: u64,

@@ -141,7 +141,7 @@ pub struct World {
     next_session: u64,
     reads: BTreeMap<u64, PendingRead>,
     next_read: u64,
-    /// Reads that were answered.
+    /// Reads that got a reply.
     pub(crate) reads_done: u64,
     output: Output,
 }

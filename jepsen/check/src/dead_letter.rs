@@ -10,7 +10,7 @@ use super::spans::{number, text};
 use super::{Value, total_queue::Loss};
 use crate::record::{Kind, Record};
 
-/// How often a message may be given back to the queue that it was published to.
+/// How often a message may be requeued to the queue that it was published to.
 pub const DELIVERY_LIMIT: usize = 3;
 
 /// What became of a message.

@@ -89,7 +89,7 @@ impl Faults {
         faults
     }
 
-    /// A node is being forgotten, or is. A command without an answer is given again: all attempts are one departure.
+    /// A node is being forgotten, or is. A command without a reply is given again: all attempts are one departure.
     fn departs(&mut self, record: &Record) {
         let Some(node) = number(&record.value, "node").map(|node| node as usize) else { return };
         let open = self.departures.iter_mut().find(|departure| departure.node == node && departure.end.is_none());
@@ -125,7 +125,8 @@ impl Faults {
         moments.flatten().filter(|moment| *moment <= at_ns).max()
     }
 
-    /// When clients were told to stop: one that waits for an answer then may take its time, in which nobody else does anything.
+    /// When clients were told to stop: one that waits for a reply then may take its time, in which nobody else does
+    /// anything.
     pub fn clients_stop_ns(&self) -> u64 {
         self.phase("stop").or_else(|| self.phase("heal")).unwrap_or(self.last_ns)
     }

@@ -103,7 +103,7 @@ fn cuts_off(fault: &Fault) -> bool {
         && fault.effective != Some(false)
 }
 
-/// A call that is made and answered while a node is cut off must not be what enables a flag.
+/// A call that begins and ends while a node is cut off must not be what enables a flag.
 fn while_cut_off(call: &Span<'_>, calls: &[Span<'_>], looks: &[Span<'_>], faults: &Faults, outcome: &mut Outcome) {
     let (flag, begin, end) = (call.text("flag"), call.asked.time, call.last().time);
     let Some(fault) =

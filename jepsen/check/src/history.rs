@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-/// Who acts: a connection or session. One whose operation ended without an answer is replaced by another.
+/// Who acts: a connection or session. One whose operation ended without a reply is replaced by another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Process(pub u64);
 
@@ -104,7 +104,7 @@ pub enum Event {
         redelivered: bool,
         /// How often it was handed out before, where it says so.
         acquired: Option<u32>,
-        /// Whether the consumer asked for one message, so that answers may overtake each other.
+        /// Whether the consumer asked for one message, so that replies may overtake each other.
         got: bool,
     },
     /// A consumer is done with a message.
@@ -116,7 +116,7 @@ pub enum Event {
         /// Whether the queue has said that it knows.
         proven: bool,
     },
-    /// A consumer gives a message back: it is to be delivered again.
+    /// A consumer requeues a message: it is to be delivered again.
     Return {
         /// The message.
         value: Value,
@@ -147,7 +147,7 @@ pub enum Event {
         /// The consumer.
         consumer: Consumer,
     },
-    /// A consumer held a message too long: it makes way, and may still answer what it holds.
+    /// A consumer held a message too long: it makes way, and may still settle what it holds.
     TimedOut {
         /// The consumer.
         consumer: Consumer,

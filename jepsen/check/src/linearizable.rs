@@ -16,13 +16,13 @@ use super::verdict::Verdict;
 pub trait Model {
     /// What it remembers.
     type State: Clone + Eq + Hash;
-    /// A call, with its answer where it is known.
+    /// A call, with its reply where it is known.
     type Call;
 
     /// What it begins with.
     fn start(&self) -> Self::State;
 
-    /// What it remembers after a call; `None` where the call cannot have had that answer.
+    /// What it remembers after a call; `None` where the call cannot have had that reply.
     fn step(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
@@ -31,20 +31,20 @@ pub trait Model {
 pub struct Timed<C> {
     /// When it began.
     pub called: u64,
-    /// When its answer came. Without one it may take effect at any time since it began, or never.
+    /// When its reply came. Without one it may take effect at any time since it began, or never.
     pub replied: Option<u64>,
-    /// What was called and answered.
+    /// The call and its reply.
     pub call: C,
 }
 
-/// How far the search got where no order explains all answers.
+/// How far the search got where no order explains all replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
     /// The calls that an order could be found for, at most.
     pub explained: usize,
-    /// All calls with an answer.
+    /// All calls with a reply.
     pub calls: usize,
-    /// Where in the history the call stands whose answer ended the longest order.
+    /// Where in the history the call stands whose reply ended the longest order.
     pub at: usize,
 }
 
@@ -74,7 +74,7 @@ pub fn explain<M: Model>(model: &M, history: &[Timed<M::Call>], limits: Limits) 
     (verdict, search.longest)
 }
 
-/// Whether the calls are linearizable. `steps` bounds the search: beyond it the answer is that nothing is known.
+/// Whether the calls are linearizable. `steps` bounds the search: beyond it the result is that nothing is known.
 pub fn check<M: Model>(model: &M, history: &[Timed<M::Call>], steps: u64) -> Verdict<Violation> {
     explain(model, history, Limits { steps, time: None }).0
 }
@@ -109,7 +109,7 @@ impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a [Timed<M::Call>]) -> Self {
         let mut order: Vec<(u64, bool, usize)> = Vec::new();
         for (call, timed) in history.iter().enumerate() {
-            // At one time, a call comes before an answer: the two may have overlapped.
+            // At one time, a call comes before a reply: the two may have overlapped.
             order.push((timed.called, false, call));
             order.extend(timed.replied.map(|at| (at.max(timed.called), true, call)));
         }

@@ -1,4 +1,4 @@
-//! What a checker of recorded histories answers: a verdict, counts, and examples of what is wrong.
+//! What a checker of recorded histories returns: a verdict, counts, and examples of what is wrong.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,7 +66,7 @@ pub struct Example {
     pub at: Option<u64>,
 }
 
-/// A checker's answer.
+/// A checker's result.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Outcome {
     /// The verdict.

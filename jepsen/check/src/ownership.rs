@@ -10,7 +10,7 @@ use crate::record::{Kind, Record};
 const TOLD_NS: u64 = 30_000_000_000;
 /// Time for which a name may stay taken when its owner is gone, in ns.
 const FREE_NS: u64 = 60_000_000_000;
-/// Answers take their time: so much is not counted, in ns.
+/// Replies take their time: so much is not counted, in ns.
 const SLACK_NS: u64 = 2_000_000_000;
 
 /// A queue as its owner knows it.

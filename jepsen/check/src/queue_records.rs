@@ -194,8 +194,8 @@ fn places(steps: &[Step]) -> BTreeMap<Value, u64> {
     steps.iter().filter_map(publish).collect()
 }
 
-/// Messages that reached consumers which never answered, and are nowhere: an empty queue has lost them. Queues whose
-/// consumers answer nothing at all have consumers that need not.
+/// Messages that reached consumers which never settled, and are nowhere: an empty queue has lost them. Queues whose
+/// consumers settle nothing at all have consumers that need not.
 fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mut Outcome) {
     if settled.is_empty() {
         return;
@@ -218,7 +218,7 @@ fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mu
     }
 }
 
-/// Looks at the depths that nodes told at the end; gives back the queues that were empty everywhere.
+/// Looks at the depths that nodes told at the end; returns the queues that were empty everywhere.
 fn depths(records: &[&Record], outcome: &mut Outcome) -> BTreeSet<u64> {
     let (mut told, mut left) = (BTreeSet::new(), BTreeSet::new());
     let last: BTreeMap<_, _> = records

@@ -60,9 +60,9 @@ impl<'de> Deserialize<'de> for Actor {
 pub enum Settle {
     /// Nothing was sent.
     None,
-    /// It was sent; no answer shows that it arrived.
+    /// It was sent; no reply shows that it arrived.
     Sent,
-    /// The node answered that it knows.
+    /// The node replied that it knows.
     Proven,
 }
 
@@ -91,7 +91,7 @@ pub struct Record {
     /// Why it failed, or why nobody knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// For answers to deliveries.
+    /// For settlements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settle: Option<Settle>,
 }

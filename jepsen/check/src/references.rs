@@ -14,8 +14,8 @@ fn is_built_in(exchange: &str) -> bool {
 }
 
 /// Whether every export is of one moment. An auto-delete exchange is bound once, so that without a binding it should be
-/// gone; one that was just declared is not bound yet, so it counts from the answer to its binding on. An export is a
-/// local read, so that holds only on the node that gave the answer.
+/// gone; one that was just declared is not bound yet, so it counts from the reply to its binding on. An export is a
+/// local read, so that holds only on the node that gave the reply.
 pub fn check(records: &[&Record]) -> Outcome {
     let mut outcome = Outcome::new();
     let (mut auto_delete, mut bound) = (BTreeSet::new(), BTreeSet::new());

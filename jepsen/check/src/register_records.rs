@@ -19,11 +19,11 @@ const KEY_LIMIT: Duration = Duration::from_secs(10);
 enum Version {
     /// This one; 0 before the first.
     Is(u64),
-    /// One above this: its writer got no answer.
+    /// One above this: its writer got no reply.
     Above(u64),
 }
 
-/// A call at one register, with what is known of its answer.
+/// A call at one register, with what is known of its reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Call {
     Read { value: Option<u64>, version: Option<u64> },
@@ -156,7 +156,7 @@ fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut Out
     replied
 }
 
-/// The longest order that explains answers: its end, where it broke.
+/// The longest order that explains replies: its end, where it broke.
 fn described(spans: &[Span<'_>], order: &[usize]) -> String {
     let skipped = order.len().saturating_sub(40);
     let calls: Vec<String> = order[skipped..].iter().map(|at| shown(&spans[*at])).collect();

@@ -12,7 +12,7 @@ pub enum Part {
     Read {
         /// The key.
         key: u32,
-        /// What was answered; `None` where no answer came.
+        /// The reply; `None` where no reply came.
         found: Option<Option<u64>>,
     },
     /// Sets a key.
@@ -37,7 +37,7 @@ pub enum Access {
         expected: Option<u64>,
         /// What it is to hold then.
         value: u64,
-        /// Whether it did; `None` where no answer came.
+        /// Whether it did; `None` where no reply came.
         done: Option<bool>,
     },
 }

@@ -83,7 +83,7 @@ pub fn nemesis_effect(asked: &[String], history: &[Record], faults: &Faults) -> 
 /// A line of a node's log that must not be there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// The node's folder.
+    /// The node's directory.
     pub node: String,
     /// The line.
     pub text: String,

@@ -18,7 +18,7 @@ impl Runs {
         run.is_some_and(|(_, last)| *last >= value.counter)
     }
 
-    /// Adds a message. Answers whether it was not there.
+    /// Adds a message. Returns whether it was not there.
     pub fn insert(&mut self, value: Value) -> bool {
         if self.contains(value) {
             return false;

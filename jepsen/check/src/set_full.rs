@@ -35,7 +35,7 @@ enum Must {
 /// What one node listed last: the record, and the names.
 type Listed<'a> = (&'a Record, BTreeSet<&'a str>);
 
-/// Whether the lists at the end agree with what was answered, and with each other.
+/// Whether the lists at the end agree with the replies, and with each other.
 pub fn check(records: &[&Record], faults: &Faults) -> Outcome {
     let mut outcome = Outcome::new();
     let mut objects: BTreeMap<Object<'_>, Vec<Span<'_>>> = BTreeMap::new();
@@ -149,8 +149,8 @@ fn differences(lists: &BTreeMap<&str, BTreeMap<u64, Listed<'_>>>, outcome: &mut 
     }
 }
 
-/// How long after its declare was answered an object that nobody deleted was still missing somewhere, from lists of the time
-/// of the run.
+/// How long after its declare got a reply an object that nobody deleted was still missing somewhere, from lists of the
+/// time of the run.
 fn stale(records: &[&Record], objects: &BTreeMap<Object<'_>, Vec<Span<'_>>>, outcome: &mut Outcome) {
     let mut missing: BTreeMap<(Object<'_>, u64), u64> = BTreeMap::new();
     let known: Vec<(Object<'_>, &Record)> =

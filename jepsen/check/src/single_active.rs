@@ -2,7 +2,7 @@
 //!
 //! A history with [`Activate`](Event::Activate) in it is held to these notices: nobody is told before the other one made
 //! way, and only the active one is served. Without notices, whoever holds messages counts as the active one until it ends,
-//! times out or has answered all; during faults, and for some time after, two may hold messages, for nobody can take
+//! times out or has settled all; during faults, and for some time after, two may hold messages, for nobody can take
 //! back what a client that is cut off already has: that time is only measured.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,7 +87,7 @@ pub struct SingleActive {
     active: BTreeSet<Consumer>,
     /// Whether the history has notices.
     noticed: bool,
-    /// Held messages too long while they were active: served again when all is answered, if nobody else took over.
+    /// Held messages too long while they were active: served again when all is settled, if nobody else took over.
     late: BTreeSet<Consumer>,
     /// Told that it is over: ended, or not active any more.
     dismissed: BTreeSet<Consumer>,

@@ -1,5 +1,5 @@
-//! What else holds of a queue with a single active consumer: order over all consumers, that it goes on, who is served, and that
-//! answers of a consumer that was replaced come to nothing.
+//! What else holds of a queue with a single active consumer: order over all consumers, that it goes on, who is served,
+//! and that settlements of a consumer that was replaced come to nothing.
 //!
 //! A consumer whose node is cut off, killed or stands still keeps the queue for some time, until its node is back or it is
 //! replaced. So how long nothing is delivered is judged only where no fault explains it.
@@ -72,7 +72,7 @@ struct Known {
     consumers: BTreeMap<u64, Present>,
     late: BTreeSet<u64>,
     held: BTreeMap<u64, BTreeSet<Value>>,
-    /// Published or given back, and not delivered since.
+    /// Published or requeued, and not delivered since.
     waiting: BTreeSet<Value>,
     delivered: BTreeSet<Value>,
     /// Since when messages wait, a consumer is there and nothing happens.
@@ -162,7 +162,7 @@ impl Known {
         self.consumers.iter().find(better).map(|(other, _)| *other)
     }
 
-    /// Takes an operation in. Answers the time without deliveries after a consumer's end, where one ends here.
+    /// Takes an operation in. Returns the time without deliveries after a consumer's end, where one ends here.
     fn take(&mut self, record: &Record) -> Option<Gap> {
         let of = &record.value;
         let value = super::queue_records::parse(text(of, "value"));
@@ -221,7 +221,7 @@ struct Owed {
     from: u64,
     /// How often it had been handed out before `from` got it.
     acquired: u64,
-    /// The answer that `from` gave too late, by its record's index.
+    /// The settlement that `from` made too late, by its record's index.
     settled: Option<u64>,
 }
 
@@ -230,14 +230,14 @@ struct Owed {
 struct TakenBack {
     /// By consumer: each message with how often it had been handed out before.
     held: BTreeMap<u64, BTreeMap<Value, u64>>,
-    /// Consumers that may lose messages one by one: those that must answer in time.
+    /// Consumers that may lose messages one by one: those that must settle in time.
     hurried: BTreeSet<u64>,
     owed: BTreeMap<Value, Owed>,
     replaced: u64,
 }
 
-/// Whoever is replaced because its node seems lost may still answer what it holds, and that changes nothing: the queue has taken
-/// all of it back, and delivers it again.
+/// Whoever is replaced because its node seems lost may still settle what it holds, and that changes nothing: the queue
+/// has taken all of it back, and delivers it again.
 pub fn late_settlements(records: &[&Record]) -> Outcome {
     let mut outcome = Outcome::new();
     let mut queues: BTreeMap<u64, TakenBack> = BTreeMap::new();
@@ -275,7 +275,7 @@ impl TakenBack {
         if self.owed.get(&value).is_some_and(|owed| owed.acquired < acquired) {
             self.owed.remove(&value);
         }
-        // Whoever got it before and has not answered has been replaced: with this message it lost all others.
+        // Whoever got it before and has not settled has been replaced: with this message it lost all others.
         let lost_it = |(other, messages): &(&u64, &BTreeMap<Value, u64>)| {
             **other != consumer && messages.get(&value).is_some_and(|before| *before < acquired)
         };
@@ -292,7 +292,7 @@ impl TakenBack {
         self.held.entry(consumer).or_default().insert(value, acquired);
     }
 
-    /// Whether the answer is one that comes too late.
+    /// Whether the settlement comes too late.
     fn note_settlement(&mut self, value: Value, consumer: u64, at: u64) -> bool {
         if let Some(held) = self.held.get_mut(&consumer) {
             held.remove(&value);

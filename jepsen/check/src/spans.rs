@@ -1,4 +1,4 @@
-//! Operations of a recorded history, from when they were asked for to when they were answered.
+//! Operations of a recorded history, from when they were asked for to when they got a reply.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl<'a> Span<'a> {
         self.asked.index
     }
 
-    /// The index of the answer, where it is known that it happened by then; the largest where it is not.
+    /// The index of the reply, where it is known that it happened by then; the largest where it is not.
     pub fn end(&self) -> u64 {
         self.ended.filter(|ended| ended.kind != Kind::Info).map_or(u64::MAX, |ended| ended.index)
     }

@@ -125,7 +125,7 @@ pub struct TotalQueue {
     until: Until,
     open: BTreeMap<Value, Open>,
     refused: Runs,
-    /// Confirmed, delivered and answered or gone: nothing can be lost of these.
+    /// Confirmed, delivered and settled or gone: nothing can be lost of these.
     done: Runs,
     /// Of those, settled for good.
     proven: Runs,

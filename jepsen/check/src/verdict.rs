@@ -1,6 +1,6 @@
-//! What a checker answers.
+//! What a checker returns.
 
-/// A checker's answer, with an example of what is wrong where something is.
+/// A checker's result, with an example of what is wrong where something is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict<V> {
     /// Everything that was looked at is as it must be.

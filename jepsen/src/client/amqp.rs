@@ -24,7 +24,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const LIMIT: Duration = Duration::from_secs(5);
 /// Longest time for an orderly end.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// Seconds between two signs of life.
+/// Seconds between two heartbeats.
 const HEARTBEAT: u32 = 5;
 
 /// Why an operation of a [`Session`] did not complete.
@@ -71,7 +71,7 @@ pub enum Nack {
     SaysNothing,
 }
 
-/// How a delivery is answered.
+/// How a delivery is settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
     /// Done with it.
@@ -172,7 +172,7 @@ impl Session {
         Ok(limited(LIMIT, "basic.get", got).await?.map(|got| got.delivery))
     }
 
-    /// Has each consumer get at most so many messages that it did not answer.
+    /// Has each consumer get at most so many unsettled messages.
     pub async fn prefetch(&self, count: u16) -> Result<(), SessionError> {
         limited(LIMIT, "basic.qos", self.channel.basic_qos(count, BasicQosOptions::default())).await
     }
@@ -198,7 +198,7 @@ impl Session {
         self.consume(queue.name().as_str(), tag, FieldTable::default()).await
     }
 
-    /// Closes the connection as one should, or cuts it if the node does not answer.
+    /// Closes the connection as one should, or cuts it if the node does not reply.
     pub async fn close(self) {
         if limited(CLOSE_LIMIT, "connection.close", self.connection.close(200, "bye".into())).await.is_err() {
             self.cut();
@@ -225,7 +225,7 @@ pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> 
     }
 }
 
-/// Answers a delivery. An error if it certainly or possibly was not sent.
+/// Settles a delivery. An error if it certainly or possibly was not sent.
 pub async fn settle(delivery: &message::Delivery, settlement: Settlement) -> Result<(), SessionError> {
     let acker = &delivery.acker;
     let sent = match settlement {

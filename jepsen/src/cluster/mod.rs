@@ -26,7 +26,7 @@ pub struct Settings {
     pub lines: Vec<String>,
     /// Arguments added to every `warren server`.
     pub arguments: Vec<String>,
-    /// Holds a folder for each node, with its configuration and log.
+    /// Holds a directory for each node, with its configuration and log.
     pub directory: PathBuf,
 }
 
@@ -112,7 +112,7 @@ impl Cluster {
         best.map(|(_, index)| index)
     }
 
-    /// The groups of each node that answers, with their digests where asked for.
+    /// The groups of each node that replies, with their digests where asked for.
     pub async fn groups(&self, digest: bool) -> Vec<(NodeIndex, Vec<Group>)> {
         let mut all = Vec::new();
         for index in self.working() {

@@ -81,7 +81,7 @@ impl Node {
         &self.name
     }
 
-    /// The folder with its configuration and log.
+    /// The directory with its configuration and log.
     pub fn directory(&self) -> &Path {
         &self.directory
     }

@@ -1,4 +1,4 @@
-//! A plain folder for a node's data: what can be broken of it is what the preloaded library can do.
+//! A plain directory for a node's data: what can be broken of it is what the preloaded library can do.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ use super::runs::RunId;
 use super::tool::aside;
 use super::{Ability, Disk, DiskFault, NodeIndex};
 
-/// A folder.
+/// A directory.
 pub struct DirectoryDisk {
     place: PathBuf,
     /// A short name for it: the path of a Unix socket may have 107 bytes.
@@ -22,7 +22,7 @@ pub struct DirectoryDisk {
 }
 
 impl DirectoryDisk {
-    /// Makes a folder for a node's data in another one.
+    /// Makes a directory for a node's data in another one.
     pub fn create(run: RunId, within: &Path, node: NodeIndex, library: Option<Arc<Path>>) -> io::Result<DirectoryDisk> {
         let name = format!("n{}", node + 1);
         let within = within.canonicalize()?;

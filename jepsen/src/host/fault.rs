@@ -12,7 +12,7 @@ use super::{DiskFault, tool};
 /// The library's source, which the cluster tests use too.
 const SOURCE: &str = include_str!("../../../cluster-tests/faults/disk.c");
 
-/// Compiles the library into a folder. An error of kind `NotFound` where there is no C compiler.
+/// Compiles the library into a directory. An error of kind `NotFound` where there is no C compiler.
 pub fn compile(directory: &Path) -> io::Result<PathBuf> {
     let library = directory.join("libwarrenfault.so");
     tool::compile(SOURCE, &library)?;
@@ -64,7 +64,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// None so far, of the files under a folder; `control` is the file that says what is wrong.
+    /// None so far, of the files under a directory; `control` is the file that says what is wrong.
     pub fn new(library: Option<Arc<Path>>, under: PathBuf, control: PathBuf) -> Faults {
         Faults { library, under, control, wrong: Mutex::default() }
     }

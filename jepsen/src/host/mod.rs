@@ -58,7 +58,7 @@ pub enum Ability {
     Bandwidth,
     /// Packets take longer.
     Delay,
-    /// Packets overtake each other, come twice, are damaged.
+    /// Packets overtake each other, come twice, are corrupted.
     Disorder,
     /// A file system forgets what was not synced.
     PowerLoss,
@@ -118,7 +118,7 @@ pub trait Disk: Send + Sync {
     /// What it can do.
     fn can(&self, ability: Ability) -> bool;
 
-    /// The folder to give to `--data-dir`.
+    /// The directory to give to `--data-dir`.
     fn directory(&self) -> &Path;
 
     /// Makes the process that a command will start use it.
@@ -169,7 +169,7 @@ pub struct Wanted {
     pub disk: DiskKind,
     /// How many places, those included of nodes that are to join later.
     pub nodes: usize,
-    /// The run's results, for plain folders as disks.
+    /// The run's results, for plain directories as disks.
     pub directory: PathBuf,
 }
 

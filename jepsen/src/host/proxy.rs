@@ -24,7 +24,7 @@ use super::probe::PROBE_LIMIT;
 use super::runs::{MARK, NETWORKS, RunId};
 use super::{Ability, Cut, Network, NetworkState, NodeIndex, Probes};
 
-/// What proxies can do. Packets are the kernel's: none is lost, damaged or overtaken.
+/// What proxies can do. Packets are the kernel's: none is lost, corrupted or overtaken.
 const ABILITIES: [Ability; 4] = [Ability::Cut, Ability::Reject, Ability::Bandwidth, Ability::Delay];
 /// Bytes that are passed on at once.
 const CHUNK: usize = 16 << 10;

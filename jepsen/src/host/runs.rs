@@ -34,7 +34,7 @@ impl RunId {
         rest[..digits].parse().ok().map(RunId)
     }
 
-    /// The scratch folder.
+    /// The scratch directory.
     pub fn directory(self) -> PathBuf {
         scratch().join(format!("{PREFIX}{}", self.0))
     }
@@ -95,7 +95,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Takes a free number and makes its scratch folder.
+    /// Takes a free number and makes its scratch directory.
     pub fn take() -> io::Result<Claim> {
         let mut counter = File::options()
             .create(true)
@@ -123,7 +123,7 @@ impl Claim {
     }
 }
 
-/// All runs that have a scratch folder.
+/// All runs that have a scratch directory.
 pub fn all() -> io::Result<Vec<RunId>> {
     let mut runs = Vec::new();
     for entry in fs::read_dir(scratch())? {

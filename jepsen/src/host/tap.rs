@@ -1,4 +1,5 @@
-//! A network whose switch is this process: every frame passes through it, and can be late, lost, doubled or damaged there.
+//! A network whose switch is this process: every frame passes through it, and can be late, lost, doubled or corrupted
+//! there.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -74,7 +75,8 @@ impl TapNetwork {
         ports.push(sys::open_tap(&link)?);
         let _ = writeln!(lines, "link set {link} address {own_mac}\naddr add {}/24 dev {link}", run.harness());
         let _ = writeln!(lines, "link set {link} up");
-        // Nobody has to ask for an address: with one direction cut the answer would not come, and the other would fail too.
+        // Nobody has to ask for an address: with one direction cut the reply would not come, and the other would fail
+        // too.
         let mut known = String::new();
         for node in 0..nodes {
             let neighbour = format!("neigh replace {} lladdr {} nud permanent dev", run.address(node), mac(node + 1));
@@ -163,7 +165,7 @@ impl Switch {
         let due = self.queue.peek().map_or(SLEEP, |Reverse(first)| first.due.saturating_duration_since(Instant::now()));
         let mut ports: Vec<PollFd> =
             self.ports.iter().map(|port| PollFd::new(port.as_fd(), PollFlags::POLLIN)).collect();
-        // Whatever it answers, the ports are looked at.
+        // Whatever it replies, the ports are looked at.
         let _ = ppoll(&mut ports, Some(due.min(SLEEP).into()), None);
     }
 
@@ -185,7 +187,7 @@ impl Switch {
 
     /// Sends a frame from one port to another, as their link is.
     fn send(&mut self, from: usize, to: usize, frame: &[u8], link: &PathState) {
-        // Refusing is the filters' task, who can answer.
+        // Refusing is the filters' task, who can reply.
         if link.cut == Some(Cut::Drop) || self.happens(link.shape.loss) {
             return;
         }
@@ -229,7 +231,8 @@ impl Switch {
     }
 }
 
-/// What the filters of the namespaces are to do beside the switch: what has to be answered, and the rate of what is sent.
+/// What the filters of the namespaces are to do beside the switch: what has to get a reply, and the rate of what is
+/// sent.
 fn for_filters(links: &NetworkState) -> NetworkState {
     let refused = links.between.iter().filter(|(_, link)| link.cut == Some(Cut::Reject));
     let mut own = NetworkState { bandwidth: links.bandwidth.clone(), ..NetworkState::default() };

@@ -77,7 +77,7 @@ pub fn prepare(context: &Context) -> io::Result<()> {
 
 const RIGHT: ClockStep = ClockStep { ahead_ms: 0, rate: 1.0, lasts_ms: 0 };
 
-/// Writes what the node's clock is to show from now on; gives back the moment.
+/// Writes what the node's clock is to show from now on; returns the moment.
 fn write(node: &Node, step: &ClockStep) -> io::Result<i64> {
     let since = now_ms();
     let text = format!("{} {} {since}\n", step.ahead_ms, (step.rate * 1000.0).round() as i64);

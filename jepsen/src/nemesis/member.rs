@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// What is known of changes under way.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
-    /// The node whose removal was asked for and has not been answered with success.
+    /// The node whose removal was asked for and is not confirmed yet.
     leaving: Option<NodeIndex>,
 }
 
@@ -157,7 +157,7 @@ async fn forgotten(field: &Field, index: NodeIndex, responds: &mut Vec<Value>) -
     let Some(other) = other(field, index) else { return false };
     field.context.note("forgetting", json!({"node": index}));
     let (code, reply) = ask(other, "ctl", &["forget_cluster_node", field.node(index).name()]).await;
-    // The answer to an earlier attempt may have been lost.
+    // The reply to an earlier attempt may have been lost.
     let is_out = code == Some(0) || reply.to_string().contains("not_a_cluster_node");
     responds.push(reply);
     if is_out {

@@ -154,7 +154,7 @@ pub(super) async fn clients(action: &mut Action, target: &Target) -> Result<(), 
     lift(action).await
 }
 
-/// Whether a node's place answers clients nothing, not even that nobody listens.
+/// Whether a node's place tells clients nothing, not even that nobody listens.
 async fn is_silent(field: &Field, node: NodeIndex) -> bool {
     timeout(CLIENT_LIMIT, TcpStream::connect(field.node(node).amqp())).await.is_err()
 }

@@ -168,7 +168,7 @@ pub(super) async fn rolling(action: &mut Action, order: &[NodeIndex]) -> Result<
     action.stopped(seen)
 }
 
-/// Enables all feature flags by way of a node. What it may answer is not for faults to judge.
+/// Enables all feature flags by way of a node. What it may reply is not for faults to judge.
 pub(super) async fn flags(action: &mut Action, order: &[NodeIndex]) -> Result<(), Stop> {
     let field = action.field.clone();
     let node = field.members(order).into_iter().find(|node| field.node(*node).is_working());

@@ -31,7 +31,8 @@ struct Run<'a> {
     results: &'a Results,
 }
 
-/// Judges what a run left in its folder, and writes the results and reports there. The same folder gives the same verdict.
+/// Judges what a run left in its directory, and writes the results and reports there. The same directory gives the same
+/// verdict.
 pub fn write(directory: &Path) -> io::Result<Results> {
     let test = TestInfo::read(directory)?;
     let history = history::read(&directory.join("history.jsonl"))?;

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::options::Options;
 
-/// Makes the run's folder in the store, and links to it.
+/// Makes the run's directory in the store, and links to it.
 pub(super) fn create(options: &Options, seed: u64) -> io::Result<PathBuf> {
     let kind = format!("{}+{}", options.workload.join(","), options.nemesis.join(","));
     let above = options.store.join(&kind);

@@ -13,7 +13,7 @@ use crate::context::Context;
 
 /// Time between two looks.
 const EVERY: Duration = Duration::from_secs(5);
-/// A node that does not answer in this time is passed over.
+/// A node that does not reply in this time is passed over.
 const LIMIT: Duration = Duration::from_secs(4);
 
 /// Keeps the metrics of each node that works, in Prometheus' text format, as `metrics/SECONDS.txt` beside its log, until it is

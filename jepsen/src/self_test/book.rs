@@ -56,7 +56,7 @@ impl Book {
         }
     }
 
-    /// Asked for and answered at once.
+    /// A request with an immediate reply.
     pub fn done(&mut self, process: u64, f: &str, asked: Value, reply: Value) {
         self.client(process, Kind::Invoke, f, asked);
         self.client(process, Kind::Ok, f, reply);

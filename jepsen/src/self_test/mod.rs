@@ -26,7 +26,7 @@ struct Case {
     history: Vec<Record>,
 }
 
-/// One answer that was not as it had to be, in words.
+/// One reply that was not as it had to be, in words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure(pub String);
 

@@ -410,7 +410,7 @@ fn vanish(all: &mut [Record], number: usize) -> bool {
     change_nth(all, number, lives, |record| record.value["found"] = json!(false))
 }
 
-/// A node is alone from before a call until after its answer.
+/// A node is alone from before a call until after its reply.
 fn enable_cut_off(all: &mut Vec<Record>, number: usize) -> bool {
     let Some(ok) = nth(all, number, |record| record.f == "enable" && record.kind == Kind::Ok) else { return false };
     let fault = |f: &str| {

@@ -16,7 +16,7 @@ use crate::host::NodeIndex;
 pub(super) struct Failure {
     /// Whether it certainly had no effect.
     pub certain: bool,
-    /// What was answered, with the code of the protocol first where there is one.
+    /// The reply, with the code of the protocol first where there is one.
     pub why: String,
 }
 

@@ -35,9 +35,9 @@ const CANCELLED_WITHIN: Duration = Duration::from_secs(10);
 /// What is done with messages, in shares of 1; the others are acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Habits {
-    /// Given back.
+    /// Requeued.
     pub requeue: f64,
-    /// Given back, and counted.
+    /// Requeued, and counted.
     pub returns: f64,
     /// Rejected.
     pub reject: f64,
@@ -70,13 +70,14 @@ impl Habits {
 pub enum Ending {
     /// With an orderly end of the connection.
     Close,
-    /// With an end of the connection without a word, whatever is unanswered.
+    /// With an end of the connection without a word, whatever is unsettled.
     Cut,
-    /// It is cancelled; then what is unanswered is acknowledged.
+    /// It is cancelled; then what is unsettled is acknowledged.
     Cancel,
     /// The same, and the client listens whether anything still comes.
     CancelAndListen,
-    /// The client answers nothing more, until the queue has enough of it and cancels the subscription; then it listens as well.
+    /// The client settles nothing more, until the queue has enough of it and cancels the subscription; then it listens
+    /// as well.
     Ignore,
 }
 
@@ -96,11 +97,11 @@ pub struct Consumer {
     pub workload: &'static str,
     /// The queues: each client consumes all of them.
     pub queues: Vec<usize>,
-    /// Messages without an answer at once, of each queue.
+    /// Unsettled messages at once, of each queue.
     pub prefetch: u16,
     /// What is done with messages.
     pub habits: Habits,
-    /// Messages that were put aside are answered after so long.
+    /// Messages that were put aside are settled after so long.
     pub thinks: Duration,
     /// How long a subscription lasts, in ms.
     pub lasts: Range<u64>,
@@ -274,7 +275,7 @@ impl Subscribed {
         Ok(())
     }
 
-    /// Takes and answers messages until then.
+    /// Takes and settles messages until then.
     async fn take(&mut self, context: &Context, what: &Consumer, until: Instant, random: &mut impl Rng) -> Over {
         loop {
             let worked = tokio::select! {
@@ -384,7 +385,7 @@ impl Subscribed {
         }
     }
 
-    /// Waits until a queue has cancelled a subscription for not answering; gives back whose it was.
+    /// Waits until a queue has cancelled a subscription for not settling; returns whose it was.
     async fn wait_for_timeout(&mut self) -> Option<Receiver> {
         let deadline = Instant::now() + CANCELLED_WITHIN;
         while let Ok(Some((consumer, message))) = timeout_at(deadline, self.messages.next()).await {

@@ -69,7 +69,7 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
     }
 }
 
-/// Takes all that is ready by way of one node; gives back how many messages that were.
+/// Takes all that is ready by way of one node; returns how many messages that were.
 async fn take_all(
     context: &Arc<Context>,
     workload: &'static str,

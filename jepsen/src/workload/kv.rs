@@ -22,7 +22,7 @@ const LIMIT: Duration = Duration::from_secs(7);
 /// Whether an operation changes anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// It only reads: without an answer it is as if it had not been.
+    /// It only reads: without a reply it is as if it had not been.
     Read,
     /// It may change something.
     Write,
@@ -63,7 +63,7 @@ impl KvClient {
         self.connection.is_some()
     }
 
-    /// One operation. It is recorded that it was asked for, and why it failed; an answer is for the caller to record.
+    /// One operation. It is recorded that it was asked for, and why it failed; a reply is for the caller to record.
     pub async fn call<A, F>(
         &mut self,
         f: &str,

@@ -46,7 +46,7 @@ pub struct Members {
 #[derive(Debug, Clone, Default)]
 struct Wanted {
     members: BTreeSet<String>,
-    /// Of whom nobody knows: a command ended without an answer.
+    /// Of whom nobody knows: a command ended without a reply.
     unclear: BTreeSet<String>,
 }
 
@@ -134,7 +134,7 @@ impl Members {
         let address = caller.context.cluster.network.between(node.index(), by.index(), PEER_PORT);
         let target = format!("{}:{}", by.name(), address.port());
         self.change(caller, Change::Join, node, node, &["join_cluster", &target]).await;
-        // Without an answer too: it is a member, or becomes one.
+        // Without a reply too: it is a member, or becomes one.
         node.set_member(cluster_members(by).await.map_or(true, |inside| inside.contains(node.name())));
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Queues, exchanges and bindings declared and deleted by way of all nodes; at the end every node lists what it knows.
 //!
-//! Each name is declared once, and deleted at most once, after its declaration was answered.
+//! Each name is declared once, and deleted at most once, after its declaration got a reply.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -23,7 +23,7 @@ pub struct Publisher {
     pub workload: &'static str,
     /// The queues; each message goes to any one of them.
     pub queues: Vec<usize>,
-    /// Messages without an answer at once.
+    /// Messages without a reply at once.
     pub pipeline: usize,
     /// What a `basic.nack` of these queues says.
     pub nack: Nack,
@@ -82,7 +82,7 @@ impl Publisher {
     }
 
     /// Publishes until clients are to stop, until the client moves on, or until nobody knows what became of a message, and
-    /// waits for all answers. Whether all is known.
+    /// waits for all replies. Whether all is known.
     async fn publish(
         &self,
         context: &Context,

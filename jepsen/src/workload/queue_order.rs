@@ -15,7 +15,7 @@ use crate::options::Options;
 const NAME: &str = "queue-order";
 /// Messages that the consumer of each queue may hold.
 const PREFETCH: [u16; 2] = [1, 100];
-/// Publishes without an answer at once, unless more are asked for.
+/// Publishes without a reply at once, unless more are asked for.
 const PIPELINE: usize = 16;
 
 /// Two queues with one consumer each; all others publish.

@@ -30,7 +30,7 @@ pub fn first_group(workload: &str) -> String {
     format!("//{}", name(workload, 0))
 }
 
-/// Arguments of a quorum queue with so many members that gives a message back for ever.
+/// Arguments of a quorum queue with so many members that requeues a message for ever.
 pub fn quorum(replicas: usize) -> FieldTable {
     let mut arguments = FieldTable::default();
     set_text(&mut arguments, "x-queue-type", "quorum");
@@ -161,7 +161,7 @@ impl Scribe {
         self.add(Record { error: Some(error), ..self.record(Kind::Info, f, value) });
     }
 
-    /// A delivery is answered; nothing will show that the node knows.
+    /// A delivery is settled; nothing will show that the node knows.
     pub fn settled(&self, f: &str, value: Value) {
         self.add(Record { settle: Some(Settle::Sent), ..self.record(Kind::Ok, f, value) });
     }
@@ -183,7 +183,7 @@ impl Receiver {
         json!({"queue": self.queue, "value": value, "consumer": self.consumer})
     }
 
-    /// A message reached it. Gives back the message's value.
+    /// A message reached it. Returns the message's value.
     pub fn got(&self, scribe: &Scribe, delivery: &Delivery) -> String {
         let value = String::from_utf8_lossy(&delivery.data).into_owned();
         let mut told = self.of(&value);
@@ -198,7 +198,8 @@ impl Receiver {
         value
     }
 
-    /// It answers a message. That is written down before it is sent: what another consumer gets because of it comes later.
+    /// It settles a message. That is written down before it is sent: what another consumer gets because of it comes
+    /// later.
     pub async fn settle(
         &self,
         scribe: &Scribe,

@@ -3,8 +3,8 @@
 //! Linearizable reads must fit one order of all operations. Local reads show what the node has, which may be old, but never
 //! older than what the same client saw or wrote there before.
 //!
-//! Every other client only reads. One that writes by way of a node that is cut off waits there for its answer, and sees nothing
-//! meanwhile; one that reads goes on, and finds out whether such a node answers with what is old.
+//! Every other client only reads. One that writes by way of a node that is cut off waits there for its reply, and sees
+//! nothing meanwhile; one that reads goes on, and finds out whether such a node replies with what is old.
 
 use std::sync::Arc;
 

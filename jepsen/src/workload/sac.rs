@@ -22,8 +22,8 @@ use crate::options::Options;
 const NAME: &str = "sac";
 /// Time after which a consumer whose node is out of reach is replaced, in ms: short, so that it happens while a node is cut off.
 const DISCONNECTED_TIMEOUT: i64 = 1000;
-/// How long a slow consumer thinks about messages: longer than until it is replaced when its node is cut off, so that it
-/// answers what others have got meanwhile.
+/// How long a slow consumer thinks about messages: longer than until it is replaced when its node is cut off, so that
+/// it settles what others have got meanwhile.
 const SLOW_SETTLE_DELAY: Duration = Duration::from_secs(8);
 
 /// Priorities of the consumers that come one after the other when all is well again.

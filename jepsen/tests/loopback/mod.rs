@@ -1,4 +1,4 @@
-//! Runs of real nodes on loopback and in folders, which nothing can break but their end.
+//! Runs of real nodes on loopback and in directories, which nothing can break but their end.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -181,7 +181,7 @@ struct Words {
 
 const READY: Duration = Duration::from_secs(60);
 
-/// Carries a run out; gives back its history.
+/// Carries a run out; returns its history.
 pub fn history(run: Run) -> Vec<Record> {
     tokio::runtime::Runtime::new().expect("a runtime").block_on(carry_out(run))
 }

@@ -1,5 +1,5 @@
-//! A log of arbitrary bytes: whatever the commands are, the machine answers, the tree stays sound, and the read models take
-//! in what was written.
+//! A log of arbitrary bytes: whatever the commands are, the machine replies, the tree stays sound, and the read models
+//! take in what was written.
 
 #![no_main]
 

@@ -23,7 +23,7 @@ pub struct Request {
     pub id: RequestId,
     /// Wall clock in ms after which the caller has given up; its remembered reply may then be dropped.
     pub deadline_ms: u64,
-    /// Every request of this origin with a lower sequence number has its answer: their replies are forgotten.
+    /// Every request of this origin with a lower sequence number has had its reply, which is forgotten.
     pub acked_below: u64,
 }
 
@@ -41,7 +41,8 @@ impl Write {
         Write { ops, report: None }
     }
 
-    /// The same write, which also answers what became of each node that it touched ([`Reply::touched`](super::Reply::touched)).
+    /// The same write, which also reports what became of each node that it touched
+    /// ([`Reply::touched`](super::Reply::touched)).
     pub fn reporting(mut self, report: Report) -> Self {
         self.report = Some(report);
         self

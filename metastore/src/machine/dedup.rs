@@ -1,4 +1,5 @@
-//! Replies that are remembered until their callers have them, so that a retry is answered and not done again.
+//! Replies that are remembered until their callers have them, so that a retry gets the same reply and is not done
+//! again.
 
 use imbl::{OrdMap, OrdSet};
 
@@ -6,7 +7,7 @@ use super::Reply;
 use super::command::RequestId;
 use crate::tree::MetaError;
 
-/// Replies remembered, at most: some 8 hours of 2 unanswered requests a second. Beyond that the one whose caller gives
+/// Replies remembered, at most: some 8 hours of 2 pending requests a second. Beyond that the one whose caller gives
 /// up first is forgotten.
 pub const MAX_DEDUPS: usize = 65_536;
 

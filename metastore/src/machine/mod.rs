@@ -3,10 +3,10 @@
 //! | machine version | what it added |
 //! |---|---|
 //! | 1 | the tree, transactions, keep-while, dedup of requests |
-//! | 2 | writes of many nodes, changes of fields, operations for each node, early returns; conditions on names by regular expression, on names at any depth, and on fields of payloads; answers about the nodes touched |
+//! | 2 | writes of many nodes, changes of fields, operations for each node, early returns; conditions on names by regular expression, on names at any depth, and on fields of payloads; replies about the nodes touched |
 //!
 //! `apply` is a function of the state, the command and what the entry says about it; it reads no clock, draws no
-//! random number, iterates in path order, and answers bytes that it cannot decode with an error on every member alike.
+//! random number, iterates in path order, and rejects bytes that it cannot decode with an error on every member alike.
 
 mod command;
 mod decode;
@@ -42,10 +42,10 @@ pub(crate) fn restored_keep_while(bytes: &[u8]) -> Option<KeepWhile> {
     decode::keep_while(wire::KeepWhile::decode(bytes).ok()?)
 }
 
-/// Octets of one command, at most.
+/// Bytes of one command, at most.
 pub const MAX_COMMAND: usize = 4 << 20;
 
-/// Octets of a command that is soon carried out, at most.
+/// Bytes of a command that is soon carried out, at most.
 const BRIEF_COMMAND: usize = 16 << 10;
 
 /// Regular expressions in one command, at most: each takes memory of its own.
@@ -66,7 +66,7 @@ pub struct Meta {
     pub version: MachineVersion,
 }
 
-/// What a command answers: one result for each operation done, in order.
+/// The reply to a command: one result for each operation done, in order.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Reply {
     /// The results.
@@ -99,7 +99,7 @@ impl Reply {
 pub struct Outcome {
     /// Who asked, if the command says so.
     pub request: Option<RequestId>,
-    /// The answer.
+    /// The reply.
     pub reply: Result<Reply, MetaError>,
     /// Every node touched. Empty for an error and for a repeat, which was done before.
     pub changes: Changes,
@@ -147,7 +147,7 @@ impl Machine {
         self.applied
     }
 
-    /// Carries out one command. Total: whatever the bytes, it answers and does not panic.
+    /// Carries out one command. Total: whatever the bytes, it replies and does not panic.
     pub fn apply(&mut self, meta: Meta, command: &[u8]) -> Outcome {
         self.applied = meta.reference;
         let unknown = |request| Outcome { request, reply: Err(MetaError::UnknownCommand), changes: Changes::default() };

@@ -3,7 +3,7 @@
 //! Layout, little-endian: magic `WMT1`; machine version `u16`, the newest that a command was applied in; last applied reference `u64`; node count `u64`; the
 //! nodes in path order, the root first; dedup count `u64`; the dedups in order of their ids; SHA-256 of all before it.
 //! A node: depth `u8`; its last component (not for the root); flags `u8` (1 has a payload, 2 placeholder, 4 keep-while);
-//! payload kind `u16`, schema `u16`, length varint, octets; payload version and child list version, varints; create and
+//! payload kind `u16`, schema `u16`, length varint, bytes; payload version and child list version, varints; create and
 //! mod revision `u64`; length varint and prost encoding of the keep-while conditions. A dedup: origin `u64`, seq `u64`,
 //! deadline `u64`, length varint and prost encoding of the reply.
 
@@ -169,7 +169,7 @@ fn take_tree(input: &mut &[u8], count: u64) -> Option<Node> {
     path.pop().map(|(_, root)| root)
 }
 
-/// Hangs the node read last under its parent. Answers its name.
+/// Hangs the node read last under its parent. Returns its name.
 fn attach_last(path: &mut Vec<(Option<Component>, Node)>) -> Option<Component> {
     let (component, node) = path.pop()?;
     let (_, parent) = path.last_mut()?;

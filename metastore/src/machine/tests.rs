@@ -306,7 +306,7 @@ proptest! {
 
     #[test]
     fn corrupted_commands_never_panic(acts in vec(act(), 1..20), flips in vec((any::<u16>(), any::<u8>()), 1..4)) {
-        // Records of damaged commands may not be readable, so what to write is read elsewhere.
+        // Records of corrupted commands may not be readable, so what to write is read elsewhere.
         let mut log = Log::default();
         let mut corrupted = Log::default();
         let flip = |bytes: &mut Vec<u8>| {
@@ -327,7 +327,7 @@ proptest! {
             }
             log.act(act);
         }
-        // A snapshot whose content is damaged under a right checksum: refused, or sound and fit to go on.
+        // A snapshot whose content is corrupted under a right checksum: refused, or sound and fit to go on.
         let mut bytes = corrupted.machine.snapshot();
         flip(&mut bytes);
         if let Ok(machine) = Machine::restore(&sealed(bytes)) {

@@ -51,7 +51,7 @@ pub(crate) struct RequestIds {
 pub(crate) struct Ops {
     #[prost(message, repeated, tag = "1")]
     pub ops: Vec<Op>,
-    /// What to answer about the nodes touched; absent: nothing. From machine version 2 on.
+    /// What to report about the nodes touched; absent: nothing. From machine version 2 on.
     #[prost(message, optional, tag = "2")]
     pub report: Option<Report>,
 }
@@ -462,7 +462,7 @@ pub(crate) struct FieldTest {
     /// 1 eq, 2 ne, 3 lt, 4 le, 5 gt, 6 ge; 7 is set, 8 in, 9 prefix, 10 regex.
     #[prost(uint32, tag = "2")]
     pub operator: u32,
-    /// None for 7, any number for 8, otherwise one: for 9 octets, for 10 a text.
+    /// None for 7, any number for 8, otherwise one: for 9 bytes, for 10 a text.
     #[prost(message, repeated, tag = "3")]
     pub values: Vec<FieldValue>,
 }

@@ -1,6 +1,6 @@
 //! Read models of the tree, for the hot paths: routing, permission checks, queue look-ups.
 //!
-//! [`Projections`] is fed with each command's [`Changes`] before the command is answered, and gives any thread the
+//! [`Projections`] is fed with each command's [`Changes`] before the command gets a reply, and gives any thread the
 //! newest [`View`] without a lock. A view never changes, so a caller may route a whole batch against one. What changes
 //! is path-copied: one binding costs O(log n), whatever else the broker holds.
 
@@ -179,8 +179,8 @@ impl Projections {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Takes in one command, or several merged: `tree` is the tree after it. To be called before the command is
-    /// answered, in log order.
+    /// Takes in one command, or several merged: `tree` is the tree after it. To be called before the command gets a
+    /// reply, in log order.
     pub fn apply(&self, changes: &Changes, tree: Tree, applied: Reference) {
         let mut view = View::clone(&self.view.load());
         if view.update(changes, &tree) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::records::{Permission, Stored};
 
-/// Octets of an expression, at most; a longer one matches nothing.
+/// Bytes of an expression, at most; a longer one matches nothing.
 const MAX_PATTERN: usize = 1024;
 /// Bytes that one compiled expression may take.
 const MAX_COMPILED: usize = 1 << 20;

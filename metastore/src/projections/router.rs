@@ -139,7 +139,7 @@ impl<'v> Walk<'v, '_> {
         open.iter().all(|exchange| exchange.is_repeatable())
     }
 
-    /// The default exchange as somebody's alternate. Answers whether it routed nowhere.
+    /// The default exchange as somebody's alternate. Returns whether it routed nowhere.
     fn default_exchange(&mut self) -> bool {
         let mut none = true;
         for queue in self.keys.iter().filter_map(|key| self.vhost.queues.get(*key)) {

@@ -35,7 +35,7 @@ struct Rest {
 }
 
 impl View {
-    /// Takes in the changes that led to `tree`. Answers whether a route or a permission may have changed.
+    /// Takes in the changes that led to `tree`. Returns whether a route or a permission may have changed.
     pub(super) fn update(&mut self, changes: &Changes, tree: &Tree) -> bool {
         let mut rest = Rest::default();
         let mut routes_changed = false;

@@ -18,7 +18,7 @@ use crate::tree::Tree;
 pub struct VhostView {
     pub(super) record: Option<Arc<Stored<Vhost>>>,
     pub(super) exchanges: Map<Arc<str>, Arc<ExchangeView>>,
-    /// By the octets of the name: the routing key of the default exchange.
+    /// By the bytes of the name: the routing key of the default exchange.
     pub(super) queues: Map<Arc<[u8]>, Arc<QueueTarget>>,
     pub(super) bindings: BindingsByDestination,
     pub(super) permissions: Map<Arc<str>, Arc<PermissionView>>,

@@ -37,7 +37,7 @@ pub struct Binding {
     /// The binding key.
     pub key: Arc<[u8]>,
     /// Its arguments: an AMQP 0.9.1 field table without its length. Fields sorted by name when made by
-    /// [`Binding::new`], so that equal arguments have equal octets.
+    /// [`Binding::new`], so that equal arguments have equal bytes.
     pub arguments: Arc<[u8]>,
 }
 

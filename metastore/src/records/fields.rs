@@ -137,7 +137,7 @@ impl FieldType for BTreeSet<String> {
     }
 }
 
-/// A table of arguments, as octets.
+/// A table of arguments, as bytes.
 impl FieldType for Arc<[u8]> {
     fn read(&self) -> Option<FieldValue> {
         Some(FieldValue::Bytes(self.to_vec()))

@@ -1,7 +1,7 @@
 //! What the tree holds, as types: each record knows its path, its encoding, and the commands that write it.
 //!
-//! Reads take a [`Tree`] handle; writes give a [`Write`](crate::machine::Write) to propose. A read answers
-//! `Err(Invalid)` for stored octets that this binary cannot read: never "not there".
+//! Reads take a [`Tree`] handle; writes give a [`Write`](crate::machine::Write) to propose. A read returns
+//! `Err(Invalid)` for stored bytes that this binary cannot read: never "not there".
 
 mod binding;
 mod cluster;

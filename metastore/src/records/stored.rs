@@ -10,7 +10,7 @@ use warren_proto::ids::Reference;
 use crate::machine::Reply;
 use crate::tree::{Component, MetaError, Node, NodeInfo, Path, Payload, Tree};
 
-/// Stored octets are not a record that this binary can read.
+/// Stored bytes are not a record that this binary can read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the stored {what} cannot be read")]
 pub struct Invalid {
@@ -41,7 +41,7 @@ impl<T> Deref for Stored<T> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Unknown(Vec<u8>);
 
-/// The answer to "create, or tell me what is there".
+/// The reply to "create, or tell me what is there".
 #[derive(Clone, PartialEq, Debug)]
 pub enum CreateOrGet<T> {
     /// It was created as asked.

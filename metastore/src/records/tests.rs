@@ -510,7 +510,7 @@ fn what_a_dead_owner_had_is_taken_over_in_one_command_and_what_others_have_stays
     let mine = EachOp::Patch(Template::itself(), vec![Assignment::Set("home".into(), "3".into())]);
     let take = Write::from(Op::ForEach(dead, vec![mine])).reporting(Report::default());
     let outcome = done(log.write(&take));
-    // The answer has what they were before.
+    // The reply has what they were before.
     let old = |touched: &Touched| Queue::of_node(touched.node.as_ref().unwrap()).unwrap().unwrap().home;
     assert_eq!(outcome.reply.unwrap().touched().iter().map(old).collect::<Vec<_>>(), [NodeId(1); 2]);
     let homes: Vec<_> = Queue::list(&log.machine.tree(), "/").unwrap().iter().map(|queue| queue.home.0).collect();

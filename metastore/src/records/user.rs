@@ -51,7 +51,7 @@ impl HashingAlgorithm {
         known.into_iter().find(|algorithm| algorithm.name() == name)
     }
 
-    /// The octets of a hash with its salt; `None` where this binary does not know the algorithm.
+    /// The bytes of a hash with its salt; `None` where this binary does not know the algorithm.
     fn stored_len(self) -> Option<usize> {
         match self {
             HashingAlgorithm::Sha256 => Some(SALT + 32),
@@ -80,7 +80,7 @@ impl HashingAlgorithm {
 pub struct User {
     /// The name.
     pub name: Arc<str>,
-    /// Salt (4 octets) and H(salt + password); empty = no login by password.
+    /// Salt (4 bytes) and H(salt + password); empty = no login by password.
     pub password_hash: Vec<u8>,
     /// What H is.
     pub hashing_algorithm: HashingAlgorithm,

@@ -46,7 +46,7 @@ pub enum Condition {
     Is(Component),
     /// Any name will do.
     AnyName,
-    /// Its name matches: `*` stands for any octets, everything else for itself.
+    /// Its name matches: `*` stands for any bytes, everything else for itself.
     NameMatches(Box<[u8]>),
     /// Its name matches the regular expression.
     NameRegex(NameRegex),

@@ -59,7 +59,7 @@ impl Edit {
     }
 
     /// Writes one node. A payload of `None` leaves the node's payload as it is (an absent node is created without
-    /// one); `watches` of `None` leaves its conditions as they are. Answers the old node.
+    /// one); `watches` of `None` leaves its conditions as they are. Returns the old node.
     pub(crate) fn put(
         &mut self,
         path: &Path,
@@ -107,7 +107,7 @@ impl Edit {
         Ok(old)
     }
 
-    /// Removes the payloads of all matching nodes. Answers how many had one.
+    /// Removes the payloads of all matching nodes. Returns how many had one.
     pub(crate) fn clear(&mut self, pattern: &Pattern) -> u64 {
         let mut cleared = 0;
         for path in self.matching(pattern) {
@@ -125,7 +125,7 @@ impl Edit {
         cleared
     }
 
-    /// Deletes all matching nodes with what lies beneath them; the root is only emptied. Answers how many matched.
+    /// Deletes all matching nodes with what lies beneath them; the root is only emptied. Returns how many matched.
     pub(crate) fn delete(&mut self, pattern: &Pattern) -> u64 {
         let mut targets = self.matching(pattern);
         if targets.first().is_some_and(|path| path.depth() == 0) {

@@ -73,7 +73,7 @@ impl Tree {
         self.at(path.components())
     }
 
-    /// Calls `found` with the place of every node that matches, in path order, until it answers false.
+    /// Calls `found` with the place of every node that matches, in path order, until it returns false.
     pub fn visit<'t>(&'t self, pattern: &Pattern, found: &mut dyn FnMut(&[Component], &'t Node) -> bool) {
         pattern.visit(&self.root, found);
     }

@@ -45,7 +45,7 @@ impl NameRegex {
         self.compiled().as_ref().err().map(|why| &**why)
     }
 
-    /// Whether it is found anywhere in the octets.
+    /// Whether it is found anywhere in the bytes.
     pub fn is_match(&self, bytes: &[u8]) -> bool {
         self.compiled().as_ref().is_ok_and(|regex| regex.is_match(bytes))
     }
@@ -82,7 +82,7 @@ impl NameTest {
     }
 }
 
-/// A name's octets, or a symbol's word.
+/// A name's bytes, or a symbol's word.
 pub(super) fn bytes(component: &Component) -> &[u8] {
     match component {
         Component::Name(bytes) => bytes,
@@ -90,7 +90,7 @@ pub(super) fn bytes(component: &Component) -> &[u8] {
     }
 }
 
-/// Whether the octets match, where `*` stands for any octets. Linear in practice and at worst `glob * text`: on a
+/// Whether the bytes match, where `*` stands for any bytes. Linear in practice and at worst `glob * text`: on a
 /// mismatch only the last star moves.
 pub(super) fn glob_matches(glob: &[u8], text: &[u8]) -> bool {
     let (mut g, mut t) = (0, 0);

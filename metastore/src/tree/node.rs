@@ -8,7 +8,7 @@ use super::keep_while::KeepWhile;
 use super::ordered_map::OrderedMap;
 use super::path::Component;
 
-/// Octets in a payload, at most.
+/// Bytes in a payload, at most.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 
 /// What a node holds: a kind and schema that say which record it is, and that record's canonical encoding.
@@ -18,7 +18,7 @@ pub struct Payload {
     pub kind: u16,
     /// The version of that kind's encoding.
     pub schema: u16,
-    /// The encoding; two payloads are equal when their octets are.
+    /// The encoding; two payloads are equal when their bytes are.
     pub bytes: Arc<[u8]>,
 }
 

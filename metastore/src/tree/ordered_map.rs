@@ -75,7 +75,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         }
     }
 
-    /// Sets a value; answers the old one.
+    /// Sets a value; returns the old one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match &mut self.0 {
             Inner::Small(list) => match find(list, &key) {
@@ -96,7 +96,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         }
     }
 
-    /// Removes an entry; answers its value.
+    /// Removes an entry; returns its value.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,

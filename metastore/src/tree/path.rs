@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 /// Components in a path, at most.
 pub const MAX_DEPTH: usize = 32;
-/// Octets in a name, at most.
+/// Bytes in a name, at most.
 pub const MAX_NAME: usize = 65_535;
-/// Octets in a symbol, at most.
+/// Bytes in a symbol, at most.
 const MAX_SYMBOL: usize = 64;
 
 /// A fixed word of the schema, such as `vhosts` or `queue`.
@@ -15,7 +15,7 @@ const MAX_SYMBOL: usize = 64;
 pub struct Symbol(Arc<str>);
 
 impl Symbol {
-    /// The symbol of this word, or `None` where it is not 1 to 64 octets of `a-z`, `0-9` and `_`.
+    /// The symbol of this word, or `None` where it is not 1 to 64 bytes of `a-z`, `0-9` and `_`.
     pub fn new(word: &str) -> Option<Self> {
         let fits = (1..=MAX_SYMBOL).contains(&word.len());
         let plain = word.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
@@ -44,7 +44,7 @@ impl fmt::Debug for Symbol {
 pub enum Component {
     /// A word of the schema.
     Symbol(Symbol),
-    /// Arbitrary octets, possibly none.
+    /// Arbitrary bytes, possibly none.
     Name(Arc<[u8]>),
 }
 
@@ -54,7 +54,7 @@ impl Component {
         Component::Name(Arc::from(bytes.as_ref()))
     }
 
-    /// The octets of a name; `None` for a symbol.
+    /// The bytes of a name; `None` for a symbol.
     pub fn as_name(&self) -> Option<&[u8]> {
         match self {
             Component::Name(bytes) => Some(bytes),
@@ -103,7 +103,7 @@ impl fmt::Debug for Component {
     }
 }
 
-/// The text form: symbols prefixed with `:`, other octets percent-encoded.
+/// The text form: symbols prefixed with `:`, other bytes percent-encoded.
 impl fmt::Display for Component {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

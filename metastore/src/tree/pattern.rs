@@ -151,8 +151,8 @@ impl Pattern {
         place.len() <= self.0.len()
     }
 
-    /// Calls `found` for every matching node beneath `root`, until it answers false. Siblings come in the order of their
-    /// names; a step that sweeps may give what lies deeper first.
+    /// Calls `found` for every matching node beneath `root`, until it returns false. Siblings come in the order of
+    /// their names; a step that sweeps may give what lies deeper first.
     pub(crate) fn visit<'t>(&self, root: &'t Node, found: &mut dyn FnMut(&[Component], &'t Node) -> bool) {
         let mut at = Vec::with_capacity(self.0.len());
         visit(&self.0, root, &mut at, found);

@@ -1,7 +1,7 @@
 //! Questions about what a node's payload says: `data_matches` (spec: metadata-store.md, section 2).
 //!
 //! Fields have names and types; [`records`](crate::records) knows those of each kind of payload. A payload that cannot be
-//! read has no fields, and a question about a field that is not there is answered with no.
+//! read has no fields, and a question about a field that is not there yields false.
 
 use super::name_test::NameRegex;
 
@@ -14,7 +14,7 @@ pub enum FieldValue {
     Integer(i64),
     /// Yes or no.
     Bool(bool),
-    /// Octets.
+    /// Bytes.
     Bytes(Vec<u8>),
     /// Several. A question about such a field is about whether one of them is as asked.
     List(Vec<FieldValue>),
@@ -57,9 +57,9 @@ pub enum FieldTest {
     Ge(FieldValue),
     /// It is one of these.
     In(Vec<FieldValue>),
-    /// It begins with these octets.
+    /// It begins with these bytes.
     Prefix(Vec<u8>),
-    /// It matches; a text or octets.
+    /// It matches; a text or bytes.
     Regex(NameRegex),
 }
 

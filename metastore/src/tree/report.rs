@@ -1,4 +1,4 @@
-//! What a command answers about the nodes that it touched, if asked: the old payload, the new versions, and why a node
+//! What a command reports about the nodes that it touched, if asked: the old payload, the new versions, and why a node
 //! went.
 
 use super::change::{Changes, DeleteReason};
@@ -7,7 +7,7 @@ use super::node::{NodeInfo, Payload, Properties};
 use super::path::Path;
 use super::transaction::{MAX_ANSWERED, MAX_VISITED};
 
-/// What is to be answered about each node (`props_to_return`, `return_indirect_deletes`).
+/// What is to be reported about each node (`props_to_return`, `return_indirect_deletes`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The payload before the command.
@@ -41,7 +41,7 @@ pub struct Touched {
 }
 
 impl Report {
-    /// The answer about what a command did.
+    /// The reply about what a command did.
     pub(crate) fn of(&self, changes: &Changes) -> Result<Vec<Touched>, MetaError> {
         let mut bytes = 0;
         let mut touched = Vec::new();

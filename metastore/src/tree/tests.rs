@@ -611,7 +611,7 @@ fn written(path: &str, watches: Vec<Watch>) -> Op {
     Op::Put { path: at(path), condition: Condition::always(), payload, keep_while }
 }
 
-/// Applies commands of one operation each; answers the tree and the last one's changes.
+/// Applies commands of one operation each; returns the tree and the last one's changes.
 fn after(ops: Vec<Op>) -> (Tree, Changes) {
     let mut state = (Tree::default(), Changes::default());
     for (i, op) in ops.into_iter().enumerate() {

@@ -1,6 +1,6 @@
 //! Paths and patterns as people write them: `/:vhosts/prod/:queues/my%2Fq` (spec: metadata-store.md, section 1.1).
 //!
-//! Components are separated by `/`; a symbol begins with `:`; octets of a name may be percent-encoded, and `/`, `%`, `*`
+//! Components are separated by `/`; a symbol begins with `:`; bytes of a name may be percent-encoded, and `/`, `%`, `*`
 //! and a leading `:` must be. `.` is the place itself and `..` what lies above it; above the root there is the root. In
 //! patterns `*` is any name, `a*b` a glob and `**` any depth. What does not begin with `/` is relative. A trailing `/`
 //! ends in the empty name; `%` alone is the empty name, too, where nothing else would say it. Only the command line and

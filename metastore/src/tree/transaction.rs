@@ -21,19 +21,19 @@ use crate::records;
 
 /// Operations in one command, at most, branches not taken included.
 pub const MAX_OPS: usize = 10_000;
-/// Nodes that the reads of one command may answer.
+/// Nodes that the reads of one command may return.
 pub const MAX_VISITED: usize = 200_000;
 /// Operations that the `ForEach`es of one command may do.
 pub const MAX_DONE: usize = 1_000_000;
-/// Octets of payload that the reads of one command may answer: the reply is remembered until it is acknowledged.
+/// Bytes of payload that the reads of one command may return: the reply is remembered until it is acknowledged.
 pub const MAX_ANSWERED: usize = 4 << 20;
 
 /// One step of a command.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Op {
-    /// Answers every matching node.
+    /// Returns every matching node.
     Get(Pattern),
-    /// Answers how many nodes match.
+    /// Returns how many nodes match.
     Count(Pattern),
     /// Writes one node.
     Put {
@@ -102,7 +102,7 @@ pub enum Op {
     /// Does operations for every node that matches when it begins and is still there when its turn comes, in the order
     /// of their paths.
     ForEach(Pattern, Vec<EachOp>),
-    /// Ends the command: what it did so far is done, and answered is what this says.
+    /// Ends the command: what it did so far is done, and the reply is what this says.
     Return(Answered),
 }
 
@@ -126,7 +126,7 @@ impl Assignment {
     }
 }
 
-/// What a command that ends early answers.
+/// What a command that ends early returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answered {
     /// Nothing.
@@ -156,7 +156,7 @@ pub enum Guard {
     Any(Vec<Guard>),
 }
 
-/// What one operation answers. `If` answers nothing itself: the operations it did follow in the list.
+/// What one operation returns. `If` returns nothing itself: the operations it did follow in the list.
 #[derive(Clone, PartialEq, Debug)]
 pub enum OpResult {
     /// `Get`: the nodes in path order.

@@ -20,26 +20,26 @@ use crate::session_state::SessionState;
 /// What went through a connection's socket; the frontend counts at each read and write.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// Octets that came.
+    /// Bytes that came.
     pub received: AtomicU64,
     /// Reads that brought them.
     pub reads: AtomicU64,
-    /// Octets that the socket took.
+    /// Bytes that the socket took.
     pub sent: AtomicU64,
     /// Writes that it took them in.
     pub writes: AtomicU64,
-    /// Octets that it has not taken yet.
+    /// Bytes that it has not taken yet.
     pub pending: AtomicU64,
 }
 
 impl Traffic {
-    /// A read brought so many octets.
+    /// A read brought so many bytes.
     pub fn read(&self, bytes: usize) {
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A write took so many octets.
+    /// A write took so many bytes.
     pub fn wrote(&self, bytes: usize) {
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         self.writes.fetch_add(1, Ordering::Relaxed);
@@ -92,7 +92,7 @@ pub struct ChannelStats {
     pub acks_uncommitted: u32,
     /// Consumers.
     pub consumers: u32,
-    /// Deliveries that the client has not answered.
+    /// Deliveries that the client has not settled.
     pub unacknowledged: u32,
     /// Publishes that are not confirmed yet.
     pub unconfirmed: u32,

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// Octets of a document, at most.
+/// Bytes of a document, at most.
 const MAX_BYTES: usize = 192 << 20;
 
 /// Why a document cannot be used at all; nothing of it was applied.

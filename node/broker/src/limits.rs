@@ -1,8 +1,8 @@
 //! Limits on connections and channels of a user or a virtual host.
 //!
-//! They count over the whole cluster: whoever would open one more under a limit asks the other nodes what they have. Nobody
-//! asks where there is no limit. A node that does not answer has nothing that counts, so a limit may be exceeded while nodes do
-//! not hear each other, and by one for each node that opens at the same moment.
+//! They count over the whole cluster: whoever would open one more under a limit asks the other nodes what they have.
+//! Nobody asks where there is no limit. A node that does not reply has nothing that counts, so a limit may be exceeded
+//! while nodes do not hear each other, and by one for each node that opens at the same moment.
 
 use std::sync::Arc;
 use std::time::Duration;

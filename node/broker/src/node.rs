@@ -258,7 +258,7 @@ impl Broker {
         self.hosts.leader_of(target)
     }
 
-    /// Has a queue apply a request, asking again until its leader has answered or [`QUEUE_TIMEOUT`] has passed.
+    /// Has a queue apply a request, asking again until its leader has replied or [`QUEUE_TIMEOUT`] has passed.
     pub async fn call_queue(
         &self,
         from: SessionRef,
@@ -268,7 +268,7 @@ impl Broker {
         self.router.call_queue(from, target, request).await
     }
 
-    /// The same, with the node that answered.
+    /// The same, with the node that replied.
     pub async fn call_queue_at(
         &self,
         from: SessionRef,
@@ -278,7 +278,7 @@ impl Broker {
         self.router.call_queue_at(from, target, request).await
     }
 
-    /// A queue's figures from its leader.
+    /// A queue's stats from its leader.
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         self.router.queue_stats(target, timeout).await
     }

@@ -17,7 +17,7 @@ pub const EXIT_INTERNAL: i32 = 70;
 /// Exit status when an operator must act before the node can run.
 pub const EXIT_NEEDS_OPERATOR: i32 = 78;
 
-/// How long the last line may take: the log file may lie on the disk that does not answer.
+/// How long the last line may take: the log file may lie on the disk that does not respond.
 const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Says why, and ends the process at once with that exit status.
@@ -36,8 +36,9 @@ pub fn abandon(status: i32, last_words: impl FnOnce() + Send + 'static) -> ! {
     unsafe { libc::_exit(status) }
 }
 
-/// Ends every connection and stops listening. A thread that waits for the disk in the kernel ends when the disk answers, and
-/// the process, with whatever it has open, only then: peers and clients would take it for a node that is slow.
+/// Ends every connection and stops listening. A thread that waits for the disk in the kernel ends when the disk
+/// responds, and the process, with whatever it has open, only then: peers and clients would take it for a node that is
+/// slow.
 fn close_connections() {
     let Ok(open) = std::fs::read_dir("/proc/self/fd") else { return };
     let numbers = open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());

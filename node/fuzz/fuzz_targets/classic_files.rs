@@ -1,5 +1,5 @@
-//! The files of the classic queues' store, damaged or of arbitrary content under right checksums. A second start finds
-//! the messages that the first one did.
+//! The files of the classic queues' store, corrupted or of arbitrary content under right checksums. A second start
+//! finds the messages that the first one did.
 
 #![no_main]
 

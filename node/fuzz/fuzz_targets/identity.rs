@@ -12,7 +12,7 @@ mod identity_file;
 
 use identity_file::{Cluster, InitialMember, NodeIdentity};
 
-/// The file of a founder of a cluster of two.
+/// The file of an initial member of a cluster of two.
 static WRITTEN: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let initial_member =
         |name: &str, uid| InitialMember { name: name.into(), incarnation: uid, uid, address: "h:1".into() };

@@ -1,4 +1,4 @@
-//! A damaged segment and index of a stream are read and repaired. Unless checksums are forged, no read is wrong.
+//! A corrupted segment and index of a stream are read and repaired. Unless checksums are forged, no read is wrong.
 
 #![no_main]
 

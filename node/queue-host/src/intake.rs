@@ -1,4 +1,4 @@
-//! Bounds the memory of large messages, from their first bytes on any connection until their queues have answered.
+//! Bounds the memory of large messages, from their first bytes on any connection until their queues have replied.
 //!
 //! Below the limit all connections read. At the limit they take turns: half-received messages free nothing, so one of them must
 //! be allowed to finish. Only bytes that have arrived count, not those that a header announces.

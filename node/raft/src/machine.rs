@@ -13,7 +13,7 @@ use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 pub enum Role {
     /// Follows, stands for election, or only listens.
     Follower,
-    /// Won its term but has not applied an entry of it yet: must answer nothing and deliver nothing.
+    /// Won its term but has not applied an entry of it yet: must send no reply and deliver nothing.
     Elected,
     /// Leads, and its own term's first entry is applied.
     Leader,
@@ -140,8 +140,8 @@ pub struct RestoreError(pub String);
 /// A replicated state machine together with what its leader does about it. Called from one thread at a time.
 ///
 /// `apply` must be deterministic and total: the same entries give the same state on every member, whatever the bytes.
-/// Everything else (answering callers, sending deliveries) goes out through handles that the implementation owns, must
-/// not block, and happens only where the role in `cx` allows.
+/// Everything else (replying to callers, sending deliveries) goes out through handles that the implementation owns,
+/// must not block, and happens only where the role in `cx` allows.
 pub trait StateMachine: Send + 'static {
     /// The version-neutral form in which work reaches the leader.
     type Request: Send + 'static;
@@ -149,7 +149,7 @@ pub trait StateMachine: Send + 'static {
     /// Versions that this binary can apply.
     fn supported(&self) -> RangeInclusive<MachineVersion>;
 
-    /// Ready leader only: encodes a request as commands into `out`, or answers it at once and appends nothing.
+    /// Ready leader only: encodes a request as commands into `out`, or replies to it at once and appends nothing.
     /// After a round of `prepare` calls the host proposes the batch and calls [`proposed`](Self::proposed) once.
     fn prepare(&mut self, request: Self::Request, out: &mut BatchBuilder, cx: &GroupCx<'_>);
 
@@ -196,8 +196,8 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The member on another node has applied the log up to there. A leader hears this of all members that answer it, soon after
-    /// each commit.
+    /// The member on another node has applied the log up to there. A leader hears this of all members that reply to it,
+    /// soon after each commit.
     fn applied_by(&mut self, _node: NodeId, _index: u64) {}
 
     /// When the leader wants [`tick`](Self::tick) next at the latest, wall clock ms, also while its group sleeps; `None` =
@@ -226,7 +226,7 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The group is deleted or stopped on this node: answer whoever still waits. Called once; after a panic too, with
+    /// The group is deleted or stopped on this node: reply to whoever still waits. Called once; after a panic too, with
     /// the state as the panic left it.
     fn stopped(&mut self, cx: &GroupCx<'_>);
 }

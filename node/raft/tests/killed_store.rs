@@ -68,8 +68,8 @@ fn child(dir: &Path, begin: u64) -> Child {
         .unwrap()
 }
 
-/// Runs the child from step `begin` on, kills it at a random moment, and answers its last acknowledged step and where the
-/// records of the log file ended then.
+/// Runs the child from step `begin` on, kills it at a random moment, and returns its last acknowledged step and where
+/// the records of the log file ended then.
 fn killed(dir: &Path, begin: u64, random: &mut Random) -> Option<(u64, PathBuf, u64)> {
     let mut child = child(dir, begin);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

@@ -16,7 +16,7 @@ use super::response::{Outcome, Response, done, row};
 use super::state::NodeState;
 use crate::logging::LogFile;
 
-/// Bytes of a log that one answer has, at most.
+/// Bytes of a log that one reply has, at most.
 const MOST: u64 = 1 << 20;
 /// The first look for the last lines goes back so far.
 const FIRST: u64 = 16 << 10;
@@ -74,11 +74,12 @@ fn last_lines(path: &Path, count: usize) -> io::Result<Vec<String>> {
 struct Place {
     /// Which file it was, whatever its name is now.
     file: u64,
-    /// Octets of it.
+    /// Bytes of it.
     offset: u64,
 }
 
-/// `log_tail_stream`: what was logged since the place that the last answer named. The first answer names where the log ends now.
+/// `log_tail_stream`: what was logged since the place that the last reply named. The first reply names where the log
+/// ends now.
 pub async fn follow(state: &NodeState, request: &Request) -> Outcome {
     let path = file(state)?.path().to_owned();
     let from = request.args.get("from").filter(|from| !from.is_null());

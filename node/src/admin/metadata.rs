@@ -15,7 +15,7 @@ use warren_proto::ids::Reference;
 
 use super::response::{Outcome, Response, row};
 
-/// Lines of one answer, at most.
+/// Lines of one reply, at most.
 const MAX_LINES: usize = 200_000;
 
 type Lines = Result<Vec<String>, Error>;
@@ -41,7 +41,7 @@ pub async fn show(broker: &Broker, request: &Request) -> Outcome {
     Ok(Response::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
 }
 
-/// What has changed since the command that the last answer named, and the command up to which that is all.
+/// What has changed since the command that the last reply named, and the command up to which that is all.
 async fn changes(broker: &Broker, text: &str, request: &Request) -> Outcome {
     let pattern = if text.is_empty() { pattern("/**")? } else { pattern(text)? };
     let from = request.args.get("from").and_then(Value::as_u64).map(Reference);

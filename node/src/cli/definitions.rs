@@ -12,7 +12,7 @@ use crate::boot_definitions::read;
 use crate::exit::Exit;
 use crate::output::print;
 
-/// Octets of standard input, at most: as of a file.
+/// Bytes of standard input, at most: as of a file.
 const MAX_INPUT: u64 = 192 << 20;
 
 /// Writes the cluster's definitions to a file, or to standard output, which then has nothing else.

@@ -1,7 +1,7 @@
 //! The command line for operators: `warren ctl`, `diagnostics`, `queues`, `upgrade`, and the same under rabbitmqctl's names.
 //!
 //! A command line becomes a [`Call`]: a command with its arguments checked. Most commands are then one question to a node whose
-//! answer is printed; the others are in [`own`].
+//! reply is printed; the others are in [`own`].
 
 mod alarms;
 mod arguments;
@@ -297,7 +297,7 @@ impl Call {
         }
     }
 
-    /// Prints an answer.
+    /// Prints a reply.
     fn show(&self, reply: NodeReply) -> Exit {
         if let Some(refusal) = &reply.refusal
             && reply.rows.is_empty()
@@ -480,7 +480,7 @@ impl Call {
         }
     }
 
-    /// Fills in `{name}` from the arguments, the answer, and what all commands have.
+    /// Fills in `{name}` from the arguments, the reply, and what all commands have.
     fn fill(&self, template: &str, reply: &Value) -> String {
         let mut out = String::with_capacity(template.len() + 32);
         let mut rest = template;

@@ -64,7 +64,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::Alarms(question) => alarms::run(call, question).await,
         Own::FollowLog => follow_log(call).await,
         Own::FollowEvents => follow_events(call).await,
-        // Answered before there is a target.
+        // Handled before there is a target.
         Own::Help | Own::Autocomplete => Exit::Ok,
     }
 }
@@ -241,7 +241,7 @@ pub async fn watch(call: &Call) -> Exit {
     }
 }
 
-/// Has the node's process begin anew, and waits until it is what its answer said that it will be.
+/// Has the node's process begin anew, and waits until it is what its reply said that it will be.
 async fn again(call: &Call) -> Exit {
     let reply = match call.call(call.command.name, call.timeout).await {
         Ok(reply) => reply,
@@ -394,7 +394,7 @@ fn pid_in(text: &str) -> Option<Pid> {
     text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
-/// Asks the process itself to stop, where it does not answer calls.
+/// Asks the process itself to stop, where it does not reply to calls.
 fn signal(pid: Pid) -> bool {
     kill_process(pid, Signal::TERM).is_ok()
 }

@@ -38,7 +38,7 @@ pub async fn report(call: &Call) -> Exit {
                         &document::sections(name, &reply.value, &unit),
                     );
                 }
-                // Every node has a status, so it is another one that answers.
+                // Every node has a status, so it is another one that replies.
                 Some(refusal) if *name == DOCUMENTS[0] => return call.refused(&refusal),
                 Some(refusal) => section(name, &format!("Error: {}\n", refusal.message)),
             },

@@ -17,7 +17,7 @@ use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
 use crate::data_dir;
 
-/// Rows of one answer at most.
+/// Rows of one reply at most.
 const MAX_ROWS: usize = 10_000_000;
 
 /// A node and the way to it.
@@ -32,7 +32,7 @@ pub struct Target {
     tls: Option<TlsConnector>,
 }
 
-/// An answer.
+/// A reply.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReply {
     /// What the command says.
@@ -45,7 +45,7 @@ pub struct NodeReply {
     pub refusal: Option<Error>,
 }
 
-/// Why there is no answer.
+/// Why there is no reply.
 #[derive(Clone, Debug)]
 pub enum Failure {
     /// The node cannot be reached.
@@ -78,7 +78,7 @@ impl Target {
         Ok(Target { node, data_dir, address, secret, tls: tls(environment)? })
     }
 
-    /// The socket or address to call. A socket is taken only from the node's own folder.
+    /// The socket or address to call. A socket is taken only from the node's own directory.
     fn way(&self) -> (CallTarget, String) {
         let secret = self.secret.clone().or_else(|| data_dir::find_secret(&self.data_dir)).unwrap_or_default();
         if let Some(address) = &self.address {

@@ -8,7 +8,7 @@ pub struct Environment<'a> {
 }
 
 impl<'a> Environment<'a> {
-    /// An environment that `read` answers for.
+    /// An environment whose variables `read` supplies.
     pub fn new(read: &'a dyn Fn(&str) -> Option<String>) -> Self {
         Environment { read }
     }

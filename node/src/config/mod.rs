@@ -61,7 +61,7 @@ pub struct Overrides {
 pub struct Configuration {
     /// This node's name.
     pub node: NodeName,
-    /// The folder that holds the folders of nodes.
+    /// The directory that holds the directories of nodes.
     pub data_dir: PathBuf,
     /// Where the pid is written, if not beside the data.
     pub pid_file: Option<PathBuf>,
@@ -175,7 +175,7 @@ fn locate(problem: &mut Problem, assignments: &[syntax::Assignment]) {
     }
 }
 
-/// The folder that holds the folders of nodes.
+/// The directory that holds the directories of nodes.
 pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf {
     overrides
         .data_dir

@@ -9,7 +9,7 @@ pub struct NodeName {
     at: usize,
 }
 
-/// Longest node name: it is a folder's name, and part of every metadata path of the node.
+/// Longest node name: it is a directory's name, and part of every metadata path of the node.
 const MAX_LENGTH: usize = 200;
 
 /// Why a text is not a node name.

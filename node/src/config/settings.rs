@@ -117,7 +117,7 @@ impl Listeners {
 pub struct Handshake {
     /// From accepting a connection to its `connection.open`.
     pub handshake_timeout: Duration,
-    /// Wait before a failed login is answered.
+    /// Wait before a failed login gets a reply.
     pub auth_failure_delay: Duration,
     /// Heartbeat that is proposed to clients; zero: none.
     pub heartbeat: Duration,
@@ -180,7 +180,7 @@ pub struct Defaults {
 /// Definitions that are imported at boot.
 #[derive(Clone, Debug)]
 pub struct Definitions {
-    /// Files, and folders of them.
+    /// Files, and directories of them.
     pub paths: Vec<PathBuf>,
     /// Whether they are left alone where they are those of the last import.
     pub skip_if_unchanged: bool,
@@ -288,7 +288,7 @@ pub struct Metadata {
     pub leader_wait_timeout: Duration,
     /// Used while `khepri_db` is disabled.
     pub legacy: warren_broker::legacy_store::LegacySettings,
-    /// How long an answer waits for other nodes to have seen the change.
+    /// How long a reply waits for other nodes to have seen the change.
     pub visibility_wait: Duration,
     /// A voter whose node is away for so long gives its vote to a follower.
     pub voter_replacement: Duration,
@@ -435,9 +435,9 @@ pub struct Log {
     pub console: LogOutput,
     /// The log file.
     pub file: LogOutput,
-    /// The log file's folder.
+    /// The log file's directory.
     pub dir: Option<PathBuf>,
-    /// The log file's name in that folder; `None`: `<node>.log`.
+    /// The log file's name in that directory; `None`: `<node>.log`.
     pub file_name: Option<String>,
     /// When the log file is rotated.
     pub rotation: crate::log_rotation::Rotation,
@@ -446,7 +446,7 @@ pub struct Log {
 }
 
 impl Settings {
-    /// Where a node, whose folder is `own`, keeps its databases of queues.
+    /// Where a node, whose directory is `own`, keeps its databases of queues.
     pub fn queues_dir(&self, node: &NodeName, own: &Path) -> PathBuf {
         self.raft_data_dir.as_ref().map_or_else(|| own.to_owned(), |dir| dir.join(node.as_str()))
     }

@@ -28,7 +28,7 @@ pub enum FrameKind {
     Header,
     /// A part of a content's body.
     Body,
-    /// A sign of life.
+    /// A heartbeat.
     Heartbeat,
 }
 

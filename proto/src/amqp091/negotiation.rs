@@ -9,7 +9,7 @@ const SMALLEST_FRAME_MAX: u32 = 4096;
 
 /// The header that starts an AMQP 0-9-1 connection.
 pub const HEADER_0_9_1: [u8; 8] = *b"AMQP\x00\x00\x09\x01";
-/// The header that asks for AMQP 1.0 with SASL; also the answer to anything that is not understood.
+/// The header that asks for AMQP 1.0 with SASL; also the reply to anything that is not understood.
 pub const HEADER_1_0_SASL: [u8; 8] = *b"AMQP\x03\x01\x00\x00";
 
 /// What a client's first eight bytes lead to.
@@ -82,7 +82,7 @@ impl Tuning {
         ConnectionTune { channel_max: self.channel_max, frame_max: self.frame_max, heartbeat: self.heartbeat }
     }
 
-    /// Checks a client's answer to this offer: no value below its minimum, none above the offer, where 0 (no limit)
+    /// Checks a client's reply to this offer: no value below its minimum, none above the offer, where 0 (no limit)
     /// is above any limit. The heartbeat is the client's choice.
     pub fn agree(&self, reply: &ConnectionTuneOk) -> Result<Tuning, ProtocolError> {
         limit("channel_max", reply.channel_max.into(), 1, self.channel_max.into())?;

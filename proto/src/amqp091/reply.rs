@@ -8,9 +8,9 @@ use super::short_str::ShortStr;
 /// What an error ends: the channel it happened on, or the whole connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Scope {
-    /// Answered by `channel.close`.
+    /// The reply is `channel.close`.
     Channel,
-    /// Answered by `connection.close` on channel 0.
+    /// The reply is `connection.close` on channel 0.
     Connection,
 }
 

@@ -233,7 +233,7 @@ impl Message {
         if let Content::Amqp091(block) = self.content() { block } else { PropertiesRef::EMPTY.block() }
     }
 
-    /// The properties, located anew at each call: keep what it answers.
+    /// The properties, located anew at each call: keep what it returns.
     pub fn properties(&self) -> PropertiesRef<'_> {
         PropertiesRef::locate(self.property_block()).unwrap_or(PropertiesRef::EMPTY)
     }
@@ -303,7 +303,7 @@ impl Message {
 /// How often a message was handed out before this delivery, where its queue counts that.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DeliveryCounts {
-    /// Times handed out and given back.
+    /// Times handed out and requeued.
     pub acquired: u64,
     /// Times failed, once it is known.
     pub failed: Option<u64>,

@@ -1,5 +1,5 @@
-//! A log of arbitrary bytes: whatever the commands are, and whatever state they meet, the queue answers, its state stays
-//! sound, and it comes back from a snapshot as it was.
+//! A log of arbitrary bytes: whatever the commands are, and whatever state they meet, the queue replies, its state
+//! stays sound, and it comes back from a snapshot as it was.
 
 #![no_main]
 

@@ -10,29 +10,29 @@ use crate::msg_ids::MsgIds;
 /// A command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Makes a session known before it publishes. Answers `Registered`.
+    /// Makes a session known before it publishes. Returns `Registered`.
     RegisterEnqueuer {
         /// The session.
         session: SessionRef,
     },
-    /// Publishes a message. Answers `Ok`, `OutOfSequence` or `UnknownEnqueuer`.
+    /// Publishes a message. Returns `Ok`, `OutOfSequence` or `UnknownEnqueuer`.
     Enqueue {
         /// Who publishes; `None` = untracked.
         origin: Option<Origin>,
         /// The message.
         message: StoredMessage,
     },
-    /// Attaches a consumer, or attaches one again with other properties. Answers `Attached` or `ExclusiveUse`.
+    /// Attaches a consumer, or attaches one again with other properties. Returns `Attached` or `ExclusiveUse`.
     Attach(Box<Attach>),
-    /// Takes one message (basic.get). Answers `Got` or `Empty`. Asked again with the id of one that still holds its
-    /// message, it answers the same message.
+    /// Takes one message (basic.get). Returns `Got` or `Empty`. Asked again with the id of one that still holds its
+    /// message, it returns the same message.
     Dequeue {
         /// Names the temporary consumer that holds the message. Not to be used by anything else.
         consumer: ConsumerId,
         /// Whether the message is done with at once.
         settled: bool,
     },
-    /// Done with: acknowledged, or, where the client does not acknowledge, written out. Answers `Ok`; unknown ids and
+    /// Done with: acknowledged, or, where the client does not acknowledge, written out. Returns `Ok`; unknown ids and
     /// consumers are ignored.
     Settle {
         /// Who held them.
@@ -40,7 +40,7 @@ pub enum Command {
         /// What.
         ids: MsgIds,
     },
-    /// Given back, each to its original position. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Requeued, each to its original position. Returns `Ok`; unknown ids and consumers are ignored.
     Return {
         /// Who held them.
         consumer: ConsumerRef,
@@ -49,7 +49,7 @@ pub enum Command {
         /// Whether the delivery failed (basic.reject), or is merely undone (basic.nack, basic.recover).
         failed: bool,
     },
-    /// Rejected for good. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Rejected for good. Returns `Ok`; unknown ids and consumers are ignored.
     Discard {
         /// Who held them.
         consumer: ConsumerRef,
@@ -57,24 +57,24 @@ pub enum Command {
         ids: MsgIds,
     },
     /// The session has written this many messages out to a consumer without a prefetch limit. Ignored for others, for
-    /// which what they hold is the limit. Answers `Ok`.
+    /// which what they hold is the limit. Returns `Ok`.
     Sent {
         /// The consumer.
         consumer: ConsumerRef,
         /// How many.
         count: u32,
     },
-    /// Stops deliveries; what the consumer holds stays with it. Answers `Cancelled` or `NotFound`.
+    /// Stops deliveries; what the consumer holds stays with it. Returns `Cancelled` or `NotFound`.
     Cancel {
         /// The consumer.
         consumer: ConsumerRef,
     },
-    /// Stops deliveries and returns what the consumer holds. Answers `Cancelled` or `NotFound`.
+    /// Stops deliveries and returns what the consumer holds. Returns `Cancelled` or `NotFound`.
     Remove {
         /// The consumer.
         consumer: ConsumerRef,
     },
-    /// Drops all ready messages. Answers `Purged`.
+    /// Drops all ready messages. Returns `Purged`.
     Purge,
     /// A session ended or was lost. Comes after every command that was accepted from it.
     SessionDown {

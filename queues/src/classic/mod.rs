@@ -4,8 +4,8 @@
 //! by an [`Entry`] of a few bytes and leaves the content to its host, which may keep it on disk. [`Queue`] is a machine
 //! with the content in memory.
 //!
-//! It is not replicated and not in a log, so it may change from release to release. Its commands and answers are those
-//! of the quorum queue wherever the meaning is the same. What differs: a message that is given back returns to its
+//! It is not replicated and not in a log, so it may change from release to release. Its commands and replies are those
+//! of the quorum queue wherever the meaning is the same. What differs: a message that is requeued returns to its
 //! *original* position; a consumer can be exclusive; the host learns when the last consumer has gone (auto-delete).
 //!
 //! A client without a prefetch limit, or without acknowledgements, must not make a queue pour its whole backlog into one
@@ -47,7 +47,7 @@ pub use state::Machine;
 /// The reply to an operation of a [`Machine`].
 pub type Response = crate::reply::Reply<Assigned>;
 
-/// The answer to a command of a classic queue.
+/// The reply to a command of a classic queue.
 pub type Reply = crate::reply::Reply<Delivered>;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ impl Machine {
         let window = Window::new(attach.prefetch, attach.meta.ack);
         let key = match self.consumers.by_id_mut(&attach.consumer) {
             Some(consumer) => {
-                // What it is given from now on belongs behind the answer to this attach.
+                // What it is given from now on belongs behind the reply to this attach.
                 consumer.seat.slot = DeliverSlot::default();
                 self.attached += u64::from(!consumer.attached());
                 // What is on its way stays so.

@@ -19,17 +19,17 @@ pub type Request = Command;
 /// A command in a group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Makes a session known before it publishes. Answers `Registered`.
+    /// Makes a session known before it publishes. Returns `Registered`.
     RegisterEnqueuer {
         /// The session.
         session: SessionRef,
     },
-    /// Publishes a message. Answers `Ok`, `OutOfSequence` or `UnknownEnqueuer`.
+    /// Publishes a message. Returns `Ok`, `OutOfSequence` or `UnknownEnqueuer`.
     Enqueue(Enqueue),
-    /// Attaches a consumer, or attaches one again with other properties. Answers `Attached`.
+    /// Attaches a consumer, or attaches one again with other properties. Returns `Attached`.
     Attach(Box<Attach>),
-    /// Takes one message (basic.get). Answers `Got` or `Empty`. Asked again with the id of one that still holds its
-    /// message, it answers the same message.
+    /// Takes one message (basic.get). Returns `Got` or `Empty`. Asked again with the id of one that still holds its
+    /// message, it returns the same message.
     Dequeue {
         /// Names the temporary consumer that holds the message. Not to be used by anything else.
         consumer: ConsumerId,
@@ -38,14 +38,14 @@ pub enum Command {
         /// How long it may be held, in ms, if the queue's configuration does not say. From version 2.
         default_timeout_ms: Option<u64>,
     },
-    /// Done with. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Done with. Returns `Ok`; unknown ids and consumers are ignored.
     Settle {
         /// Who held them.
         consumer: ConsumerRef,
         /// What.
         ids: MsgIds,
     },
-    /// Given back, in the order of the ids. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Requeued, in the order of the ids. Returns `Ok`; unknown ids and consumers are ignored.
     Return {
         /// Who held them.
         consumer: ConsumerRef,
@@ -54,18 +54,18 @@ pub enum Command {
         /// Whether the delivery failed (basic.reject), or is merely undone (basic.nack, basic.recover).
         failed: bool,
     },
-    /// Rejected for good; the delivery failed. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Rejected for good; the delivery failed. Returns `Ok`; unknown ids and consumers are ignored.
     Discard {
         /// Who held them.
         consumer: ConsumerRef,
         /// What.
         ids: MsgIds,
     },
-    /// Given back or rejected, and changed. Answers `Ok`; unknown ids and consumers are ignored.
+    /// Requeued or rejected, and changed. Returns `Ok`; unknown ids and consumers are ignored.
     Modify(Box<Modify>),
-    /// Grants a consumer credit. Answers `Ok`, also for a consumer that is unknown or cancelled, or has a prefetch count:
-    /// these take none. Else a [`CreditReply`](super::CreditReply) follows the deliveries; that to a drain comes with a
-    /// later command where one apply cannot hand out all.
+    /// Grants a consumer credit. Returns `Ok`, also for a consumer that is unknown or cancelled, or has a prefetch
+    /// count: these take none. Else a [`CreditReply`](super::CreditReply) follows the deliveries; that to a drain comes
+    /// with a later command where one apply cannot hand out all.
     Credit {
         /// The consumer.
         consumer: ConsumerRef,
@@ -76,17 +76,17 @@ pub enum Command {
         /// Whether credit that cannot be used now is to be given up.
         drain: bool,
     },
-    /// Stops deliveries; what the consumer holds stays with it. Answers `Cancelled` or `NotFound`.
+    /// Stops deliveries; what the consumer holds stays with it. Returns `Cancelled` or `NotFound`.
     Cancel {
         /// The consumer.
         consumer: ConsumerRef,
     },
-    /// Stops deliveries and returns what the consumer holds. Answers `Cancelled` or `NotFound`.
+    /// Stops deliveries and returns what the consumer holds. Returns `Cancelled` or `NotFound`.
     Remove {
         /// The consumer.
         consumer: ConsumerRef,
     },
-    /// Drops all messages that no consumer holds; at version 1, the ready ones. Answers `Purged`.
+    /// Drops all messages that no consumer holds; at version 1, the ready ones. Returns `Purged`.
     Purge,
     /// A session is lost. Proposed after every command that was accepted from it.
     SessionDown {
@@ -110,21 +110,21 @@ pub enum Command {
     /// A timer fired that an effect had set.
     Timeout(TimerKey),
     /// Attaches the worker that takes dead messages to their new queues; it replaces an older one, and gets what that one
-    /// had under new message ids. Answers `Ok`, or `NotFound` while dead messages are not kept.
+    /// had under new message ids. Returns `Ok`, or `NotFound` while dead messages are not kept.
     DlxAttach {
         /// The worker.
         session: SessionRef,
         /// How many messages it may hold.
         prefetch: u32,
     },
-    /// Dead messages have arrived. Answers `Ok`; what the worker does not hold is ignored.
+    /// Dead messages have arrived. Returns `Ok`; what the worker does not hold is ignored.
     DlxSettle {
         /// The worker.
         session: SessionRef,
         /// Which.
         ids: MsgIds,
     },
-    /// Makes delayed messages ready before their time. Answers `Retried`.
+    /// Makes delayed messages ready before their time. Returns `Retried`.
     DelayedRetryNow {
         /// How many, those first that would be ready first; `None` = all.
         count: Option<u64>,

@@ -24,7 +24,7 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Base {
     Up,
-    /// Single active: gets no more, and makes way for one of a higher priority when what it holds is answered.
+    /// Single active: gets no more, and makes way for one of a higher priority when what it holds is settled.
     Quiescing,
     /// Gets no more, keeps what it has, goes with the last.
     Cancelled,
@@ -43,7 +43,7 @@ pub(super) struct Consumer {
     pub suspected: Option<u64>,
     /// How long it may hold a message, in ms.
     pub timeout_ms: Option<u64>,
-    /// Taken from it because it held them too long, and not answered yet: while there are any, it gets no more.
+    /// Taken from it because it held them too long, and not settled yet: while there are any, it gets no more.
     pub timed_out: BTreeSet<u64>,
     pub held: CheckedOut<Message>,
     /// Credit left, if it grants its own.
@@ -89,7 +89,7 @@ impl Consumer {
         self.kind == Kind::Subscription && self.base != Base::Cancelled
     }
 
-    /// What was taken from it of these ids is answered now.
+    /// What was taken from it of these ids is settled now.
     pub fn timed_out_settled(&mut self, run: &Run) {
         let end = run.start.saturating_add(run.count);
         while let Some(id) = self.timed_out.range(run.start..end).next().copied() {

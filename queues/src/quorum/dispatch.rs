@@ -64,7 +64,7 @@ impl Queue {
         })
     }
 
-    /// Grants credit. Answers the consumer, if it takes any.
+    /// Grants credit. Returns the consumer, if it takes any.
     pub(super) fn credit(
         &mut self,
         consumer: &ConsumerRef,
@@ -116,7 +116,7 @@ impl Queue {
         self.consumers.reschedule(key);
     }
 
-    /// Answers the drains that an apply left at its bound, where nothing more can be handed out.
+    /// Replies to the drains that an apply left at its bound, where nothing more can be handed out.
     pub(super) fn finish_drains(&mut self, fx: &mut Effects) {
         let pending = self.consumers.iter().filter(|c| c.drain);
         let pending: Vec<_> = pending.map(|c| c.seat.key).collect();

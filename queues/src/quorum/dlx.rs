@@ -29,8 +29,8 @@ pub(super) struct Worker {
 pub(super) struct Dlx {
     discards: VecDeque<Dead>,
     worker: Option<Worker>,
-    /// Without a worker: the id of the next message for one. Ids are never used again, so that what one worker answers
-    /// late is not taken for the answer to another message.
+    /// Without a worker: the id of the next message for one. Ids are never used again, so that what one worker settles
+    /// late is not taken for another message.
     next_id: u64,
     /// Bytes of the bodies of all.
     bytes: u64,
@@ -126,7 +126,7 @@ impl Dlx {
         self.worker = None;
     }
 
-    /// Forgets all messages. Answers how many.
+    /// Forgets all messages. Returns how many.
     fn clear(&mut self, messages: &mut Messages) -> u64 {
         let count = self.len();
         self.iter().for_each(|(_, message)| messages.gone(message));
@@ -191,7 +191,7 @@ impl Queue {
         }
     }
 
-    /// Forgets the dead messages. Answers how many.
+    /// Forgets the dead messages. Returns how many.
     pub(super) fn dlx_purge(&mut self) -> u64 {
         self.dlx.clear(&mut self.messages)
     }

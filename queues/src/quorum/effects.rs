@@ -16,7 +16,7 @@ pub type Effects = crate::effects::Effects<Effect>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Hand messages to a consumer. Done by the voter on the session's node, or else by the leader; the session drops
-    /// what it has seen by message id. Comes after the answers to the commands before it.
+    /// what it has seen by message id. Comes after the replies to the commands before it.
     Deliver(Deliver<Delivered>),
     /// Leader: watch a session, and its node. Its end becomes `SessionDown`, its node's return `NodeUp`.
     Monitor(SessionRef),
@@ -81,7 +81,7 @@ pub enum Effect {
         /// Whether it is the active one.
         active: bool,
     },
-    /// Leader: messages were taken from a consumer that held them too long. It gets no more before it has answered them.
+    /// Leader: messages were taken from a consumer that held them too long. It gets no more before it has settled them.
     Released {
         /// The consumer's session.
         session: SessionRef,

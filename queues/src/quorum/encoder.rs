@@ -41,7 +41,7 @@ impl Encoder {
         self.version
     }
 
-    /// Appends a request to a batch. Answers its position there.
+    /// Appends a request to a batch. Returns its position there.
     pub fn encode(&self, request: &Request, out: &mut BatchBuilder) -> Result<u16, EncodeError> {
         debug_assert_eq!(self.version, out.effective());
         if out.len() >= MAX_COMMANDS {

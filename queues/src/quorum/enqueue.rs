@@ -42,7 +42,7 @@ impl Queue {
         }
     }
 
-    /// Takes a publish's place in its sequence. `None` if it is to be enqueued, else its answer.
+    /// Takes a publish's place in its sequence. `None` if it is to be enqueued, else its reply.
     fn admit(&mut self, origin: Origin, fx: &mut Effects) -> Option<Reply> {
         match self.sessions.admit(origin, fx) {
             None => Some(Reply::UnknownEnqueuer),

@@ -73,7 +73,7 @@ pub(super) fn greet(session: SessionRef, state: &Session, fx: &mut Effects) {
     }
 }
 
-/// Tells a consumer's session again what was taken from it and not answered: it would wait for messages in vain.
+/// Tells a consumer's session again what was taken from it and not settled: it would wait for messages in vain.
 pub(super) fn remind(consumer: &Consumer, fx: &mut Effects) {
     if !consumer.timed_out.is_empty() {
         let id = &consumer.seat.id;

@@ -45,7 +45,7 @@ pub use overview::{ConsumerInfo, ConsumerStatus, Overview};
 pub use state::{Meta, Queue};
 pub use version::{LATEST, MV1, MV2, MV3, SUPPORTED};
 
-/// The answer to a command of a quorum queue.
+/// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What consumers answer: settled, given back, rejected for good, modified.
+//! The outcomes that consumers give: acknowledged, requeued, rejected for good, modified.
 
 use super::Reply;
 use super::command::Modify;
@@ -62,8 +62,8 @@ impl Queue {
         self.requeue(meta, consumer, ids, &rule, annotations, fx)
     }
 
-    /// Takes messages from a consumer in the order of the ids, and what follows for the consumer. What `each` answers has
-    /// died.
+    /// Takes messages from a consumer in the order of the ids, and what follows for the consumer. What `each` returns
+    /// has died.
     fn settled(
         &mut self,
         meta: &Meta,
@@ -93,7 +93,7 @@ impl Queue {
         Reply::Ok
     }
 
-    /// Gives back all that a consumer holds, oldest first.
+    /// Requeues all that a consumer holds, oldest first.
     pub(super) fn return_all(&mut self, key: ConsumerKey, rule: &ReturnRule, fx: &mut Effects) {
         let Some(consumer) = self.consumers.get_mut(key) else {
             return;

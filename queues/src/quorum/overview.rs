@@ -15,7 +15,7 @@ pub struct Overview {
     pub ready_returned: u64,
     /// Those of the others that have a high priority: 5 and above.
     pub ready_high: u64,
-    /// Those that were given back and are not ready before their time.
+    /// Those that were requeued and are not ready before their time.
     pub delayed: u64,
     /// Those that are dead and kept until they have arrived elsewhere. Not among `messages`.
     pub dead: u64,
@@ -67,12 +67,12 @@ pub enum ConsumerStatus {
     Waiting,
     /// Its node cannot be reached.
     Suspected,
-    /// It held messages too long and has not answered them.
+    /// It held messages too long and has not settled them.
     TimedOut,
 }
 
 impl Queue {
-    /// The ready messages: those that were given back, then the lanes by descending priority.
+    /// The ready messages: those that were requeued, then the lanes by descending priority.
     pub fn peek(&self) -> impl Iterator<Item = super::Delivered> + '_ {
         let ready = self.messages.returns().iter().cloned().chain(self.messages.lanes().messages());
         ready.map(|message| super::consumer::shown(&message))

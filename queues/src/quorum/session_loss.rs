@@ -132,7 +132,7 @@ impl Queue {
             return Reply::Unsupported;
         }
         match self.disconnected_deadline(key) {
-            // Answered late, or not any more of interest.
+            // Settled late, or not any more of interest.
             None => {}
             // It was back meanwhile, and is lost again since: too early.
             Some(at_ms) if at_ms > meta.ts_ms => {

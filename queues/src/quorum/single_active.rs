@@ -61,7 +61,7 @@ impl Queue {
         }
     }
 
-    /// Another one takes over from those that held messages too long: they make way when they have answered the rest.
+    /// Another one takes over from those that held messages too long: they make way when they have settled the rest.
     fn supersede(&mut self, fx: &mut Effects) {
         let served = self.consumers.iter().filter(|c| c.attached() && !c.waiting);
         let served: Vec<_> = served.map(|c| (c.seat.key, c.held.is_empty())).collect();

@@ -79,8 +79,8 @@ impl Queue {
         }
     }
 
-    /// Applies one command of the log. Total: there is an answer in every state, and no panic. What must happen outside
-    /// is added to `fx`; it happens after the answer has been given.
+    /// Applies one command of the log. Total: there is a reply in every state, and no panic. What must happen outside
+    /// is added to `fx`; it happens after the reply has been given.
     pub fn apply(&mut self, meta: &Meta, command: Command, fx: &mut Effects) -> Reply {
         if meta.reference <= self.applied {
             return Reply::AlreadyApplied;
@@ -89,7 +89,8 @@ impl Queue {
         if self.last_active_ms == 0 {
             self.last_active_ms = meta.ts_ms;
         }
-        // A publish changes no consumer, so nobody's turn either; nor does an answer of the one whose turn it is, and keeps being.
+        // A publish changes no consumer, so nobody's turn either; nor does a settlement by the one whose turn it is,
+        // and keeps being.
         let turns_may_change = match &command {
             Command::Enqueue(_) => false,
             Command::Settle { consumer, .. } | Command::Return { consumer, .. } | Command::Discard { consumer, .. } => {

@@ -30,7 +30,7 @@ impl Queue {
     }
 
     /// Makes the first delayed message ready, if its time has come by `until`; one that has expired dies instead, as long
-    /// as there is a budget, and else when its turn comes. Answers whether it is ready, `None` if there was none.
+    /// as there is a budget, and else when its turn comes. Returns whether it is ready, `None` if there was none.
     fn ready_or_expired(&mut self, meta: &Meta, until: u64, budget: &mut usize, fx: &mut Effects) -> Option<bool> {
         let message = self.messages.take_due(until)?;
         if message.expiry.is_past(meta.ts_ms) && *budget > 0 {
@@ -60,7 +60,7 @@ impl Queue {
         }
     }
 
-    /// The same of what consumers hold: it must be answered by `deadline`.
+    /// The same of what consumers hold: it must be settled by `deadline`.
     pub(super) fn arm_deadline(&mut self, deadline: When, fx: &mut Effects) {
         let Some(due) = deadline.get() else { return };
         if self.armed_deadline.is_none_or(|armed| due < armed) {
@@ -137,7 +137,7 @@ impl Queue {
     }
 }
 
-/// What a consumer should have answered by now.
+/// What a consumer should have settled by now.
 fn overdue(consumer: &Consumer, now_ms: u64) -> MsgIds {
     consumer.held.iter().filter(|(_, message)| message.deadline.is_past(now_ms)).map(|(id, _)| id).collect()
 }

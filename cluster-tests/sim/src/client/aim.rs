@@ -51,7 +51,7 @@ impl Aim {
         self.retry_at.is_some()
     }
 
-    /// A sign of life of the leader.
+    /// A heartbeat of the leader.
     pub fn heard(&mut self, from: NodeId, now_us: u64) {
         self.heard_us = now_us;
         self.leader = Some(from);
@@ -63,7 +63,7 @@ impl Aim {
         self.retry_at = None;
     }
 
-    /// A refusal came from a node. Answers whether another one should be asked at once.
+    /// A refusal came from a node. Returns whether another one should be asked at once.
     pub fn refused(&mut self, from: NodeId, leader: Option<NodeId>, busy: bool, now_us: u64) -> bool {
         self.heard_us = now_us;
         match leader {

@@ -1,4 +1,4 @@
-//! A consumer: attaches, or gets one message after another; acknowledges, gives back, rejects; ends when it likes.
+//! A consumer: attaches, or gets one message after another; acknowledges, requeues, rejects; ends when it likes.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ const ASK_AGAIN_US: u64 = 700_000;
 pub struct Habits {
     /// Messages that it takes at once; 0 = it gets them one by one.
     pub prefetch: u32,
-    /// Of a thousand messages, how many it gives back.
+    /// Of a thousand messages, how many it requeues.
     pub returns: u64,
     /// Of a thousand, how many it rejects for good.
     pub discards: u64,
@@ -151,7 +151,7 @@ impl Consumer {
         }
     }
 
-    /// Works on what is in hand, and sends again what nobody answers.
+    /// Works on what is in hand, and sends again what gets no reply.
     pub fn step(&mut self, turn: &mut Turn<'_>) -> Next {
         if !turn.finishing && self.random.chance(self.habits.leaves) {
             if self.gets() || self.cancelled || self.random.chance(500) {
@@ -190,7 +190,7 @@ impl Consumer {
         turn.send(self.aim.target(), self.group, ask);
     }
 
-    /// Answers some of the messages in hand, one command for each kind of answer.
+    /// Settles some of the messages in hand, one command for each kind of outcome.
     fn work(&mut self, turn: &mut Turn<'_>) {
         let count = if turn.finishing { self.inbox.len() } else { self.random.index(self.inbox.len() + 1) };
         let mut settlements: [Vec<(ConsumerKey, u64)>; 4] = Default::default();
@@ -247,7 +247,7 @@ impl Consumer {
         }
     }
 
-    /// Messages were taken away: it answers them and goes on, or it is cancelled, answers what it has, and ends.
+    /// Messages were taken away: it settles them and goes on, or it is cancelled, settles what it has, and ends.
     fn released(&mut self, key: ConsumerKey, ids: MsgIds) {
         if self.key != Some(key) || self.cancelled {
             return;
@@ -308,7 +308,7 @@ impl Consumer {
                 self.command(Command::Return { consumer, ids, failed: false });
                 return;
             }
-            // The answer to the attach was lost; what is held is asked for when it is repeated.
+            // The reply to the attach was lost; what is held is asked for when it is repeated.
             None => return,
         }
         for message in messages {

@@ -1,4 +1,4 @@
-//! A client of the metadata tree: works in a virtual host of its own and knows what each answer must be.
+//! A client of the metadata tree: works in a virtual host of its own and knows what each reply must be.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::member::MetaResult;
 use crate::message::Ask;
 use crate::random::Random;
 
-/// Pause before a request without an answer is sent again.
+/// Pause before a request without a reply is sent again.
 const RETRY_US: u64 = 250_000;
 /// Pause between two operations, at most.
 const PAUSE_US: u64 = 200_000;
@@ -52,7 +52,7 @@ pub struct MetadataClient {
     count: i64,
     /// Queues that exist, with the keys bound to each.
     queues: BTreeMap<u8, BTreeSet<u8>>,
-    /// Whether the node that it is connected to has applied all that it was answered.
+    /// Whether the node that it is connected to has applied all that it got a reply for.
     caught_up: bool,
 }
 
@@ -177,7 +177,7 @@ impl MetadataClient {
         })
     }
 
-    /// Its node applied one of its requests. True if that was the answer that it waits for.
+    /// Its node applied one of its requests. True if that was the reply that it waits for.
     pub fn replied(&mut self, seq: u64, response: &MetaResult, tree: &Tree, turn: &mut Turn<'_>) -> bool {
         let Some(open) = self.open.take_if(|open| open.seq == seq) else { return false };
         let changed = response.as_ref().is_ok_and(warren_metastore::machine::Reply::changed);

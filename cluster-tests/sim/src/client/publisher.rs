@@ -94,7 +94,7 @@ impl Publisher {
         self.aim.reset(turn.now_us);
     }
 
-    /// Publishes a few, and sends again what nobody answers.
+    /// Publishes a few, and sends again what gets no reply.
     pub fn step(&mut self, turn: &mut Turn<'_>) -> Next {
         if !turn.finishing && self.pending.is_empty() && self.random.chance(4) {
             return Next::Close;
@@ -206,7 +206,7 @@ impl Publisher {
     fn enqueued(&mut self, from: NodeId, first: u64, last: u64, outcome: Outcome, turn: &mut Turn<'_>) {
         match outcome {
             Outcome::Enqueued if last < self.first_seq => self.aim.heard(from, turn.now_us),
-            // Answers to earlier ones were lost on the way.
+            // Replies to earlier ones were lost on the way.
             Outcome::Enqueued if first > self.first_seq => self.aim.retry(turn.now_us),
             Outcome::Enqueued => {
                 self.aim.heard(from, turn.now_us);

@@ -1,5 +1,5 @@
 //! A client of registers in the metadata tree that several clients share: reads, writes, transactions over several keys
-//! and compare-and-swap. Its answers go into a book in which all clients' calls must be linearizable.
+//! and compare-and-swap. Its replies go into a book in which all clients' calls must be linearizable.
 
 use std::sync::Arc;
 
@@ -153,7 +153,7 @@ impl RegisterClient {
         (Access::All(parts), Write::new(ops))
     }
 
-    /// Its node applied one of its requests. True if that was the answer that it waits for.
+    /// Its node applied one of its requests. True if that was the reply that it waits for.
     pub fn replied(&mut self, seq: u64, response: &MetaResult, turn: &mut Turn<'_>) -> bool {
         let Some(mut open) = self.open.take_if(|open| open.seq == seq) else { return false };
         let fits = match (&mut open.access, response) {
@@ -191,7 +191,7 @@ fn swap(tree: &Tree, epoch: u32, key: u32, new: u64) -> (Access, Write) {
     (Access::Swap { key, expected, value: new, done: None }, op.into())
 }
 
-/// Puts what was read into the parts; whether the answers are those of such a transaction.
+/// Puts what was read into the parts; whether the replies are those of such a transaction.
 fn fill(parts: &mut [Part], results: &[OpResult]) -> bool {
     parts.len() == results.len()
         && parts.iter_mut().zip(results).all(|(part, result)| match (part, result) {
@@ -217,7 +217,7 @@ impl Reading {
         Reading { epoch: book.epoch(), called_us: now_us }
     }
 
-    /// The node may answer from what it has applied.
+    /// The node may serve it from what it has applied.
     pub fn end(self, tree: &Tree, book: &mut RegisterBook, now_us: u64) {
         book.replied(self.epoch, self.called_us, now_us, read_all(tree, self.epoch));
     }

@@ -23,19 +23,19 @@ impl Ledger {
         self.present.get(&reference).copied()
     }
 
-    /// A message leaves the queue. Answers its identity, if it was there.
+    /// A message leaves the queue. Returns its identity, if it was there.
     pub fn left(&mut self, reference: Reference) -> Option<u64> {
         self.dead.remove(&reference);
         self.present.remove(&reference)
     }
 
-    /// Removes all that are not among these. Answers their identities.
+    /// Removes all that are not among these. Returns their identities.
     pub fn keep_only(&mut self, here: &BTreeSet<Reference>) -> Vec<u64> {
         let vanished: Vec<_> = self.present.keys().filter(|reference| !here.contains(reference)).copied().collect();
         vanished.into_iter().filter_map(|reference| self.left(reference)).collect()
     }
 
-    /// These are dead and kept now. Answers the identities of those that were not before.
+    /// These are dead and kept now. Returns the identities of those that were not before.
     pub fn died(&mut self, dead: impl Iterator<Item = Reference>) -> Vec<u64> {
         let there = dead.filter(|reference| self.present.contains_key(reference));
         let new: Vec<_> = there.filter(|reference| self.dead.insert(*reference)).collect();

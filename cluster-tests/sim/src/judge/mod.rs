@@ -142,7 +142,7 @@ impl Judge {
         self.queues.iter().map(|(group, book)| (*group, book))
     }
 
-    /// A member is about to apply an entry with commands. Answers whether it is the first to do so.
+    /// A member is about to apply an entry with commands. Returns whether it is the first to do so.
     pub fn applying(&mut self, node: NodeId, group: GroupId, index: u64, term: u64, commands: u64) -> bool {
         let (first, result) = self.group(group).applying(node, index, term, commands);
         self.check(group, result);
@@ -172,7 +172,7 @@ impl Judge {
     }
 
     /// A node that lies dead has a disk that forgets up to `most` of the writes that it said were synced: so many that
-    /// honest disks have all that is lost with them. Answers how many.
+    /// honest disks have all that is lost with them. Returns how many.
     pub fn forget(&mut self, node: usize, most: usize) -> usize {
         let disks = std::mem::take(&mut self.disks);
         let bears = |count: &usize| disks[node].1.forgetting(*count).iter().all(|lost| self.bears_loss(&disks, lost));

@@ -1,4 +1,4 @@
-//! What is known of one queue: what was published, enqueued, confirmed, handed out and answered.
+//! What is known of one queue: what was published, enqueued, confirmed, handed out and settled.
 //!
 //! What clients see is judged by the checkers of [`warren_check`]; what only the log shows is judged here: sequence numbers,
 //! references, and that each message leaves in a way that the queue has said.
@@ -58,7 +58,7 @@ pub struct Enqueued<'a> {
     pub origin: Option<Origin>,
     /// Where it is in the log.
     pub reference: Reference,
-    /// What the queue answers.
+    /// What the queue replies.
     pub reply: &'a Reply,
     /// Whether the queue has a message more than before.
     pub added: bool,
@@ -225,7 +225,7 @@ impl QueueBook {
         self.gone.insert(session);
     }
 
-    /// A publisher got its confirm. Answers the log index of the message.
+    /// A publisher got its confirm. Returns the log index of the message.
     pub fn confirmed(&mut self, uid: u64) -> Result<u64, Finding> {
         let Some(index) = self.enqueued.get(&uid).and_then(|references| references.first()).map(|r| r.index()) else {
             return Err(Finding::new(format!("message {uid:x} is confirmed and not enqueued")));
@@ -306,8 +306,8 @@ impl QueueBook {
         self.note_active(Event::Deliver { value, consumer, redelivered, acquired: Some(acquired), got: false })
     }
 
-    /// The queue is empty and nobody holds anything: every confirmed message found somebody who answered it, or left as it
-    /// may.
+    /// The queue is empty and nobody holds anything: every confirmed message found somebody who settled it, or left as
+    /// it may.
     pub fn check_drained(&self, looks_inside: bool) -> Result<(), Finding> {
         if let Some(violation) = self.total.verdict().violation() {
             return Err(Finding::new(violation));
@@ -318,7 +318,7 @@ impl QueueBook {
         Ok(())
     }
 
-    /// Every message that died here and had to arrive in that queue was answered there, or has left it.
+    /// Every message that died here and had to arrive in that queue was settled there, or has left it.
     pub fn check_dead_letters(&self, target: &QueueBook) -> Result<(), Finding> {
         let lost = || self.owed.difference(&target.settled).filter(|uid| !target.left.contains(uid));
         match lost().next() {
@@ -339,7 +339,7 @@ impl QueueBook {
         self.left.len() as u64
     }
 
-    /// How many messages were answered.
+    /// How many messages were settled.
     pub fn settlements(&self) -> u64 {
         self.settled.len() as u64
     }

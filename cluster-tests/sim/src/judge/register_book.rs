@@ -28,7 +28,7 @@ impl RegisterBook {
         self.epoch
     }
 
-    /// A call was answered.
+    /// A call got a reply.
     pub fn replied(&mut self, epoch: u32, called_us: u64, now_us: u64, access: Access) {
         self.note(epoch, Timed { called: called_us, replied: Some(now_us), call: access });
     }

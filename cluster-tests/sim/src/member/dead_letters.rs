@@ -82,7 +82,7 @@ impl QueueMember {
         self.worker = Some(worker);
     }
 
-    /// Time passes: what could not be read is tried again, and what nobody answers is sent again.
+    /// Time passes: what could not be read is tried again, and what gets no reply is sent again.
     pub(super) fn work_on(&mut self, cx: &GroupCx<'_>) {
         self.work(cx);
         let keeps = self.keeps_dead();
@@ -169,7 +169,7 @@ impl QueueMember {
                 let session = worker.session;
                 self.desk.wrong(|| format!("the queue of dead letters forgot {session:?}"));
             }
-            // Sent again when nobody answers.
+            // Sent again when nobody replies.
             Outcome::Enqueued | Outcome::OutOfSequence | Outcome::UnknownEnqueuer | Outcome::Refused => {}
         }
     }

@@ -32,7 +32,7 @@ pub enum Said {
     ToLeader(GroupId, Ask),
     /// To a node's member of another queue's group.
     ToMember(NodeId, GroupId, Ask),
-    /// To whoever waits on this node: a metadata command of this origin and number was applied, with this answer.
+    /// To whoever waits on this node: a metadata command of this origin and number was applied, with this reply.
     Replied {
         /// The client.
         origin: u64,
@@ -40,7 +40,7 @@ pub enum Said {
         seq: u64,
         /// The log index.
         index: u64,
-        /// The answer.
+        /// The reply.
         reply: MetaResult,
     },
 }
@@ -74,7 +74,7 @@ impl Desk {
         self.judge.lock().wrong(what);
     }
 
-    /// Tells the judge of an entry that is about to be applied; answers whether it is the first member to do so.
+    /// Tells the judge of an entry that is about to be applied; returns whether it is the first member to do so.
     fn applying(&self, group: GroupId, entry: &Applied) -> bool {
         let commands = entry.batch.iter().fold(entry.batch.ts_ms(), |h, c| mix(&[h, digest_many(&c)]));
         self.judge.lock().applying(self.node, group, entry.index, entry.term, commands)

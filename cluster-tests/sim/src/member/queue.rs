@@ -26,7 +26,7 @@ const RECHECK_MS: u64 = 2_000;
 /// The header of every message.
 const HEAD: &[u8] = b"sim";
 
-/// A command whose answer somebody waits for.
+/// A command whose reply somebody waits for.
 #[derive(Debug, Clone, Copy)]
 struct Awaited {
     position: u16,
@@ -158,7 +158,7 @@ impl QueueMember {
                 Effect::Released { session, key, ids, dequeue: false, .. } => {
                     self.say(session, QueueEvent::Released { key, ids });
                 }
-                // For figures; and for what simulated consumers do not ask for.
+                // For stats; and for what simulated consumers do not ask for.
                 Effect::Dropped { .. }
                 | Effect::Kept { .. }
                 | Effect::CreditReply(_)
@@ -265,7 +265,7 @@ impl QueueMember {
         self.staged_publishers.push(from);
     }
 
-    /// Messages that died in another queue: who published them does not wait for an answer.
+    /// Messages that died in another queue: who published them does not wait for a reply.
     fn publish_dead(&self, bodies: &[Bytes], out: &mut BatchBuilder) {
         for body in bodies {
             let container = Bytes::from([HEAD, body].concat());
@@ -300,7 +300,7 @@ impl QueueMember {
         let uid = match &reply {
             Reply::Got { message, .. } => match self.body(message, cx) {
                 Some(uid) => Some(uid),
-                // Asked again, the same message is answered.
+                // Asked again, the same message is returned.
                 None => return,
             },
             _ => None,

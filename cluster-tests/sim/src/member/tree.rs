@@ -19,7 +19,7 @@ use crate::random::digest_many;
 /// Log bytes that a command frees when it is dead, beside its own.
 const RECLAIMABLE_PER_COMMAND: u64 = 64;
 
-/// What a metadata command answered.
+/// The reply to a metadata command.
 pub type MetaResult = Result<Reply, MetaError>;
 
 /// The tree's machine on one node.
@@ -105,7 +105,7 @@ impl StateMachine for TreeMember {
             self.reclaimable += RECLAIMABLE_PER_COMMAND + command.len() as u64;
             let repeat = self.desk.defect == Defect::ForgottenRequests;
             if let Some(request) = outcome.request.filter(|_| repeat) {
-                // The answer is forgotten at once, so that a repeat is carried out again.
+                // The reply is forgotten at once, so that a repeat is carried out again.
                 let mut ack = Vec::new();
                 warren_metastore::machine::encode_dedup_ack(&[request], &mut ack);
                 self.machine.apply(meta, &ack);

@@ -9,7 +9,7 @@ use super::search::failing_seed;
 pub(super) const INSIDE: Watch = Watch { trace: false, inside: true };
 pub(super) const OUTCOMES: Watch = Watch { trace: false, inside: false };
 
-/// Looks for a defect under so many seeds, up to one that shows it and passes without the defect; answers what was
+/// Looks for a defect under so many seeds, up to one that shows it and passes without the defect; returns what was
 /// seen.
 pub(super) fn found(defect: Defect, watch: Watch, seeds: u64) -> String {
     let name = format!("{defect:?}/{}", if watch.inside { "inside" } else { "outcomes" });

@@ -8,7 +8,8 @@ use warren_sim::run::run;
 use super::defects::OUTCOMES;
 use super::search::failing_seed;
 
-/// Looks for a broken rule under so many seeds, up to one that shows it and passes with the rule; answers what was seen.
+/// Looks for a broken rule under so many seeds, up to one that shows it and passes with the rule; returns what was
+/// seen.
 fn found(rule: Rule, seeds: u64) -> String {
     let (seed, wrong) = failing_seed(&format!("{rule:?}/machine"), seeds, |seed| {
         let _broken = break_rule(rule);

@@ -17,7 +17,7 @@ pub(super) enum Edge {
     Rw,
     /// The second is its process's next one.
     Process,
-    /// The second began after its answer.
+    /// The second began after its reply.
     RealTime,
 }
 

@@ -26,7 +26,7 @@ enum Part<'a> {
         key: &'a str,
         value: u64,
     },
-    /// `None` where no answer came.
+    /// `None` where no reply came.
     Read {
         key: &'a str,
         found: Option<Vec<u64>>,
@@ -123,7 +123,7 @@ fn edges(txns: &[Txn<'_>], lists: &Lists<'_>) -> Graph {
     graph
 }
 
-/// From each transaction to those that began when it was answered, without those that follow from others.
+/// From each transaction to those that began after its reply, without those that follow from others.
 fn real_time(txns: &[Txn<'_>], lists: &Lists<'_>, graph: &mut Graph) {
     let happened = |at: &usize| txns[*at].span.is_ok() || lists.was_seen(*at);
     let mut moments: Vec<(u64, bool, usize)> = Vec::new();

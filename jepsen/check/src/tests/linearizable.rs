@@ -60,7 +60,7 @@ fn a_call_without_a_reply_takes_effect_later_or_never() {
     assert!(verdict(&history(None, Some(5))).is_valid());
     assert!(verdict(&history(Some(5), Some(5))).is_valid());
     assert!(verdict(&history(Some(5), None)).is_invalid());
-    // Nothing was answered at all.
+    // Nothing got a reply at all.
     assert!(matches!(verdict(&[timed(0, None, write(1, 5))]), Verdict::Unknown(_)));
     assert!(matches!(verdict(&[]), Verdict::Unknown(_)));
 }
@@ -130,7 +130,7 @@ mod random {
                     }
                     _ => read(key, now),
                 };
-                // Writes whose answer got lost took place all the same.
+                // Writes whose reply got lost took place all the same.
                 let replied = (replies || kind != 0).then_some(moment + late);
                 history.push(timed(moment - early, replied, call));
             }
@@ -146,7 +146,7 @@ mod random {
         if rest.iter().all(|n| history[*n].replied.is_none()) {
             return true;
         }
-        // Only what began before all answers of the rest may be next.
+        // Only what began before all replies of the rest may be next.
         let first_end = rest.iter().filter_map(|n| history[*n].replied).min().unwrap_or(u64::MAX);
         for n in rest {
             if history[n].called > first_end {

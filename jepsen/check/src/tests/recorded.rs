@@ -11,7 +11,7 @@ use crate::record::{Actor, Kind, Record};
 use crate::run_rules::{LogLine, availability, logs, nemesis_effect, recovery, served_within};
 use crate::{dead_letter, queue_records, single_active_rules};
 
-/// Records of clients, a second apart; process 0 asks and is answered.
+/// Records of clients, a second apart; process 0 asks and gets a reply.
 pub(super) fn told(records: &[(Kind, &str, Json)]) -> Vec<Record> {
     told_by(&records.iter().map(|(kind, f, value)| (0, *kind, *f, value.clone())).collect::<Vec<_>>())
 }
@@ -152,7 +152,7 @@ fn a_queue_with_a_consumer_does_not_stand_still() {
     let there = [consumer(5, json!({}))];
     let waits = |seconds| lively(&[&there, &publishes(1..=1), &idle(seconds), &[does(5, "dequeue", 1, 0)]]).valid;
     assert_eq!((waits(5), waits(11)), (Validity::Valid, Validity::Invalid));
-    // A message that was given back waits as well.
+    // A message that was requeued waits as well.
     let returned = [does(5, "dequeue", 1, 0), does(5, "nack", 1, 0)];
     let waits =
         |seconds| lively(&[&there, &publishes(1..=1), &returned, &idle(seconds), &[does(5, "dequeue", 1, 1)]]).valid;
@@ -174,7 +174,7 @@ fn the_next_consumer_is_served_soon_after_the_end_of_one() {
     };
     let gap = |first: Json, seconds| lively(&[&begin(first), &idle(seconds), &[does(6, "dequeue", 1, 1)]]);
     assert_eq!((gap(json!({}), 3).valid, gap(json!({}), 6).valid), (Validity::Valid, Validity::Invalid));
-    // One that answers nothing keeps the queue until its time is over.
+    // One that settles nothing keeps the queue until its time is over.
     let ignores = || json!({"timeout_ms": 3000});
     assert_eq!((gap(ignores(), 6).valid, gap(ignores(), 9).valid), (Validity::Valid, Validity::Invalid));
     assert_eq!(gap(json!({}), 3).count("gaps"), 1);
@@ -208,7 +208,7 @@ fn what_a_replaced_consumer_settles_is_delivered_again() {
     // A delivery that was on its way to the replaced one says nothing.
     let on_its_way = [does(6, "dequeue", 2, 1), does(5, "dequeue", 2, 0), does(6, "ack", 2, 1)];
     assert_eq!(judged(&[&first[..1], &on_its_way]).count("replaced"), 0);
-    // One that was cancelled keeps what it holds, and one that must answer in time loses only what it holds too long.
+    // One that was cancelled keeps what it holds, and one that must settle in time loses only what it holds too long.
     let cancelled = [does(5, "end", 0, 0), does(6, "dequeue", 1, 1), does(5, "ack", 2, 0)];
     assert_eq!(judged(&[&first, &cancelled]).valid, Validity::Valid);
     assert_eq!(judged(&[&[consumer(5, json!({"timeout_ms": 9}))], &first, &replaced]).valid, Validity::Valid);

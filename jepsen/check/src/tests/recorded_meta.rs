@@ -327,7 +327,7 @@ fn a_condition_holds_for_the_version_that_it_names_alone() {
 
 #[test]
 fn a_search_that_takes_too_long_makes_its_key_unknown() {
-    // Writes at the same time without answers, and a read that none of their orders explains.
+    // Writes at the same time without replies, and a read that none of their orders explains.
     let writes: Vec<_> = (0..26).map(|n| write(100 + n, Kind::Invoke, n, None)).collect();
     let history = told_by(&[writes, found(99, 1, false).to_vec()].concat());
     let outcome = register_records::linearizable_within(&refs(&history), Duration::from_millis(1));

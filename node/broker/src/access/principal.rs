@@ -112,7 +112,7 @@ impl Principal {
         })
     }
 
-    /// Asks the authority. `internal` gives the answer of the metadata.
+    /// Asks the authority. `internal` gives the metadata's decision.
     pub(super) fn decide(&self, vhost: &str, question: Question<'_>, internal: impl FnOnce() -> bool) -> bool {
         self.time_left() != Some(Duration::ZERO)
             && match &self.authority {
@@ -123,7 +123,7 @@ impl Principal {
             }
     }
 
-    /// The metadata's answer about a topic. Without a topic permission on the exchange, all topics are allowed.
+    /// The metadata's decision about a topic. Without a topic permission on the exchange, all topics are allowed.
     pub(super) fn has_topic(&self, vhost: &VhostView, exchange: &str, permission: Permission, topic: &[u8]) -> bool {
         let Some(shared) = vhost.topic_permission(&self.name, exchange) else { return true };
         let Some(client_id) = self.client.client_id.as_ref().filter(|_| shared.names_client_id()) else {

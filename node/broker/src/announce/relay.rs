@@ -13,7 +13,7 @@ use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::Session;
 
 const BATCH: usize = 128;
-/// Interval of retries while a queue owes an answer.
+/// Interval of retries while a queue owes a reply.
 const TICK: Duration = Duration::from_millis(100);
 /// How long a slow queue may hold up the others. After that it misses messages until it has caught up.
 const MAX_STALL: Duration = Duration::from_secs(5);

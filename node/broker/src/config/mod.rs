@@ -95,7 +95,7 @@ pub struct NodeConfig {
     pub node_tags: BTreeMap<String, String>,
     /// How long metadata writes wait for a majority.
     pub metadata_limits: WriteLimits,
-    /// How long the answer to a metadata write waits for other nodes to have seen it; zero: not at all.
+    /// How long the reply to a metadata write waits for other nodes to have seen it; zero: not at all.
     pub visibility_wait: Duration,
     /// Used while `khepri_db` is disabled.
     pub legacy: LegacySettings,

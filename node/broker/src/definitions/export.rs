@@ -17,7 +17,7 @@ use warren_metastore::records::{
 use crate::operations::policy::OPERATOR_POLICY;
 use crate::uri_cipher::UriCipher;
 
-/// Octets of one piece, about.
+/// Bytes of one piece, about.
 const PIECE: usize = 256 << 10;
 /// Global parameters that are the broker's own begin with this.
 const INTERNAL: &str = "internal";

@@ -32,7 +32,7 @@ use crate::operations::Topology;
 
 /// Pause before the metadata group is asked again to change its members, and between two looks at a node.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Longer than the last sign of life of a process that has ended counts.
+/// Longer than the last heartbeat of a process that has ended counts.
 const HEARTBEAT_EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Questions about nodes that cannot be reached are gathered for so long.
 const QUERY_BATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ impl NodeRemoval {
         self.metadata.nodes().into_iter().find(|known| known.id == node)
     }
 
-    /// Whether the node's process answers, even where it is still starting, or gives signs of life.
+    /// Whether the node's process replies, even where it is still starting, or sends heartbeats.
     async fn responds(&self, name: &str) -> bool {
         let node = NodeId::of_name(name);
         let address = match self.record_of(node) {
@@ -127,8 +127,8 @@ impl NodeRemoval {
         responded || self.sends_heartbeats(node).await
     }
 
-    /// Whether another node still gives signs of life to this one. The last ones of a process that has just ended count for
-    /// a moment: that is waited for.
+    /// Whether another node still sends heartbeats to this one. The last ones of a process that has just ended count
+    /// for a moment: that is waited for.
     pub async fn sends_heartbeats(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + HEARTBEAT_EXPIRY_TIMEOUT;
         while self.queue_transport.is_up(node) {
@@ -162,7 +162,7 @@ impl NodeRemoval {
     }
 
     /// Deletes what lived on the node alone, takes it out of the metadata group, and removes its record. To be called on the
-    /// metadata's leader, once no quorum queue has a member on the node; answers how many queues were deleted.
+    /// metadata's leader, once no quorum queue has a member on the node; returns how many queues were deleted.
     pub async fn forget_node(&self, name: &str) -> Result<usize, ForgetError> {
         let node = NodeId::of_name(name);
         let record = self.record_of(node);
@@ -241,7 +241,7 @@ impl Unreachable {
     }
 }
 
-/// Answers the leaders of quorum queues that ask about nodes. Runs until the broker is gone.
+/// Replies to the leaders of quorum queues that ask about nodes. Runs until the broker is gone.
 pub(crate) async fn run(removal: Weak<NodeRemoval>, unreachable: Arc<Unreachable>) {
     loop {
         unreachable.waiting.notified().await;

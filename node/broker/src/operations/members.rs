@@ -49,7 +49,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) const AT_ONCE: usize = 32;
 /// How long a queue that is to be reduced by force is looked for a leader: longer than an election takes.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader's node may take to answer.
+/// How long a leader's node may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a queue's members or its leader were not changed.

@@ -114,7 +114,7 @@ impl Topology {
         all.filter(|queue| self.lost_its_owner(queue) || dead.contains(&queue.group)).collect()
     }
 
-    /// Answers which were not deleted.
+    /// Returns which were not deleted.
     async fn delete_orphans(&self, queues: Vec<Arc<Stored<Queue>>>) -> HashSet<GroupId> {
         if let Err(error) = self.delete_queues(&queues).await {
             tracing::warn!(queues = queues.len(), %error, "queues that nobody owns any more were not all deleted yet");
@@ -124,7 +124,7 @@ impl Topology {
     }
 
     /// Deletes queues that cannot have survived this node's restart: transient classic ones, and exclusive ones of
-    /// connections that ended with the last process. Answers which are still there.
+    /// connections that ended with the last process. Returns which are still there.
     pub(crate) async fn delete_own_dead_queues(&self) -> HashSet<GroupId> {
         let dead = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) => owner.node == self.me && owner.incarnation != self.sessions.incarnation(),

@@ -20,7 +20,7 @@ use crate::config::NodeConfig;
 use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::uri_cipher::UriCipher;
 
-/// Octets of a definition or value as JSON, at most.
+/// Bytes of a definition or value as JSON, at most.
 const MAX_VALUE: usize = 64 * 1024;
 
 /// The component of operator policies among the runtime parameters.

@@ -34,7 +34,7 @@ use crate::operations::Topology;
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// From so many queues on, new ones are placed at random rather than by counts.
 const MANY_QUEUES: usize = 1000;
-/// How long a declare of a known queue waits for its figures before it answers with zeros.
+/// How long a declare of a known queue waits for its stats before it replies with zeros.
 const STATS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bounds a declare that keeps losing races with other declares and deletes of its name.
 const DECLARE_ATTEMPTS: usize = 32;
@@ -52,7 +52,7 @@ pub struct QueueSpec {
     pub exclusive: bool,
     /// Goes with its last consumer.
     pub auto_delete: bool,
-    /// No answer is wanted, so no figures are gathered.
+    /// No reply is wanted, so no stats are gathered.
     pub nowait: bool,
     /// Its arguments.
     pub arguments: FieldTable,
@@ -197,7 +197,7 @@ impl Topology {
             let mut exclusive = self.exclusive.lock();
             exclusive.entry(cx.connection).or_default().add(Arc::clone(&target), &self.metadata);
         }
-        // Answered once the queue can be used: its group has a leader.
+        // Returns once the queue can be used: its group has a leader.
         self.router.renew(&target, QUEUE_TIMEOUT).await?;
         Ok(Some(declared))
     }
@@ -399,7 +399,7 @@ impl Topology {
         self.target(cx, name)
     }
 
-    /// Drops the ready messages of a queue. Answers how many there were.
+    /// Drops the ready messages of a queue. Returns how many there were.
     pub async fn queue_purge(&self, cx: &Context, name: &str) -> Result<u64, BrokerError> {
         let target = self.queue_to_read(cx, name).await?;
         self.purge(&target).await
@@ -410,7 +410,7 @@ impl Topology {
         self.router.purge(target).await
     }
 
-    /// Deletes a queue with its bindings. Answers how many messages were ready. Deleting one that is not there is fine.
+    /// Deletes a queue with its bindings. Returns how many messages were ready. Deleting one that is not there is fine.
     pub async fn queue_delete(
         &self,
         cx: &Context,

@@ -37,7 +37,7 @@ const ROUND: usize = 256;
 pub(crate) struct Doubts(HashMap<(GroupId, MemberUid), u32>);
 
 impl Doubts {
-    /// Counts what a look found of a group; answers what was found often enough in a row.
+    /// Counts what a look found of a group; returns what was found often enough in a row.
     fn lasting(&mut self, before: &Doubts, group: GroupId, found: Differences) -> Differences {
         let mut often = |uid: MemberUid, limit: u32| {
             let times = before.0.get(&(group, uid)).copied().unwrap_or_default() + 1;
@@ -108,7 +108,7 @@ impl Replicas {
         })
     }
 
-    /// Compares the records of queues that are led here with their groups; answers what is left to be seen again.
+    /// Compares the records of queues that are led here with their groups; returns what is left to be seen again.
     pub(crate) async fn repair_records(&self, before: Doubts) -> Doubts {
         let mut now = Doubts::default();
         if !self.legacy.nodes_out_of_sync().is_empty() {
@@ -165,7 +165,7 @@ impl Replicas {
     }
 
     /// One round: every queue that is led here and has too few members gets one more, where there is a node for it.
-    /// Answers whether another round may find more to do.
+    /// Returns whether another round may find more to do.
     async fn reconcile_members(&self, settings: &Reconciliation) -> bool {
         if !self.legacy.nodes_out_of_sync().is_empty() {
             return true;

@@ -26,7 +26,7 @@ use registers::{Register, Txn, register};
 /// Longest time for a call.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Answers the tests for one node.
+/// Replies to the tests for one node.
 pub struct TestService {
     broker: Weak<Broker>,
 }

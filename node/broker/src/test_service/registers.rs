@@ -70,7 +70,7 @@ pub(super) fn counted(reply: &Reply, delta: i64) -> Result<i64, Status> {
     }
 }
 
-/// Puts a value. No two writes put the same octets, so that each makes a new version; the last operation answers which.
+/// Puts a value. No two writes put the same bytes, so that each makes a new version; the last operation returns which.
 fn write(path: Path, condition: Condition, value: u64) -> Write {
     let bytes: Arc<[u8]> = Arc::from([value.to_be_bytes(), warren_env::random::id().to_be_bytes()].concat());
     let payload = Some(Payload { kind: REGISTER, schema: 1, bytes });
@@ -132,7 +132,7 @@ impl Txn {
         Write::new(self.ops.clone())
     }
 
-    /// What its command answered, as one list for each operation.
+    /// The reply to its command, as one list for each operation.
     pub fn results(&self, reply: &Reply) -> Result<Vec<proto::List>, Status> {
         let lists = self.ops.iter().zip(&reply.results).map(|pair| match pair {
             (Op::Get(_), OpResult::Nodes(nodes)) => Some(list(nodes)),

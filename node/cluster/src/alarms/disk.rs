@@ -13,7 +13,8 @@ const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes that a disk may take in a millisecond.
 const WRITTEN: u64 = 250_000;
 
-/// Bytes that this process may still write in any of the folders: the least, where they are on several file systems.
+/// Bytes that this process may still write in any of the directories: the least, where they are on several file
+/// systems.
 pub fn free(directories: &[PathBuf]) -> io::Result<u64> {
     let mut least = u64::MAX;
     for directory in directories {

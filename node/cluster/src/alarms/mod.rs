@@ -1,9 +1,9 @@
 //! Memory and disk alarms (spec: operations.md, section 6.1): while any node of the cluster is short of one of them, clients
 //! publish nowhere.
 //!
-//! Every node measures itself, and says what it is short of with each of its signs of life. Each compares what all say now, so
-//! there is no message whose loss could leave somebody blocked, or not blocked, for ever; who is down says nothing and has no
-//! alarms.
+//! Every node measures itself, and says what it is short of with each of its heartbeats. Each compares what all say
+//! now, so there is no message whose loss could leave somebody blocked, or not blocked, for ever; who is down says
+//! nothing and has no alarms.
 //!
 //! For a frontend there are [`Alarms::now`], which costs next to nothing, to ask before it takes a publish, and
 //! [`Alarms::changes`], to wait for the end. What a client is told, and how it is stopped, is up to its protocol.
@@ -51,12 +51,12 @@ pub struct Alarms {
     name: String,
     transport: Transport,
     settings: AlarmSettings,
-    /// The folders of the databases, which may be on two disks.
+    /// The directories of the databases, which may be on two disks.
     directories: Vec<PathBuf>,
     /// What any node is short of, for whoever asks often.
     now: AtomicU8,
     changes: watch::Sender<Resources>,
-    /// This node's figures, and what it is short of by them.
+    /// This node's stats, and what it is short of by them.
     own: Mutex<(ResourceStats, Resources)>,
     state: Mutex<State>,
     /// The next look at the disk may be due sooner.
@@ -147,7 +147,7 @@ impl Alarms {
 
     async fn look_at_disk(&self) {
         let directories = self.directories.clone();
-        // A disk that does not answer holds a thread that may wait.
+        // A disk that does not respond holds a thread that may wait.
         let looked = warren_env::blocking::spawn(move || disk::free(&directories)).await;
         let free = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
         let available = memory::available(self.settings.total_memory);

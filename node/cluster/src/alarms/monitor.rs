@@ -8,7 +8,7 @@ use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
 const PEER_ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it waits for its own disk, which may not answer.
+/// How long it waits for its own disk, which may not respond.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Has a node know all alarms, its own included, before clients may publish, and keeps them true from then on.

@@ -14,7 +14,7 @@ pub struct AdvertisedFlags {
 }
 
 impl AdvertisedFlags {
-    /// The card of an inventory.
+    /// The flags that an inventory advertises.
     pub fn of(inventory: &Inventory) -> Self {
         let mut flags: BTreeMap<String, Vec<String>> =
             inventory.providers.iter().map(|provider| (provider.clone(), Vec::new())).collect();

@@ -26,13 +26,13 @@ pub use plan::Planned;
 use selection::stable;
 pub use selection::{Skipped, skipped};
 
-/// How long a node may take to answer what it can answer at once.
+/// How long a node may take to reply to a request that needs no waiting.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a callback may run: there is no limit, but the node has to be there.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 /// How often leases are renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-/// Without an answer for so long, a node's lease counts as lost, well before it ends there.
+/// Without a reply for so long, a node's lease counts as lost, well before it ends there.
 const LEASE_LOST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a controller asks again for a turn that another one has.
 const TURN_PAUSE: Duration = Duration::from_millis(100);
@@ -104,7 +104,7 @@ pub enum EnableError {
         step: &'static str,
         /// The node.
         node: String,
-        /// Its answer.
+        /// Its reply.
         why: AskError,
     },
     /// A node could not be asked.
@@ -561,7 +561,7 @@ impl Controller {
 
     /// Once the first node has it, the flag is enabled: the others follow, whatever happens to this controller.
     async fn commit(&self, turn: &Turn<'_>, name: &str, off: &[String]) -> Result<(), EnableError> {
-        // This node's own answer is never in doubt.
+        // This node's own reply is never in doubt.
         let me = self.member.node();
         let first = off.iter().find(|node| *node == me).unwrap_or(&off[0]);
         match self.nodes.ask(first, self.finish(turn, name, true), REPLY_TIMEOUT).await {

@@ -102,7 +102,7 @@ pub enum Unreadable {
     Syntax(#[from] serde_json::Error),
 }
 
-/// Adds what a file defines; gives back the providers that it names.
+/// Adds what a file defines; returns the providers that it names.
 pub fn read(path: &Path, entries: &mut Vec<Entry>) -> Result<Vec<String>, Unreadable> {
     let size = std::fs::metadata(path)?.len();
     if size > MAX_FILE {

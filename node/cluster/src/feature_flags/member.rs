@@ -65,7 +65,7 @@ pub enum Ask {
     Behind(u16),
 }
 
-/// What a node answers.
+/// What a node replies.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AskReply {
@@ -123,7 +123,7 @@ pub enum AskError {
     /// A callback failed.
     #[error("{0}")]
     Failed(String),
-    /// No answer.
+    /// No reply.
     #[error("{0}")]
     Unreachable(String),
 }

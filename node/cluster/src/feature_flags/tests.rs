@@ -37,7 +37,7 @@ enum Fault {
     AskerDies,
     /// The node that is asked dies before it does anything.
     TargetDies,
-    /// The node that is asked does what it was asked and dies before it answers.
+    /// The node that is asked does what it was asked and dies before it replies.
     TargetDiesAfter,
     /// The node that asks stands still and goes on later, when its lease has ended.
     AskerStalls,

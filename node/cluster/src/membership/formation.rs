@@ -1,10 +1,11 @@
 //! How a blank node finds its cluster.
 //!
-//! Peers are listed in the configuration. A node asks all of them who they are. If one belongs to a cluster already, the
-//! node is one of that cluster's founders (by name *and* incarnation) or asks to join. If none does, the node that sorts
-//! first waits until it has heard from every other one and then founds the cluster with exactly the incarnations that
-//! answered; the others hear of it in their next round. So however the nodes are started they form one cluster, and a
-//! node whose data was wiped, which has a new incarnation, can never pass for its old self: it has to join.
+//! Peers are listed in the configuration. A node asks all of them who they are. If one belongs to a cluster already,
+//! the node is one of that cluster's initial members (by name *and* incarnation) or asks to join. If none does, the
+//! node that sorts first waits until it has heard from every other one and then founds the cluster with exactly the
+//! incarnations that replied; the others hear of it in their next round. So however the nodes are started they form one
+//! cluster, and a node whose data was wiped, which has a new incarnation, can never pass for its old self: it has to
+//! join.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +21,7 @@ use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{FeatureFlags, FlagsError};
 
-/// Method of the transport's calls that [`Hello`] answers.
+/// Method of the transport's calls that [`Hello`] replies to.
 pub const HELLO: &str = "cluster.hello";
 /// Method by which a node asks to become a member.
 pub const JOIN: &str = "cluster.join";
@@ -108,7 +109,7 @@ impl fmt::Display for NotTaken {
 /// How the node came to its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Membership {
-    /// It is one of the founders: its member starts with the founders' configuration.
+    /// It is one of the initial members: its member starts with the initial members' configuration.
     InitialMember(Cluster),
     /// It was admitted: its member starts empty and learns everything from the leader.
     Joined(Cluster),
@@ -254,7 +255,7 @@ pub enum NoHello {
     Incompatible(String),
     /// One side rejected the other's secret or certificate.
     AuthenticationFailed(String),
-    /// Nobody answers there, another node does, or what answers cannot be read.
+    /// Nobody replies there, another node does, or what replies cannot be read.
     Unknown,
 }
 

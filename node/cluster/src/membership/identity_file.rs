@@ -133,7 +133,7 @@ impl NodeIdentity {
     /// or for another member.
     pub fn from_json(bytes: &[u8]) -> serde_json::Result<Self> {
         let identity: NodeIdentity = serde_json::from_slice(bytes)?;
-        // So that a field whose name is damaged does not pass for an absent one.
+        // So that a field whose name is corrupted does not pass for an absent one.
         if serde_json::from_slice::<serde_json::Value>(bytes)? != serde_json::to_value(&identity)? {
             return Err(serde_json::Error::custom("unknown or missing fields"));
         }
@@ -210,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// A founder of a cluster of three, with databases.
+    /// An initial member of a cluster of three, with databases.
     fn identity() -> NodeIdentity {
         let initial_member = |name: &str, uid| InitialMember {
             name: name.to_owned(),

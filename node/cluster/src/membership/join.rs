@@ -26,7 +26,7 @@ pub enum JoinError {
     /// The node was told to join itself.
     #[error("cannot_cluster_node_with_itself: node {0} cannot join itself")]
     Itself(String),
-    /// Nobody answers there, or another node does.
+    /// Nobody replies there, or another node does.
     #[error("node {name} is unreachable at {address}")]
     Unreachable {
         /// The node that was named.
@@ -91,7 +91,7 @@ pub async fn join(
     let uid = warren_env::random::id();
     let question = Question { cluster: cluster.id, member: known.unwrap_or(uid), from: me.clone() };
     let payload = serde_json::to_vec(&question).map_err(|error| no_majority(error.to_string()))?;
-    // It answers once it has compared itself with its leader, so this tells whether there is a majority.
+    // It replies once it has compared itself with its leader, so this tells whether there is a majority.
     let standing = match removal::ask(member, Bytes::from(payload), transport).await {
         Ok(Some(standing)) => standing,
         Ok(None) => return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name))),

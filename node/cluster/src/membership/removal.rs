@@ -1,10 +1,12 @@
 //! A node that knows of no metadata leader asks its peers where it stands.
 //!
-//! Nobody talks to a removed member of the metadata group, which to that member looks as if it were cut off. A peer answers
-//! once it has compared itself with the leader, and ids of members never return: "no" is final, and the node ends.
+//! Nobody talks to a removed member of the metadata group, which to that member looks as if it were cut off. A peer
+//! replies once it has compared itself with the leader, and ids of members never return: "no" is final, and the node
+//! ends.
 //!
-//! One that belongs may not know the leader's address, or the leader not its own: it has just joined by way of another node,
-//! or came back under a name that was removed. So the question says where the asker is, and the answer where the others are.
+//! One that belongs may not know the leader's address, or the leader not its own: it has just joined by way of another
+//! node, or came back under a name that was removed. So the question says where the asker is, and the reply where the
+//! others are.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use super::LocalMember;
 use super::formation::Peer;
 use crate::abandon::{EXIT_NEEDS_OPERATOR, abandon};
 
-/// Method of the transport's calls that [`Standing`] answers.
+/// Method of the transport's calls that [`Standing`] replies to.
 pub const STANDING: &str = "cluster.standing";
 
 /// Time between two looks at whether a leader is known; one that is missing twice in a row is asked about.
@@ -39,7 +41,7 @@ pub struct Question {
     pub from: Peer,
 }
 
-/// The answer.
+/// The reply.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Standing {
     /// It does.
@@ -108,7 +110,7 @@ impl LocalMember {
         }
     }
 
-    /// Answers another node's question; an error where this node cannot be sure.
+    /// Replies to another node's question; an error where this node cannot be sure.
     pub(crate) async fn standing(&self, payload: &[u8]) -> Result<Standing, Unsure> {
         let question: Question = serde_json::from_slice(payload)?;
         if question.cluster != self.cluster.id {

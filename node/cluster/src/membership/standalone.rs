@@ -36,8 +36,8 @@ pub enum StandaloneError {
     NoCluster,
 }
 
-/// Makes a node that is not running, and whose folder the caller has locked, the only member of the metadata group and
-/// of every queue that has a member here. Doing it again changes nothing.
+/// Makes a node that is not running, and whose directory the caller has locked, the only member of the metadata group
+/// and of every queue that has a member here. Doing it again changes nothing.
 pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<Standalone, StandaloneError> {
     let mut identity = NodeIdentity::load(data, name)?;
     let databases = database_paths(data, queues_data);
@@ -59,7 +59,7 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
     Ok(Standalone { queues, reduced })
 }
 
-/// Answers how many groups there are, and how many were changed.
+/// Returns how many groups there are, and how many were changed.
 fn reduce(store: &dyn LogStore, node: NodeId) -> Result<(usize, usize), StoreError> {
     let groups = store.groups()?;
     let writes: Vec<Vec<Write>> = groups.iter().map(|record| make_alone(record, node)).collect();

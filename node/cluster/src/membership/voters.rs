@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How a node stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
-    /// It gives signs of life.
+    /// It sends heartbeats.
     Up,
     /// It has given none for a while.
     Away,
@@ -33,7 +33,7 @@ enum Health {
     Lost,
 }
 
-/// The part of the founder with this number.
+/// The part of the initial member with this number.
 pub fn founding_role(number: usize) -> MemberRole {
     if number < VOTERS { MemberRole::Voter } else { MemberRole::NonVoter }
 }

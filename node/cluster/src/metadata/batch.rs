@@ -10,7 +10,7 @@ use super::{Metadata, WriteError};
 ///
 /// [`MAX_OPS`]: warren_metastore::tree::MAX_OPS
 const OBJECTS: usize = 500;
-/// Octets of one command, about.
+/// Bytes of one command, about.
 const BYTES: usize = 1 << 20;
 /// Commands under way where a file of definitions is read.
 pub const MANY: usize = 16;
@@ -23,7 +23,7 @@ pub struct Item {
     pub index: usize,
     /// The write.
     pub write: Write,
-    /// Octets of its names and contents, about.
+    /// Bytes of its names and contents, about.
     pub bytes: usize,
 }
 

@@ -11,7 +11,7 @@ use warren_proto::ids::Reference;
 
 /// Nobody asked for so long: changes are not kept any more.
 const FOLLOWER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Changes in one answer, about.
+/// Changes in one reply, about.
 const AT_ONCE: usize = 1000;
 
 /// Recent changes, while somebody follows them.

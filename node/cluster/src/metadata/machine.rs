@@ -23,7 +23,7 @@ const DROP_DEDUPS_EVERY_MS: u64 = 10_000;
 /// How many of them one command drops.
 const DROP_DEDUPS_AT_ONCE: usize = 10_000;
 
-/// Octets of a batch that is soon applied, at most.
+/// Bytes of a batch that is soon applied, at most.
 const BRIEF_BATCH: usize = 32 << 10;
 
 /// This node's member of the metadata group.

@@ -44,9 +44,9 @@ const RETRY: Duration = Duration::from_millis(200);
 const VISIBILITY_QUERY_DELAY: Duration = Duration::from_millis(10);
 /// Longest time that a look at something missing waits for this node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Answered writes of which the machine is told at once, so that it forgets their replies.
+/// Completed writes of which the machine is told at once, so that it forgets their replies.
 const ACKED_AT_ONCE: usize = 256;
-/// How long the machine remembers a reply beyond the caller's patience.
+/// How long the machine remembers a reply beyond the caller's timeout.
 const DEDUP_MARGIN_MS: u64 = 60_000;
 
 /// A write that was not carried out, or of which nobody knows.
@@ -78,7 +78,7 @@ struct Shared {
     origin: u64,
     projections: Projections,
     pending: Mutex<Pending>,
-    /// Answered writes whose replies the machine still remembers, and may forget.
+    /// Completed writes whose replies the machine still remembers, and may forget.
     replied: Mutex<Vec<RequestId>>,
     /// Newest time in the group's log, in ms since 1970. It never goes back, and is ahead of all clocks once a leader's was.
     log_ms: AtomicU64,
@@ -130,7 +130,7 @@ impl Shared {
         self.projections.peek().nodes().map(|node| node.id).filter(|node| *node != self.node).collect()
     }
 
-    /// Answers what was held back until others had applied it.
+    /// Returns what was held back until others had applied it.
     fn reply_to_visible(&self) {
         if self.pending.lock().holds_back() {
             let shown = self.shown();
@@ -208,7 +208,7 @@ impl Metadata {
         let _ = self.host.set(host);
     }
 
-    /// From now on, answers to writes wait until other nodes have seen them, so long at most. The first call counts.
+    /// From now on, replies to writes wait until other nodes have seen them, so long at most. The first call counts.
     pub fn show_to_others(&self, transport: Transport, wait: Duration) {
         if !wait.is_zero() {
             let _ = self.shared.visibility.set(Visibility::new(transport, wait));
@@ -218,7 +218,7 @@ impl Metadata {
     /// Waits until the other nodes have applied what this one has.
     async fn seen_by_others(&self) {
         let Some(visibility) = self.shared.visibility.get() else { return };
-        // What the group says of itself is a moment older than what was answered.
+        // What the group says of itself is a moment older than the last reply.
         let applied = self.shared.projections.peek().applied().index();
         let applied = applied.saturating_sub(self.shared.gate.attempt.borrow().base());
         visibility.wait(applied, self.shared.others().into_iter()).await;
@@ -277,7 +277,7 @@ impl Metadata {
         &self.shared.events
     }
 
-    /// Applies a write and answers once this node has applied it and its projections show it.
+    /// Applies a write and replies once this node has applied it and its projections show it.
     pub async fn write(&self, write: Write) -> Result<Reply, WriteError> {
         self.write_within(write, self.limits.timeout).await
     }
@@ -308,7 +308,7 @@ impl Metadata {
         }
     }
 
-    /// Sends a write until it is answered; how, and how often it was sent.
+    /// Sends a write until it gets a reply; how, and how often it was sent.
     async fn request(&self, write: &Write, deadline: Instant) -> (Result<Reply, WriteError>, u32) {
         let seq = self.next_seq.fetch_add(1, Ordering::Relaxed);
         let mut reply = self.shared.pending.lock().begin(seq);
@@ -361,7 +361,8 @@ impl Metadata {
         (outcome, copies)
     }
 
-    /// A write was answered, and cannot come again. Where the leader does not hear of it, its reply is kept until the deadline.
+    /// A write got a reply, and cannot come again. Where the leader does not hear of it, its reply is kept until the
+    /// deadline.
     fn acknowledge(&self, id: RequestId) {
         let mut replied = self.shared.replied.lock();
         replied.push(id);

@@ -1,4 +1,4 @@
-//! Writes of this node that are not answered yet.
+//! Writes of this node that have no reply yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::events::{INTERNAL_USER, acting_user};
 /// Twice the writes that a node has in flight, so that at least half of these were abandoned.
 const PRUNE_AT: usize = 1024;
 
-/// What a write is answered with.
+/// The reply to a write.
 pub type MetaResult = Result<Reply, MetaError>;
 
 /// See the module's head.
@@ -26,15 +26,15 @@ pub(super) struct Pending {
 
 struct Writing {
     reply: oneshot::Sender<MetaResult>,
-    /// Its answer, which is held back until other nodes have applied it too.
+    /// Its reply, which is held back until other nodes have applied it too.
     done: Option<MetaResult>,
-    /// It is answered as soon as it is done.
+    /// It gets a reply as soon as it is done.
     hurries: bool,
     user: Option<Arc<str>>,
 }
 
 impl Pending {
-    /// A write that is about to be sent; where its answer will come.
+    /// A write that is about to be sent; where its reply will come.
     pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<MetaResult> {
         if self.writes.len() >= PRUNE_AT {
             // A caller that drops its write does not end it.
@@ -67,7 +67,7 @@ impl Pending {
         }
     }
 
-    /// Whether the answer to any write is held back.
+    /// Whether the reply to any write is held back.
     pub fn holds_back(&self) -> bool {
         !self.held_back.is_empty()
     }
@@ -81,14 +81,14 @@ impl Pending {
         }
     }
 
-    /// From now on a write does not wait for others; its answer, if it is done.
+    /// From now on a write does not wait for others; its reply, if it is done.
     pub fn hurry(&mut self, seq: u64) -> Option<MetaResult> {
         let writing = self.writes.get_mut(&seq)?;
         writing.hurries = true;
         writing.done.take()
     }
 
-    /// The group ended on this node: nobody will be answered.
+    /// The group ended on this node: nobody will get a reply.
     pub fn clear(&mut self) {
         *self = Pending::default();
     }

@@ -1,10 +1,10 @@
-//! Changes that other nodes have seen too, by the time that they are answered (spec: metadata-store.md, section 3.3).
+//! Changes that other nodes have seen too, by the time that they get a reply (spec: metadata-store.md, section 3.3).
 //!
-//! A client that declared something finds it on its own node in any case. Another client, on another node, may have been told
-//! of it by the first, and be quicker than the change. So an answer waits for a moment, `metadata_store.visibility_wait` at
-//! most, until every node that gives signs of life has applied it. The leader's node knows that from their members' answers, and
-//! tells the nodes that have sent it commands lately. Where nothing is heard of that soon, a node asks the others, each once at
-//! a time, for the newest change that somebody waits for.
+//! A client that declared something finds it on its own node in any case. Another client, on another node, may have
+//! been told of it by the first, and be quicker than the change. So a reply waits for a moment,
+//! `metadata_store.visibility_wait` at most, until every node that sends heartbeats has applied it. The leader's node
+//! knows that from their members' replies, and tells the nodes that have sent it commands lately. Where nothing is
+//! heard of that soon, a node asks the others, each once at a time, for the newest change that somebody waits for.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub const APPLIED: &str = "metadata.applied";
 
 /// How long the one that is asked waits before it says how far it is.
 pub const VISIBILITY_TIMEOUT: Duration = Duration::from_millis(200);
-/// Pause after a question that was not answered.
+/// Pause after a question that got no reply.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A node that has sent no command for so long is not told of others any more.
 const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,8 +109,8 @@ impl Visibility {
         }
     }
 
-    /// Asks all of these nodes that are up, and waits until they have applied `index`, or for as long as an answer may be held
-    /// back.
+    /// Asks all of these nodes that are up, and waits until they have applied `index`, or for as long as a reply may be
+    /// held back.
     pub async fn wait(&self, index: u64, nodes: impl Iterator<Item = NodeId>) {
         let deadline = Instant::now() + self.wait;
         let others = nodes.filter(|node| self.transport.is_up(*node));

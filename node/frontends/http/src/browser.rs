@@ -7,7 +7,7 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use crate::{ApiError, Result, Settings};
 
-/// The response header that marks a partial answer.
+/// The response header that marks a partial reply.
 pub const MISSING_NODES: &str = "x-warren-missing-nodes";
 
 /// `None` unless origins are configured. Only those given by name may use the credentials that a browser has stored.

@@ -1,7 +1,7 @@
 //! Metrics in Prometheus' text format, under RabbitMQ's names.
 //!
-//! [`router`] serves the endpoints. A node reports its own clients and the queues that it leads, so a cluster's figure is
-//! the sum over its nodes. A scrape asks no other node and wakes no hibernating queue.
+//! [`router`] serves the endpoints. A node reports its own clients and the queues that it leads, so a cluster's value
+//! is the sum over its nodes. A scrape asks no other node and wakes no hibernating queue.
 
 mod clients;
 mod disk;

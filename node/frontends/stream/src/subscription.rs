@@ -12,7 +12,7 @@ use warren_proto::stream::{Chunk, ChunkFilter, Code, OffsetSpec};
 
 use crate::registration::Registration;
 
-/// A client that does not answer `ConsumerUpdate` for so long loses its subscription, so that its group goes on.
+/// A client that does not reply to `ConsumerUpdate` for so long loses its subscription, so that its group goes on.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of chunks on their way to one connection, unless a single one is larger.
 pub const WINDOW_BYTES: usize = 1 << 20;
@@ -94,7 +94,7 @@ impl Subscription {
         }
     }
 
-    /// Tells the client, and returns the offset in its answer.
+    /// Tells the client, and returns the offset in its reply.
     async fn update(&self, active: bool) -> Option<Option<OffsetSpec>> {
         let (reply, replied) = oneshot::channel();
         let exchange = async {

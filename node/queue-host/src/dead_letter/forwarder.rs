@@ -19,7 +19,7 @@ use super::{DeadLetters, DropCause, Handout};
 use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
 
-/// A message in the window. Only the session holds its body, until the targets answer; a retry reads it again.
+/// A message in the window. Only the session holds its body, until the targets reply; a retry reads it again.
 struct InFlight {
     kept: Kept,
     confirmed: Vec<GroupId>,

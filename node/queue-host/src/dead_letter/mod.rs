@@ -194,7 +194,7 @@ impl DeadLetters {
         self.router.get()?.upgrade()
     }
 
-    /// A worker of the group's queue runs for as long as the answer lives.
+    /// A worker of the group's queue runs for as long as the returned value lives.
     fn working(&self, group: GroupId) -> Working<'_> {
         *self.workers.lock().entry(group).or_default() += 1;
         Working { shared: self, group }

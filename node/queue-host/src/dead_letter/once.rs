@@ -35,7 +35,7 @@ const CROWDED_ON_FULL_NODE: usize = 1024;
 /// While so many wait, more are dropped: they die faster than they can be published.
 const FULL: usize = 1024 * 1024;
 
-/// A queue that keeps its dead letters stored until their targets have answered, so that a restart loses none.
+/// A queue that keeps its dead letters stored until their targets have replied, so that a restart loses none.
 pub(crate) trait Holder: Send + Sync {
     /// Removes the messages with these ids: they have arrived, or are dropped.
     fn release(self: Arc<Self>, msg_ids: &[u64]);
@@ -261,7 +261,7 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Sends what was published, and takes the answers.
+    /// Sends what was published, and takes the replies.
     fn flush(&mut self) {
         self.session.flush();
         if let Some(resolved) = self.session.take_confirms() {

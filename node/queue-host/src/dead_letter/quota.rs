@@ -1,7 +1,7 @@
-//! Bounds the memory of all queues' dead letters, from before they are read until their targets have answered.
+//! Bounds the memory of all queues' dead letters, from before they are read until their targets have replied.
 //!
-//! A target that does not answer keeps what was sent to it. So that it holds up few others, large messages have a pool of their
-//! own, and the second half of a pool is only for queues that have nothing unconfirmed.
+//! A target that does not reply keeps what was sent to it. So that it holds up few others, large messages have a pool
+//! of their own, and the second half of a pool is only for queues that have nothing unconfirmed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) struct Quota {
     /// Its place in a pool's line, for one message.
     waiting: Option<Acquire>,
     granted: Option<OwnedSemaphorePermit>,
-    /// Its previous lease came from a scarce pool. An answer to that one shows that its target is not the cause.
+    /// Its previous lease came from a scarce pool. A reply to that one shows that its target is not the cause.
     probed: bool,
 }
 
@@ -134,7 +134,7 @@ mod tests {
 
     const LIMIT: usize = 8 << 20;
 
-    /// A queue that has sent all that it may to a target that does not answer.
+    /// A queue that has sent all that it may to a target that does not reply.
     fn stalled(pools: &Pools, size: u32) -> Quota {
         let mut quota = Quota::new(pools.clone());
         while let Some(lease) = quota.lease(repeat(size)) {

@@ -68,7 +68,7 @@ pub struct GroupContext {
     /// How the metadata says that this group's queue is configured; `None` where it does not know.
     pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
     /// Told by a group's leader of nodes with sessions at its queue that are still out of reach. If one has left the cluster,
-    /// the answer is [`GroupRequest::NodesLeft`].
+    /// the reply is [`GroupRequest::NodesLeft`].
     pub unreachable: Box<dyn Fn(GroupId, NodeId) + Send + Sync>,
 }
 

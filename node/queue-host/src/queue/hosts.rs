@@ -67,8 +67,8 @@ impl QueueHosts {
             return;
         }
         let (me, joined) = (me.uid, me.joined);
-        // Founders begin with the same list, whenever they start. A member that joins knows that it has no vote yet; for the rest,
-        // the log and the leader's snapshot correct what it believes.
+        // Initial members begin with the same list, whenever they start. A member that joins knows that it has no vote
+        // yet; for the rest, the log and the leader's snapshot correct what it believes.
         let begin = if joined { queue.members.clone() } else { queue.founding_members() };
         let role =
             |uid| if joined && uid == me { MemberRole::Promotable { target: u64::MAX } } else { MemberRole::Voter };

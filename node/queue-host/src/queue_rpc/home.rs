@@ -75,7 +75,7 @@ impl QueueRouter {
 
     /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
     pub async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
-        // A node that is back answers its peers before it has recovered its queues.
+        // A node that is back replies to its peers before it has recovered its queues.
         if *error != home_is_down(target) && !matches!(error, BrokerError::Timeout(_)) {
             return false;
         }

@@ -17,7 +17,7 @@ use warren_raft::machine::EntryReader;
 pub struct ToQueue {
     /// The queue.
     pub group: GroupId,
-    /// The session that asks and will be answered.
+    /// The session that asks and will get a reply.
     pub from: SessionRef,
     /// In the session's order.
     pub items: Vec<QueueItem>,
@@ -33,7 +33,7 @@ pub enum QueueItem {
         /// The messages.
         messages: Vec<QueuedMessage>,
     },
-    /// A command of the queue machine, answered by [`QueueEvent::Replied`] with the same correlation.
+    /// A command of the queue machine, whose reply is [`QueueEvent::Replied`] with the same correlation.
     Command {
         /// Chosen by the session.
         correlation: u64,
@@ -48,7 +48,7 @@ pub enum QueueItem {
         renew: bool,
     },
     /// Asks for the deliveries of a consumer again, from a message id on, because the session missed them. To be
-    /// repeated, from behind the last id of the answer, until the answer is empty.
+    /// repeated, from behind the last id of the reply, until the reply is empty.
     Redeliver {
         /// The consumer's tag.
         tag: Bytes,
@@ -80,7 +80,7 @@ pub enum QueueRequest {
         exclusive: bool,
         /// Deliveries are bounded by [`Credit`](Self::Credit), not by `prefetch`.
         credited: bool,
-        /// Unanswered deliveries at most; 0 = no limit of the client's.
+        /// Unsettled deliveries at most; 0 = no limit of the client's.
         prefetch: u32,
         /// Higher is served first.
         priority: i32,
@@ -95,14 +95,14 @@ pub enum QueueRequest {
     },
     /// Take one message.
     Dequeue {
-        /// Unique in the session; a repeat gets the same message again until it is answered.
+        /// Unique in the session; a repeat gets the same message again until that is settled.
         tag: Bytes,
         /// How long it may be held, in ms, if the queue does not say.
         default_timeout_ms: Option<u64>,
     },
     /// Make the session known before it publishes, to hear whether it may.
     Register,
-    /// Take dead messages to their new queues from now on; answered by the member that leads, and no other.
+    /// Take dead messages to their new queues from now on; served by the member that leads, and no other.
     DlxAttach {
         /// How many may be on their way.
         prefetch: u32,
@@ -112,11 +112,11 @@ pub enum QueueRequest {
         /// Which.
         ids: MsgIds,
     },
-    /// Answer deliveries.
+    /// Settle deliveries.
     Settle {
         /// The consumer's key.
         key: Reference,
-        /// The answer.
+        /// The reply.
         settlement: Settlement,
         /// In the client's order.
         ids: MsgIds,
@@ -153,7 +153,7 @@ pub enum QueueRequest {
         /// The consumer's tag.
         tag: Bytes,
     },
-    /// End a subscription; what it holds stays answerable.
+    /// End a subscription; what it holds can still be settled.
     Cancel {
         /// The consumer's tag.
         tag: Bytes,
@@ -189,7 +189,7 @@ pub struct Modification {
     pub annotations: Vec<(Bytes, Bytes)>,
 }
 
-/// What a client answers to deliveries.
+/// How a client settles deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
     /// Done with it.
@@ -206,7 +206,7 @@ pub enum Settlement {
     },
 }
 
-/// The answer to a [`QueueRequest`].
+/// The reply to a [`QueueRequest`].
 #[derive(Debug, Clone)]
 pub enum QueueReply {
     /// Applied.
@@ -335,7 +335,7 @@ pub enum EnqueueOutcome {
 }
 
 impl<M> From<&warren_queues::Reply<M>> for EnqueueOutcome {
-    /// What the queue's answer to a publish means to its session.
+    /// What the queue's reply to a publish means to its session.
     fn from(reply: &warren_queues::Reply<M>) -> Self {
         match reply {
             warren_queues::Reply::Ok => EnqueueOutcome::Enqueued,
@@ -362,7 +362,7 @@ pub enum QueueEvent {
     Replied {
         /// The session's number for it.
         correlation: u64,
-        /// The answer.
+        /// The reply.
         reply: QueueReply,
     },
     /// Messages were assigned to one of the session's consumers.
@@ -373,7 +373,8 @@ pub enum QueueEvent {
         key: Reference,
         /// In ascending message id.
         messages: Vec<Delivery>,
-        /// It answers [`QueueItem::Redeliver`]: what is checked out from the asked id on, as far as one event goes.
+        /// It is the reply to [`QueueItem::Redeliver`]: what is checked out from the asked id on, as far as one event
+        /// goes.
         again: bool,
     },
     /// Another member leads now: resend what is pending. Publishes are not refused any more, unless that is said again.
@@ -383,7 +384,7 @@ pub enum QueueEvent {
         /// Whether.
         reject: bool,
     },
-    /// Messages were taken from a consumer that held them too long; late answers to them mean nothing.
+    /// Messages were taken from a consumer that held them too long; late settlements of them mean nothing.
     Released {
         /// The consumer's tag.
         tag: Bytes,
@@ -405,7 +406,7 @@ pub enum QueueEvent {
         /// It leads, but is not ready or is full: ask it again.
         busy: bool,
     },
-    /// Asks whether the session is still there; the session itself need not answer.
+    /// Asks whether the session is still there; the session itself need not reply.
     Ping,
     /// A consumer that grants credit became, or ceased to be, the single active one.
     ActivityChanged {
@@ -414,11 +415,11 @@ pub enum QueueEvent {
     },
     /// The queue is gone.
     Eol,
-    /// The queue's figures.
+    /// The queue's stats.
     Stats {
         /// The session's number for the question.
         correlation: u64,
-        /// The figures.
+        /// The stats.
         stats: Box<QueueStats>,
     },
 }
@@ -428,7 +429,7 @@ pub enum QueueEvent {
 pub struct Delivery {
     /// Its number within the consumer.
     pub msg_id: u64,
-    /// Times it was handed out and given back before.
+    /// Times it was handed out and requeued before.
     pub acquired_count: u32,
     /// Times it failed before.
     pub delivery_count: u32,
@@ -457,12 +458,12 @@ pub trait BodySource: std::fmt::Debug + Send + Sync {
     fn load(self: Arc<Self>, bodies: &mut [&mut Body]);
 }
 
-/// A queue's figures as its leader knows them.
+/// A queue's stats as its leader knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueStats {
     /// Messages ready for delivery.
     pub ready: u64,
-    /// Messages delivered and not answered.
+    /// Messages delivered and not settled.
     pub unacknowledged: u64,
     /// Body bytes of ready messages.
     pub ready_bytes: u64,
@@ -476,11 +477,11 @@ pub struct QueueStats {
     pub dead: u64,
     /// Bytes of their bodies.
     pub dead_bytes: u64,
-    /// Messages that were given back and are not ready before their time.
+    /// Messages that were requeued and are not ready before their time.
     pub delayed: u64,
     /// Bytes of their bodies.
     pub delayed_bytes: u64,
-    /// Ready messages that were given back.
+    /// Ready messages that were requeued.
     pub returned: u64,
     /// Ready messages that were never handed out, by descending priority.
     pub by_priority: Vec<(u8, u64)>,

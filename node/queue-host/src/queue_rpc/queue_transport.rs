@@ -41,7 +41,7 @@ enum Outgoing {
 
 /// Where requests for queues of this node go.
 pub trait LocalQueues: Send + Sync + 'static {
-    /// Hands a request to the queue on this node. What cannot be taken is answered with `NotLeader`.
+    /// Hands a request to the queue on this node. What cannot be taken gets the reply `NotLeader`.
     fn accept(&self, to: ToQueue);
 }
 
@@ -218,7 +218,7 @@ impl QueueTransport {
         let _ = forwarder.sender.send(outgoing);
     }
 
-    /// Puts a small message on the lane itself if nothing waits before it. Otherwise gives it back.
+    /// Puts a small message on the lane itself if nothing waits before it. Otherwise returns it.
     fn send_directly(&self, node: NodeId, outgoing: Outgoing) -> Option<Outgoing> {
         let is_first = || self.forwarders.lock().get(&node).is_none_or(|f| f.queued.load(Ordering::Acquire) == 0);
         if !(outgoing.is_small() && is_first() && self.transport.is_up(node)) {

@@ -377,7 +377,7 @@ impl Sessions {
         match &to.event {
             QueueEvent::Replied { correlation, .. } | QueueEvent::Stats { correlation, .. } if *correlation >= CALL => {
                 let correlation = *correlation;
-                // An answer that nobody waits for (any more) is the session's to look at: it may bring a message.
+                // A reply that nobody waits for (any more) is the session's to look at: it may bring a message.
                 if let Some(to) = self.finish(correlation, to) {
                     self.forward(to);
                 }
@@ -398,7 +398,7 @@ impl Sessions {
         }
     }
 
-    /// Hands an answer to whoever waits for it, or back.
+    /// Hands a reply to whoever waits for it, or back.
     fn finish(&self, correlation: u64, to: ToSession) -> Option<ToSession> {
         match self.calls.lock().remove(&correlation) {
             Some(waiting) => waiting.send(to).err(),

@@ -129,7 +129,7 @@ impl QueueRouter {
         self.call_queue_at(from, target, request).await.map(|(_, reply)| reply)
     }
 
-    /// The same, with the node that answered.
+    /// The same, with the node that replied.
     pub async fn call_queue_at(
         &self,
         from: SessionRef,
@@ -154,7 +154,7 @@ impl QueueRouter {
                 response =
                     loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
             }
-            // Another member leads in a moment, and answers the same.
+            // Another member leads in a moment, and gives the same reply.
             if !response.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
                 break;
             }
@@ -188,7 +188,7 @@ impl QueueRouter {
         }
     }
 
-    /// The leader that answers for a queue.
+    /// The leader that replies for a queue.
     pub async fn responsive_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         let reply = self
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew: false })
@@ -249,7 +249,7 @@ impl QueueRouter {
         SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
     }
 
-    /// The leader of a queue that this node knows, or else the one that answers in time.
+    /// The leader of a queue that this node knows, or else the one that replies in time.
     pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         match self.locator.known_leader(target) {
             None => self.responsive_leader(target, timeout).await,

@@ -15,9 +15,9 @@ const LINGER: Duration = Duration::from_secs(60);
 const LINGER_TICK: Duration = Duration::from_millis(100);
 
 impl Session {
-    /// Ends the session: what it published is still brought to its queues. Each of them ends its consumers and takes back what was not
-    /// answered as soon as it has everything, whatever the others do. The receiver hears when all of that is applied; whoever waits
-    /// should do so for a bounded time.
+    /// Ends the session: what it published is still brought to its queues. Each of them ends its consumers and takes
+    /// back what was not settled as soon as it has everything, whatever the others do. The receiver hears when all of
+    /// that is applied; whoever waits should do so for a bounded time.
     pub fn close(mut self) -> tokio::sync::oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.credit_due.clear();
@@ -37,7 +37,7 @@ impl Session {
             self.broker.sessions().reroute(session, events.clone());
         }
         self.events = events;
-        // Answers that were on their way to the connection are lost to the session: ask again soon.
+        // Replies that were on their way to the connection are lost to the session: ask again soon.
         let now = Instant::now();
         for client in self.clients.values_mut() {
             client.hurry(now, &mut self.outbox);

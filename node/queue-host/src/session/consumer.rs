@@ -17,7 +17,7 @@ pub struct ConsumerSpec {
     pub no_ack: bool,
     /// Sole consumer of a classic queue.
     pub exclusive: bool,
-    /// Unanswered deliveries at most; 0 = no limit of the client's.
+    /// Unsettled deliveries at most; 0 = no limit of the client's.
     pub prefetch: u16,
     /// Higher is served first.
     pub priority: i32,
@@ -46,11 +46,11 @@ pub(super) struct SessionConsumer {
     pub presettled: bool,
     /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
     pub reports_sent: bool,
-    /// Deliveries that the client has not answered. A cancelled consumer is forgotten once there are none.
+    /// Deliveries that the client has not settled. A cancelled consumer is forgotten once there are none.
     pub unsettled: usize,
     /// The next message id that is expected.
     pub next_msg_id: u64,
-    /// A gap was seen: only an answer to `Redeliver` is taken.
+    /// A gap was seen: only a reply to `Redeliver` is taken.
     pub resync: Option<Resync>,
     /// Its cancel is on the way to the queue. It still takes deliveries.
     pub cancelling: bool,
@@ -61,7 +61,7 @@ pub(super) struct SessionConsumer {
     pub shares_window: bool,
     /// How it was subscribed; `None` for what holds a message of `basic.get`.
     pub attach: Option<Box<QueueRequest>>,
-    /// The command that subscribes it again, which its queue has not answered.
+    /// The command that subscribes it again, to which its queue has not replied.
     pub attaching: Option<u64>,
     /// Set if it grants credit instead of having a prefetch limit.
     pub credit: Option<Box<Credit>>,
@@ -76,7 +76,7 @@ pub(super) struct Resync {
     pub asked: Instant,
     /// The node that was asked, if one was.
     pub node: Option<NodeId>,
-    /// Deliveries were passed over since, which the answer may not have.
+    /// Deliveries were passed over since, which the reply may not have.
     pub passed_over: bool,
 }
 

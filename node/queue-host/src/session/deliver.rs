@@ -58,7 +58,7 @@ pub enum Output {
 pub struct Delivered {
     /// The consumer's tag; empty for `basic.get`.
     pub tag: Bytes,
-    /// To be named in the answer.
+    /// To be named when it is settled.
     pub delivery_tag: u64,
     /// Whether it was handed out before.
     pub redelivered: bool,
@@ -71,7 +71,7 @@ pub struct Delivered {
 }
 
 impl Session {
-    /// Takes the next delivery tag for a message that needs no answer and came from no queue.
+    /// Takes the next delivery tag for a message that needs no settlement and came from no queue.
     pub fn deliver_settled(&mut self) -> u64 {
         self.unacked.deliver(None)
     }

@@ -60,7 +60,7 @@ impl Session {
         };
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
         if no_ack {
-            // Answered here and not by the queue, which may be asked twice.
+            // The reply comes from here and not from the queue, which may be asked twice.
             client.settle(&ConsumerHandle { tag: tag.clone(), key }, Settlement::Ack, message.msg_id);
         }
         let delivery = (!no_ack).then(|| {
@@ -116,7 +116,7 @@ impl Session {
         outcome.map(|(_, reply)| reply)
     }
 
-    /// An answer to `basic.get` that came late or twice: unless the client has its message, that goes back.
+    /// A reply to `basic.get` that came late or twice: unless the client has its message, that goes back.
     pub(super) fn got_in_vain(&mut self, group: GroupId, key: Reference, message: &Delivery) {
         let has_it = self.consumers.iter().any(|(_, c)| c.group == group && c.handle.key == key);
         let Some(client) = self.clients.get_mut(&group).filter(|_| !has_it) else { return };

@@ -91,7 +91,7 @@ impl Session {
         Some(to)
     }
 
-    /// Repeats to a new leader all that its predecessor has left unanswered.
+    /// Repeats to a new leader all that its predecessor has left pending.
     pub(super) fn change_leader(&mut self, group: GroupId, leader: NodeId, now: Instant) {
         self.resend(group, Some(leader), now);
         self.ask_again(group, leader);

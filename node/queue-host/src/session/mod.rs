@@ -1,8 +1,8 @@
 //! Sessions: what one AMQP channel (or its like in another protocol) is to the queues.
 //!
 //! A session lives inside its connection's task. Publishing, acknowledging and consuming only gather work; `flush` sends
-//! each queue what it got since the last flush as one request. What queues answer arrives through the connection's
-//! [`EventReceiver`](registry::EventReceiver) and is given to [`Session::handle`].
+//! each queue what it got since the last flush as one request. Replies of queues arrive through the connection's
+//! [`EventReceiver`](registry::EventReceiver) and are given to [`Session::handle`].
 
 mod admission;
 mod barrier;
@@ -73,7 +73,7 @@ pub struct Session {
     deferred: VecDeque<GroupId>,
     confirms: Confirms,
     mail: mail::Mail,
-    /// Publishes whose queue was deleted before it answered.
+    /// Publishes whose queue was deleted before it replied.
     stranded: Option<Box<reroute::Stranded>>,
     /// The generation of the newest route that a client's message took.
     routed_at: u64,

@@ -1,9 +1,9 @@
-//! What waits for its answer, by number.
+//! What waits for its reply, by number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
-/// Answered numbers that a ring may hold however little waits.
+/// Finished numbers that a ring may hold however little waits.
 const MIN_HOLES: usize = 64;
 /// Above that, they are at most this many times as many as what waits.
 const MAX_SPARSENESS: usize = 3;
@@ -50,14 +50,14 @@ impl<T> Outstanding<T> {
         self.old.first_key_value().map_or(self.base, |(number, _)| *number)
     }
 
-    /// Adds something that waits, and answers its number.
+    /// Adds something that waits, and returns its number.
     pub fn push(&mut self, waits: T) -> u64 {
         let number = self.next_number();
         self.ring.push_back(Some(waits));
         number
     }
 
-    /// Uses up a number for something that does not wait, and answers it.
+    /// Uses up a number for something that does not wait, and returns it.
     pub fn skip(&mut self) -> u64 {
         let number = self.next_number();
         if self.ring.is_empty() {

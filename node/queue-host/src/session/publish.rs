@@ -158,7 +158,8 @@ impl Session {
         }
     }
 
-    /// Whether the connection should stop reading publishes: some queue has not answered enough, or the node's budget is spent.
+    /// Whether the connection should stop reading publishes: some queue has not replied to enough, or the node's budget
+    /// is spent.
     pub fn is_blocked(&self) -> bool {
         self.is_over_budget()
             || self.stranded.as_ref().is_some_and(|stranded| stranded.is_full())

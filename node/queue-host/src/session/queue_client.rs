@@ -19,10 +19,10 @@ use crate::queue_rpc::protocol::{
     EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
 };
 
-/// Requests without an answer after which the session reports itself blocked (`quorum_queue.commands_soft_limit`).
+/// Requests without a reply after which the session reports itself blocked (`quorum_queue.commands_soft_limit`).
 /// Everything that one read of the socket gives a queue is one request.
 pub const REQUESTS_SOFT_LIMIT: usize = 32;
-/// Bytes of bodies without an answer after which the session reports itself blocked.
+/// Bytes of bodies without a reply after which the session reports itself blocked.
 pub const BYTES_SOFT_LIMIT: usize = 2 << 20;
 /// Messages and bytes of one request; a long backlog of pending publishes goes out in several.
 const RESEND_CHUNK: usize = 2048;
@@ -38,7 +38,7 @@ const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// Pause before asking for a leader again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Who answers: the consumer that the queue knows.
+/// Who settles: the consumer that the queue knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerHandle {
     /// Tag at the queue.
@@ -47,7 +47,7 @@ pub struct ConsumerHandle {
     pub key: Reference,
 }
 
-/// A message that its queue has not answered.
+/// A message to which its queue has not replied.
 #[derive(Debug, Clone)]
 pub(super) struct PendingPublish {
     /// The confirm that is owed, if any.
@@ -208,14 +208,14 @@ impl QueueClient {
         !self.rejecting && !self.away
     }
 
-    /// Whether the only node that has the queue has been away for a while. Answers the same.
+    /// Whether the only node that has the queue has been away for a while. Returns the same.
     pub fn set_away(&mut self, away: bool) -> bool {
         self.away = away;
         away
     }
 
-    /// Refuses all publishes without an answer. True if some were sent: nobody knows whether the queue has counted them, so
-    /// the next one needs another identity.
+    /// Refuses all publishes without a reply. True if some were sent: nobody knows whether the queue has counted them,
+    /// so the next one needs another identity.
     pub fn lose_pending(&mut self, resolved: Resolutions<'_>) -> bool {
         let sent = self.unsent < self.pending.len();
         self.refuse_pending(resolved);
@@ -272,7 +272,7 @@ impl QueueClient {
         self.take_pending().filter_map(|(_, publish)| publish.confirm).for_each(|tag| resolved(tag, false));
     }
 
-    /// Gives up the publishes without an answer, and returns them with their sequence numbers.
+    /// Gives up the publishes without a reply, and returns them with their sequence numbers.
     pub(super) fn take_pending(&mut self) -> impl Iterator<Item = (u64, PendingPublish)> + use<> {
         let pending = std::mem::take(&mut self.pending);
         self.unsent = 0;
@@ -296,7 +296,8 @@ impl QueueClient {
         self.unsent += 1;
     }
 
-    /// Adds the answer to a delivery to the next request; answers of one kind to one consumer become one command.
+    /// Adds the settlement of a delivery to the next request; settlements of one kind to one consumer become one
+    /// command.
     pub fn settle(&mut self, consumer: &ConsumerHandle, settlement: Settlement, msg_id: u64) {
         // Acknowledgements commute, so they may join an earlier run; the order of requeues is the client's.
         let joins = |p: &&mut PendingSettlement| p.settlement == settlement && p.consumer == *consumer;
@@ -314,7 +315,7 @@ impl QueueClient {
         }
     }
 
-    /// Gives back whatever a consumer holds from a message on.
+    /// Requeues whatever a consumer holds from a message on.
     pub fn requeue_from(&mut self, consumer: &ConsumerHandle, msg_id: u64) {
         let mut ids = MsgIds::default();
         ids.push_run(Run { start: msg_id, count: u64::MAX - msg_id });
@@ -357,7 +358,7 @@ impl QueueClient {
         self.commands.iter().any(|c| matches!(&c.request, QueueRequest::Cancel { tag: ending } if ending == tag))
     }
 
-    /// Whether nothing waits for the queue's answer.
+    /// Whether nothing waits for the queue's reply.
     pub fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.commands.is_empty() && self.settlements.is_empty()
     }
@@ -372,7 +373,7 @@ impl QueueClient {
         self.unsent > 0 && self.may_publish()
     }
 
-    /// Whether publishes count against the budget. An answer, a refusal or a timeout will then release them.
+    /// Whether publishes count against the budget. A reply, a refusal or a timeout will then release them.
     pub(super) fn is_charged(&self) -> bool {
         self.in_flight.as_ref().is_some_and(|charge| charge.bytes() > 0)
     }
@@ -527,7 +528,7 @@ impl QueueClient {
                 let before = self.pending_bytes;
                 let mut resend = false;
                 if first > self.first_seq {
-                    // An answer to later publishes while earlier ones have none: theirs was lost on the way, and they
+                    // A reply to later publishes while earlier ones have none: theirs was lost on the way, and they
                     // were applied before, or these could not have been.
                     resend = true;
                 } else {
@@ -556,7 +557,7 @@ impl QueueClient {
             }
             EnqueueOutcome::OutOfSequence => {
                 // Sent in order, so an earlier request was refused or lost on the way. One resend repairs it; the
-                // answers to the others that were on their way say the same again and must not start one each.
+                // replies to the others that were on their way say the same again and must not start one each.
                 if last >= self.first_seq && self.retry_at.is_none() {
                     self.retry_at = Some(now + RETRY_AFTER);
                 }
@@ -630,7 +631,7 @@ impl QueueClient {
         }
     }
 
-    /// Time passed: answers whether to send everything again, and refuses publishes that never found a leader.
+    /// Time passed: returns whether to send everything again, and refuses publishes that never found a leader.
     pub fn tick(&mut self, now: Instant, resolved: Resolutions<'_>) -> bool {
         if self.is_idle() || (self.deferred.is_some() && self.waiting_since.is_none()) {
             return false;

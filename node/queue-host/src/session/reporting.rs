@@ -80,7 +80,7 @@ impl Session {
         }
     }
 
-    /// Whether one queue has not answered enough publishes.
+    /// Whether one queue has not replied to enough publishes.
     pub fn is_blocked_at(&self, queue: GroupId) -> bool {
         self.clients.get(&queue).is_some_and(|client| client.is_blocked())
     }

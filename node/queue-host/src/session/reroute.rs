@@ -1,4 +1,4 @@
-//! Routes publishes again whose queue was deleted before it answered.
+//! Routes publishes again whose queue was deleted before it replied.
 //!
 //! This node may have routed them by old metadata, when the queue had long been deleted and declared again. So a deleted queue
 //! confirms nothing: its publishes wait until the node has caught up, and then go where they would have gone.
@@ -105,7 +105,7 @@ impl Session {
             || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
     }
 
-    /// Takes back what a deleted queue has not answered.
+    /// Takes back what a deleted queue has not confirmed.
     pub(super) fn strand_pending(&mut self, group: GroupId) {
         let Some(client) = self.clients.get_mut(&group) else { return };
         for (seq, publish) in client.take_pending() {

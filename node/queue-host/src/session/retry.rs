@@ -13,7 +13,7 @@ use super::deliver::Output;
 use super::queue_client::QueueClient;
 use crate::queue_rpc::protocol::NO_TERM;
 
-/// A queue that has not answered for so long is asked again for missed deliveries.
+/// A queue that has not replied for so long is asked again for missed deliveries.
 const ASK_AFTER: Duration = Duration::from_secs(5);
 
 impl Session {
@@ -122,8 +122,8 @@ impl Session {
         }
     }
 
-    /// Asks queues again that have not said what a consumer missed: the question or its answer may be lost, or it went to a
-    /// node that does not lead.
+    /// Asks queues again that have not said what a consumer missed: the question or its reply may be lost, or it went
+    /// to a node that does not lead.
     fn ask_the_silent(&mut self, now: Instant) {
         // Those that wait for room in the shared window are asked for when there is some.
         let full = self.window.is_full();
@@ -148,12 +148,12 @@ impl Session {
         }
     }
 
-    /// Whether something waits for an answer.
+    /// Whether something waits for a reply.
     pub fn is_waiting(&self) -> bool {
         self.stranded.is_some() || self.clients.values().any(|c| !c.is_idle())
     }
 
-    /// Whether something waits for an answer, or for messages.
+    /// Whether something waits for a reply, or for messages.
     pub fn needs_tick(&self) -> bool {
         !self.by_tag.is_empty()
             || self.stranded.is_some()

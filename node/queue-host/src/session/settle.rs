@@ -14,12 +14,12 @@ use crate::queue_rpc::protocol::Settlement;
 use crate::stats::{Metric, Recorder};
 
 impl Session {
-    /// Deliveries that the client has not answered.
+    /// Deliveries that the client has not settled.
     pub fn unacknowledged(&self) -> usize {
         self.unacked.len()
     }
 
-    /// Answers deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush, or by a transaction's commit.
+    /// Settles deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush, or by a transaction's commit.
     pub fn settle(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         match &mut self.transaction {
             Some(tx) => self
@@ -39,7 +39,7 @@ impl Session {
         settled
     }
 
-    /// Gives every unanswered delivery back to its queue (`basic.recover`), at once even in a transaction.
+    /// Requeues every unsettled delivery (`basic.recover`), at once even in a transaction.
     pub fn recover(&mut self) {
         let _ = self.settle_now(0, true, Settlement::Requeue { failed: false });
     }

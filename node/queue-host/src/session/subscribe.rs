@@ -56,8 +56,8 @@ impl Session {
                 if let Some(client) = self.clients.get_mut(&target.group) {
                     client.heard_from(leader);
                 }
-                // The answer may be the one to a second attempt: what was delivered since the first waits in the connection's
-                // events.
+                // The reply may be the one to a second attempt: what was delivered since the first waits in the
+                // connection's events.
                 self.consumers[number as usize].handle.key = key;
                 return Ok(());
             }
@@ -100,7 +100,7 @@ impl Session {
             priority: spec.priority,
             arguments: spec.arguments,
             user: spec.user,
-            // What counts as acknowledged once it is sent is never answered late.
+            // What counts as acknowledged once it is sent is never settled late.
             timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
             default_timeout_ms: self.broker.settings.consumer_timeout_ms,
         };
@@ -200,7 +200,7 @@ impl Session {
         number
     }
 
-    /// Perhaps the queue's answer to that. A consumer that it does not take ends.
+    /// Perhaps the queue's reply to that. A consumer that it does not take ends.
     pub(super) fn attached_again(
         &mut self,
         correlation: u64,
@@ -230,11 +230,11 @@ impl Session {
             out.push(Output::Credit { tag: consumer.tag.clone(), event: CreditEvent::Attached });
             return self.advance_credit(number as u32, out);
         }
-        // What came before this answer was passed over.
+        // What came before this reply was passed over.
         consumer.ask(self.me, leader, &mut self.outbox);
     }
 
-    /// The queue took back what a consumer held too long. It ends here and at the queue; late answers mean nothing.
+    /// The queue took back what a consumer held too long. It ends here and at the queue; late settlements mean nothing.
     pub(super) fn released(
         &mut self,
         group: GroupId,

@@ -136,7 +136,7 @@ impl Session {
             while tx.bytes > rest
                 && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
             {
-                // A mailbox never answers, so nothing else would show that it was deleted since the message was routed.
+                // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.broker.metadata().has_queue(queue.group));
                 // They succeed or fail together, so one token serves for all.
                 self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });

@@ -1,10 +1,10 @@
-//! Deliveries of one session that the client has not answered, by delivery tag.
+//! Deliveries of one session that the client has not settled, by delivery tag.
 
 use warren_proto::ids::GroupId;
 
 use super::outstanding::Outstanding;
 
-/// A delivery that waits for its answer.
+/// A delivery that waits to be settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unacked {
     /// The queue it came from.
@@ -15,12 +15,12 @@ pub struct Unacked {
     pub msg_id: u64,
 }
 
-/// Delivery tags from 1, dense, answered in any order.
+/// Delivery tags from 1, dense, settled in any order.
 #[derive(Debug, Default)]
 pub struct UnackedDeliveries(Outstanding<Unacked>);
 
 impl UnackedDeliveries {
-    /// Takes the next tag for a delivery that must be answered, or for one that is settled already (`None`).
+    /// Takes the next tag for a delivery that must be settled, or for one that is settled already (`None`).
     pub fn deliver(&mut self, delivery: Option<Unacked>) -> u64 {
         match delivery {
             Some(delivery) => self.0.push(delivery),
@@ -28,7 +28,7 @@ impl UnackedDeliveries {
         }
     }
 
-    /// Answers one tag, or with `multiple` all up to it (tag 0: all). `Err` if there is nothing to answer, as AMQP
+    /// Settles one tag, or with `multiple` all up to it (tag 0: all). `Err` if there is nothing to settle, as AMQP
     /// 0.9.1 wants it: `unknown delivery tag`. Only `multiple` with tag 0 may find nothing.
     pub fn settle(&mut self, tag: u64, multiple: bool, mut each: impl FnMut(u64, Unacked)) -> Result<(), UnknownTag> {
         if !multiple {
@@ -64,7 +64,7 @@ impl UnackedDeliveries {
     }
 }
 
-/// The client answers a delivery that it does not have.
+/// The client settles a delivery that it does not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("unknown delivery tag {0}")]
 pub struct UnknownTag(pub u64);

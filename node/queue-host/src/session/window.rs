@@ -1,4 +1,4 @@
-//! A limit on the unanswered deliveries of all consumers of a session together (`basic.qos` with `global`).
+//! A limit on the unsettled deliveries of all consumers of a session together (`basic.qos` with `global`).
 //!
 //! Queues know nothing of it. What they deliver beyond it is dropped here and asked for again, in the order in which
 //! consumers had to wait, once there is room.
@@ -41,7 +41,7 @@ impl SharedWindow {
         if self.limit == 0 { usize::MAX } else { usize::from(self.limit).saturating_sub(self.held) }
     }
 
-    /// Something was delivered that has to be answered.
+    /// Something was delivered that has to be settled.
     pub fn taken(&mut self) {
         self.held += 1;
     }

@@ -1,4 +1,4 @@
-//! A file of the write-ahead log: whole, damaged, or with a torn tail whose cut leaves a whole file.
+//! A file of the write-ahead log: whole, corrupted, or with a torn tail whose cut leaves a whole file.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! When a member stands for election: seeded timeouts, verdicts about nodes, and the reasons not to stand.
+//! When a member stands for election: seeded timeouts, peer statuses, and the reasons not to stand.
 
 use raft::StateRole;
 use warren_proto::ids::MemberUid;
@@ -25,7 +25,7 @@ pub(crate) struct Election {
 
 /// Rounds at the short timeout before the normal one applies again.
 const HASTY_ROUNDS: u32 = 10;
-/// Ticks between one candidate and the next after a verdict: time for the first to win.
+/// Ticks between one candidate and the next after a node is reported down: time for the first to win.
 const RANK_TICKS: usize = 2;
 /// Election timeouts that a member which leaves leading to others gives them. None of them may be able to win: then it
 /// stands after all.

@@ -47,7 +47,7 @@ pub(crate) struct Group<M: StateMachine> {
     /// The log lost entries up to this index that were acknowledged.
     pub lost_writes: Option<u64>,
     pub verified: VerifiedPrefix,
-    /// Where to answer a leader that the membership does not list yet, and a candidate.
+    /// Where to reply to a leader that the membership does not list yet, and a candidate.
     contact: Option<(u64, NodeId)>,
     candidate: Option<(u64, NodeId)>,
 
@@ -271,7 +271,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Works until nothing is left to do; answers whether it stopped early to let others have their turn.
+    /// Works until nothing is left to do; returns whether it stopped early to let others have their turn.
     pub fn run(&mut self, shared: &mut Shared) -> bool {
         for _ in 0..ROUNDS {
             if self.is_faulted() {

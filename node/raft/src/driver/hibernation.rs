@@ -1,10 +1,10 @@
 //! Groups without work sleep: no ticks, no heartbeats, nothing to send (spec: quorum-queues.md, section 10.2).
 //!
 //! A leader whose members all have everything asks them to sleep, and sleeps when all whose nodes are up have agreed. A
-//! sleeper is woken by any message that tells it something, by an append of its own, and by the verdict that a node is
+//! sleeper is woken by any message that tells it something, by an append of its own, and by the report that a node is
 //! down or up where that concerns it. Who wakes without the leader's word tells the leader, so that nobody waits for
 //! heartbeats of one that sleeps. Sleeping promises nothing: it only stops the clock by which a silent leader is found
-//! out, and leaves that to the verdicts about nodes.
+//! out, and leaves that to the peer statuses.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -69,7 +69,7 @@ impl<M: StateMachine> Group<M> {
         self.rouse_leader(message.from_uid, shared);
     }
 
-    /// A leader's heartbeat to a member that has everything, or the answer to one.
+    /// A leader's heartbeat to a member that has everything, or the reply to one.
     fn tells_nothing(&self, message: &RaftMessage) -> bool {
         let raft = &self.raw.raft;
         message.term == raft.term
@@ -133,7 +133,7 @@ impl<M: StateMachine> Group<M> {
             && message.term == raft.term
             && message.from_uid == raft.leader_id
             && self.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node));
-        // No answer is a no: the leader asks again.
+        // No reply is a no: the leader asks again.
         if of_leader && self.has_nothing_to_do() && message.commit == self.last_index() {
             self.fall_asleep();
             self.send_plain(message.from_uid, RaftMessageKind::RaftHibernateResponse, shared);
@@ -245,7 +245,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Without a leader, and with too many nodes down to elect one: only a verdict or a message can change that.
+    /// Without a leader, and with too many nodes down to elect one: only a change of peer status or a message can
+    /// change that.
     fn cannot_elect(&self, shared: &Shared) -> bool {
         self.stop.is_none()
             && self.raw.raft.leader_id == raft::INVALID_ID
@@ -265,7 +266,7 @@ impl<M: StateMachine> Group<M> {
         self.uncommitted.shrink_to_fit();
     }
 
-    /// The verdict about a node changed. Answers whether that concerns this member.
+    /// The peer status of a node changed. Returns whether that concerns this member.
     pub fn node_changed(&mut self, node: NodeId, up: bool, shared: &mut Shared) -> bool {
         let deaf = shared.config.injects(Fault::IgnorePeerStatus) && self.sleep.asleep;
         if deaf || self.is_faulted() || self.state.membership.on_node(node).is_none() {
@@ -297,7 +298,7 @@ impl<M: StateMachine> Group<M> {
         led
     }
 
-    /// A follower sleeps although its leader's node is down: the verdict is looked at again now and then.
+    /// A follower sleeps although its leader's node is down: the peer status is looked at again now and then.
     fn is_misled(&self, shared: &Shared) -> Option<NodeId> {
         if !self.sleep.asleep || self.is_raft_leader() {
             return None;

@@ -209,7 +209,7 @@ impl GroupLog {
         }
     }
 
-    /// The member answers again, or got its snapshot.
+    /// The member replies again, or got its snapshot.
     pub(crate) fn forgive(&mut self, uid: u64) {
         self.backoff.retain(|b| b.uid != uid);
     }

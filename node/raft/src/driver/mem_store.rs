@@ -58,7 +58,7 @@ impl MemStore {
         self.inner.lock().pending.push((number, writes));
     }
 
-    /// Makes up to `count` submitted writes durable; answers the highest number.
+    /// Makes up to `count` submitted writes durable; returns the highest number.
     pub fn sync(&self, count: usize) -> Result<Option<u64>, StoreError> {
         let mut inner = self.inner.lock();
         if inner.broken {

@@ -303,7 +303,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Asks for an index that covers everything committed in the group before now: answered by [`Event::Read`] once it
+    /// Asks for an index that covers everything committed in the group before now: the reply is [`Event::Read`] once it
     /// is applied here. Works on any member.
     pub fn read_index(&mut self, group: GroupId, ctx: u64) {
         if self.with(group, |g, shared| g.read_index(ctx, shared)).is_none() {
@@ -316,7 +316,7 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| g.make_alone(shared)).unwrap_or(Err(ChangeError::NoSuchGroup))
     }
 
-    /// Changes members; one change is simple, several at once go through a joint configuration. Answered by
+    /// Changes members; one change is simple, several at once go through a joint configuration. The reply is
     /// [`Event::Changed`] with `token`.
     pub fn change_members(&mut self, group: GroupId, token: u64, change: Vec<MemberChange>) {
         let asked = self.with(group, |g, shared| {
@@ -356,7 +356,7 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| g.maybe_snapshot(true, shared));
     }
 
-    /// The verdict is that a node is down: groups that it led elect another leader soon.
+    /// A node is reported down: groups that it led elect another leader soon.
     pub fn peer_down(&mut self, node: NodeId) {
         self.shared.down.insert(node);
         self.each(|group, shared| group.node_changed(node, false, shared));
@@ -373,7 +373,7 @@ impl<M: StateMachine> Driver<M> {
         self.each(|group, _| group.peer_unreachable(node));
     }
 
-    /// Does something to every group; `f` answers whether that gave the group work.
+    /// Does something to every group; `f` returns whether that gave the group work.
     fn each(&mut self, mut f: impl FnMut(&mut Group<M>, &mut Shared) -> bool) {
         for slot in 0..self.groups.len() {
             if self.guarded(slot, &mut f) != Some(false) {
@@ -404,7 +404,7 @@ impl<M: StateMachine> Driver<M> {
         !self.dirty.is_empty() || !self.shared.events.is_empty() || !self.shared.writes.is_empty()
     }
 
-    /// Lets groups work and collects what is to be done. Answers whether there is more to do at once.
+    /// Lets groups work and collects what is to be done. Returns whether there is more to do at once.
     pub fn poll(&mut self, out: &mut Output) -> bool {
         out.clear();
         for _ in 0..self.dirty.len() {

@@ -276,7 +276,7 @@ impl<M: StateMachine> Group<M> {
         self.stop_machine(shared);
     }
 
-    /// Tells the machine, once, that the group is over here, and gives back what waits.
+    /// Tells the machine, once, that the group is over here, and returns what waits.
     pub fn stop_machine(&mut self, shared: &mut Shared) {
         if std::mem::replace(&mut self.stopped, true) {
             return;

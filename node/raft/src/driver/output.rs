@@ -72,14 +72,14 @@ pub struct Outgoing {
 /// [`work_done`](super::Driver::work_done).
 #[derive(Debug, Clone)]
 pub enum Work {
-    /// Read the stored snapshot: answer `WorkDone::State`.
+    /// Read the stored snapshot: reply with `WorkDone::State`.
     LoadState {
         /// The group.
         group: GroupId,
         /// The transfer.
         transfer: u64,
     },
-    /// Read the first of these entries: answer `WorkDone::Entries`.
+    /// Read the first of these entries: reply with `WorkDone::Entries`.
     LoadEntries {
         /// The group.
         group: GroupId,
@@ -92,7 +92,7 @@ pub enum Work {
         /// Nothing is read while this has no room.
         quota: ReadQuota,
     },
-    /// Stage these entries of a snapshot that is being received: answer `WorkDone::Staged`.
+    /// Stage these entries of a snapshot that is being received: reply with `WorkDone::Staged`.
     Stage {
         /// The group.
         group: GroupId,
@@ -103,7 +103,7 @@ pub enum Work {
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Read the first of these entries, which this member has already, and stage them: answer `WorkDone::Restaged`.
+    /// Read the first of these entries, which this member has already, and stage them: reply with `WorkDone::Restaged`.
     Restage {
         /// The group.
         group: GroupId,
@@ -116,7 +116,7 @@ pub enum Work {
         /// Reading ends once it has this many bytes.
         max_bytes: usize,
     },
-    /// Encode the state of a snapshot that was taken: answer `WorkDone::Encoded`.
+    /// Encode the state of a snapshot that was taken: reply with `WorkDone::Encoded`.
     Encode {
         /// The group.
         group: GroupId,

@@ -51,7 +51,7 @@ impl<M: StateMachine> Group<M> {
         self.state.machine.refuse(request, why, &cx);
     }
 
-    /// Gives back whatever waits.
+    /// Returns whatever waits.
     pub fn refuse_waiting(&mut self, shared: &Shared) {
         let why = self.refusal().unwrap_or(Refusal::NotLeader(self.leader));
         for request in std::mem::take(&mut self.queue) {

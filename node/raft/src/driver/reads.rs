@@ -30,7 +30,7 @@ struct Waiting {
 }
 
 struct Asked {
-    /// Of each time that it was asked: an answer to any of them will do.
+    /// Of each time that it was asked: a reply to any of them will do.
     keys: Vec<u64>,
     /// When it was last asked.
     at: u64,
@@ -84,7 +84,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// All reads that wait go out as one request, where somebody can answer it.
+    /// All reads that wait go out as one request, where somebody can reply to it.
     pub fn ask_reads(&mut self) {
         if self.reads.waiting.is_empty() || !self.can_serve_reads() {
             return;
@@ -108,7 +108,7 @@ impl<M: StateMachine> Group<M> {
         key
     }
 
-    /// Answers the reads whose index is applied.
+    /// Replies to the reads whose index is applied.
     pub fn finish_reads(&mut self, shared: &mut Shared) {
         let applied = self.state.applied;
         for (index, reads) in self.reads.confirmed.extract_if(.., |(index, _)| *index <= applied) {
@@ -127,7 +127,7 @@ impl<M: StateMachine> Group<M> {
         shared.events.extend(all.map(|r| Event::Read { group, ctx: r.ctx, index: None }));
     }
 
-    /// Repeats requests without an answer, and gives up on old ones.
+    /// Repeats requests without a reply, and gives up on old ones.
     pub fn tick_reads(&mut self, shared: &mut Shared) {
         if self.reads.is_idle() {
             return;

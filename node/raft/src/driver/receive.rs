@@ -82,7 +82,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Group, member and node must match what this member knows; the votes and answers of who is no member do not count.
+    /// Group, member and node must match what this member knows; the votes and replies of who is no member do not
+    /// count.
     fn admits(&self, from: NodeId, message: &RaftMessage) -> bool {
         if message.to_uid != self.me.0 || message.from_uid == self.me.0 || message.from_uid == 0 {
             return false;
@@ -146,7 +147,7 @@ impl<M: StateMachine> Group<M> {
         self.state.membership.members.iter().filter(|m| m.node == node).map(|m| m.uid).collect()
     }
 
-    /// A node answers again.
+    /// A node replies again.
     pub fn peer_reachable(&mut self, node: NodeId) {
         for uid in self.members_on(node) {
             self.raw.mut_store().forgive(uid.0);
@@ -154,7 +155,7 @@ impl<M: StateMachine> Group<M> {
         self.raw.ping();
     }
 
-    /// One tick; answers whether there is anything to do then. `look_deeper` now and then, for what needs no haste.
+    /// One tick; returns whether there is anything to do then. `look_deeper` now and then, for what needs no haste.
     pub fn tick(&mut self, look_deeper: bool, shared: &mut Shared) -> bool {
         if self.is_faulted() {
             return false;

@@ -45,7 +45,7 @@ pub(crate) struct Shared {
     pub transfer_reads: Meter,
     /// The last transfer number given out.
     pub transfers: u64,
-    /// Nodes that are down, by the last verdict.
+    /// Nodes that are down, by the last peer status.
     pub down: FxHashSet<NodeId>,
     /// Bytes of snapshots that may still be sent in this tick.
     pub transfer_budget: u64,
@@ -67,7 +67,7 @@ impl Shared {
         self.transfer_budget = self.transfer_budget.saturating_sub(bytes as u64);
     }
 
-    /// Adds a change to this round's write and answers its number.
+    /// Adds a change to this round's write and returns its number.
     pub fn write(&mut self, group: GroupId, write: Write) -> u64 {
         if self.writers.last() != Some(&group) {
             self.writers.push(group);

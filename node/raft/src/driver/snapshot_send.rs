@@ -169,7 +169,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// The store answered a read for a transfer. Answers whether it was for one of these.
+    /// The store replied to a read for a transfer. Returns whether it was for one of these.
     pub fn loaded(&mut self, transfer: u64, done: &mut WorkDone, shared: &mut Shared) -> bool {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer) else { return false };
         let send = &mut self.sending[at];

@@ -57,7 +57,7 @@ pub struct MemberStatus {
     pub role: MemberRole,
     /// Highest index it is known to have.
     pub matched: u64,
-    /// Whether it answered lately.
+    /// Whether it replied lately.
     pub active: bool,
     /// Versions it supports, if it said so in this term.
     pub supported: Option<(u16, u16)>,

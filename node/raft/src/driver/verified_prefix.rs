@@ -1,4 +1,4 @@
-//! What a member can vouch for: disks that forget what they said was synced.
+//! The verified prefix of a member's log: a guard against disks that forget what they said was synced.
 //!
 //! A leader remembers what a member acknowledged, also across a restart of the member. Where the disk kept its word, the
 //! member has it. Where it did not, the member's log is shorter, or ends in entries that had been overwritten; Raft would
@@ -7,8 +7,8 @@
 //! leader, which then counts nothing as this member's any more, compares the logs anew. An honest member does so once
 //! after a restart within its leader's term.
 //!
-//! A commit index beyond the end of the log proves that entries are lost: *amnesia*. Until a leader's log or snapshot has
-//! covered the gap, such a member neither votes nor stands, also after another restart.
+//! A commit index beyond the end of the log proves that entries are lost: *lost writes*. Until a leader's log or
+//! snapshot has covered the gap, such a member neither votes nor stands, also after another restart.
 
 use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
@@ -70,7 +70,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Takes from a heartbeat's commit index what this member cannot vouch for.
+    /// Takes from a heartbeat's commit index what lies beyond this member's verified prefix.
     pub fn doubt_commit(&mut self, message: &mut eraftpb::Message, shared: &mut Shared) {
         if shared.config.injects(Fault::TrustCommitIndex) {
             return;
@@ -91,7 +91,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// A member cannot vouch for what it acknowledged: its log is compared anew, and until then it has nothing.
+    /// A member has not verified what it acknowledged: its log is compared anew, and until then it has nothing.
     pub fn member_doubts(&mut self, response: &eraftpb::Message, shared: &Shared) {
         let deaf = shared.config.injects(Fault::SkipLogVerification);
         if deaf || !self.is_raft_leader() || response.term != self.raw.raft.term {

@@ -19,7 +19,7 @@ impl Ranges {
         self.0.clear();
     }
 
-    /// Takes a member's word; answers whether it is news.
+    /// Takes a member's word; returns whether it is news.
     fn note(&mut self, uid: u64, min: u16, max: u16) -> bool {
         match self.0.iter_mut().find(|(u, ..)| *u == uid) {
             Some(known) if (known.1, known.2) == (min, max) => false,

@@ -50,7 +50,7 @@ impl<M: StateMachine> BulkWorker<M> {
         if let Some(Bulk { shard, work }) = job {
             let (group, transfer) = work.whose();
             let done = perform(&*self.store, work).unwrap_or_else(|e| WorkDone::Failed(e.to_string()));
-            // A shard that is gone needs no answer; one whose mailbox is full is waited for, off the hot path.
+            // A shard that is gone needs no reply; one whose mailbox is full is waited for, off the hot path.
             self.shards[shard].send(Mail::WorkDone(group, transfer, done));
         }
         if Instant::now() >= self.next_maintenance {

@@ -170,7 +170,7 @@ impl<M: StateMachine> Mailbox<M> {
     }
 
     /// Works once the runtime has run its other ready tasks and polled its sockets. Requests that arrive together then
-    /// share an entry and a sync, and so do the next ones of the clients that are answered together.
+    /// share an entry and a sync, and so do the next ones of the clients that get a reply together.
     fn defer_work(&self, counter: &Counter<M>, runtime: &Handle) {
         if !counter.deferred.swap(true, Ordering::SeqCst) {
             let work = DeferredWork(self.clone());
@@ -272,7 +272,7 @@ impl<M: StateMachine> Inbox<M> {
         }
     }
 
-    /// The core is gone. Whoever waits for an answer hears that there is none.
+    /// The core is gone. Whoever waits for a reply hears that there is none.
     pub fn close(&self) {
         if let Some(counter) = &self.shared.counter {
             counter.clear();

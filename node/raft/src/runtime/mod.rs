@@ -76,7 +76,7 @@ pub struct HostConfig {
     pub backlog_bytes: usize,
     /// Prefix of the threads' names.
     pub name: String,
-    /// A write of the log that takes longer than this is reported as failed: the disk does not answer.
+    /// A write of the log that takes longer than this is reported as failed: the disk does not respond.
     pub stall_limit: Duration,
     /// Pace of the drivers. Its seed should differ from one start of the process to the next.
     pub driver: DriverConfig,
@@ -170,7 +170,7 @@ struct Inner<M: StateMachine> {
 impl<M: StateMachine> Drop for Inner<M> {
     fn drop(&mut self) {
         // The last handle is gone: the threads end by themselves. A mailbox that stays full for so long has a shard
-        // that waits for a disk that does not answer.
+        // that waits for a disk that does not respond.
         for mailbox in &self.mailboxes {
             let _ = mailbox.send_timeout(Mail::Stop, Duration::from_secs(1));
         }
@@ -346,7 +346,7 @@ impl<M: StateMachine> Host<M> {
         self.post(group, Mail::Close(group))
     }
 
-    /// Hands a request to the group's machine, which answers it in its own way, also when it is refused. Given back
+    /// Hands a request to the group's machine, which replies to it in its own way, also when it is refused. Given back
     /// where there is no such group or its shard is too busy.
     pub fn send(&self, group: GroupId, request: M::Request) -> Result<(), M::Request> {
         if !self.has_group(group) {

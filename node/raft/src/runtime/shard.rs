@@ -76,7 +76,7 @@ fn may_start_catch_up(message: &RaftMessage) -> bool {
     resumes || message.reject || message.snapshot.is_some()
 }
 
-/// Verdicts about nodes on their way to a shard, in order. Unlike mail they always find room: groups that sleep have
+/// Peer statuses on their way to a shard, in order. Unlike mail they always find room: groups that sleep have
 /// nothing else to learn of a dead leader by.
 #[derive(Default)]
 pub(super) struct PeerStatuses(Mutex<Vec<(NodeId, bool)>>);
@@ -362,7 +362,7 @@ impl<M: StateMachine> Core<M> {
         true
     }
 
-    /// Lets groups work and hands out what comes of it. Answers whether there is more to do at once.
+    /// Lets groups work and hands out what comes of it. Returns whether there is more to do at once.
     fn poll(&mut self) -> bool {
         let (mut out, mut batches) = (std::mem::take(&mut self.out), std::mem::take(&mut self.batches));
         let more = self.driver.poll(&mut out);
@@ -393,7 +393,7 @@ impl<M: StateMachine> Core<M> {
         }
     }
 
-    /// Gives the writer what it had no room for, until the next tick. Answers whether it has all.
+    /// Gives the writer what it had no room for, until the next tick. Returns whether it has all.
     fn hand_over_held(&mut self) -> bool {
         while let Some(handed) = self.held.pop_front() {
             if let Some(handed) = writer::offer(&self.writer, handed, self.pace.next_tick) {

@@ -277,7 +277,7 @@ async fn requests_of_one_turn_of_the_runtime_share_an_entry() {
     three.shutdown();
 }
 
-/// Threads and timers too: shards whose groups all sleep are not ticked, and still hear of requests and verdicts.
+/// Threads and timers too: shards whose groups all sleep are not ticked, and still hear of requests and peer statuses.
 #[tokio::test]
 async fn a_group_without_work_sleeps_until_a_request_or_a_peer_status_wakes_it() {
     let three = three().await;

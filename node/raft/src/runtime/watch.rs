@@ -1,4 +1,4 @@
-//! Notices that the disk does not answer any more.
+//! Notices that the disk does not respond any more.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ impl Progress {
 }
 
 /// Runs until the writer has dropped its end of `writer`, or until one and the same write has run for `limit`; only then
-/// it answers true. A write that ended in between is proof that the disk works, however slowly.
+/// it returns true. A write that ended in between is proof that the disk works, however slowly.
 ///
 /// Time is counted in looks rather than read off a clock, so that a process that was stopped for a while does not take that
 /// for the disk's fault.

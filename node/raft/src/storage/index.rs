@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ranges::{self, Ranges};
 
-/// No log gets this long: an index at or above it is damage, and counting on from one below it cannot overflow.
+/// No log gets this long: an index at or above it is corruption, and counting on from one below it cannot overflow.
 pub(super) const MAX_INDEX: u64 = 1 << 62;
 
 /// Entries `first..=last` of one term in one segment. Those that are dead (at or below the floor and not live) may have
@@ -91,7 +91,7 @@ impl Index {
         push(&mut self.runs, run);
     }
 
-    /// Takes the entries from an index on away and answers the runs that held them.
+    /// Takes the entries from an index on away and returns the runs that held them.
     pub fn truncate(&mut self, from: u64) -> Vec<Run> {
         let keep = self.runs.partition_point(|r| r.first < from);
         let mut cut = self.runs.split_off(keep);
@@ -104,7 +104,7 @@ impl Index {
         cut
     }
 
-    /// Forgets runs without an alive entry, and answers them.
+    /// Forgets runs without an alive entry, and returns them.
     pub fn forget_dead(&mut self) -> Vec<Run> {
         let runs = std::mem::take(&mut self.runs);
         let (alive, dead) = runs.into_iter().partition(|r| self.alive_in(r) > 0);

@@ -102,7 +102,7 @@ pub(super) struct EntryKey {
 }
 
 impl EntryKey {
-    /// Writes the key into `buf` and answers its used part.
+    /// Writes the key into `buf` and returns its used part.
     pub(super) fn encode<'a>(&self, buf: &'a mut [u8; ENTRY_KEY + 8]) -> &'a [u8] {
         buf[..4].copy_from_slice(&self.segment.to_be_bytes());
         buf[4..12].copy_from_slice(&self.group.0.to_be_bytes());

@@ -53,10 +53,10 @@ pub use quarantine::Quarantined;
 pub use wal_loss::lacks_wal;
 use wal_room::Room;
 
-/// What an operator does about a damaged store of queues.
+/// What an operator does about a corrupted store of queues.
 const WIPE: &str = "stop this node, delete its data directory and start it again: it rejoins as a new member and is filled \
                     from its peers";
-/// What an operator does about a damaged store of the metadata.
+/// What an operator does about a corrupted store of the metadata.
 const MOVE_AWAY: &str = "stop this node, move that directory away and start the node again: it joins the metadata \
     group as a new member and is filled from its peers, and the queues' data stays";
 
@@ -77,7 +77,7 @@ pub struct StoreConfig {
     /// Whether what is written is on the disk before it counts as written. Without, a power cut takes what was acknowledged:
     /// only for tests that must fail.
     pub sync: bool,
-    /// What somebody has to do when it is damaged; said in the error.
+    /// What somebody has to do when it is corrupted; said in the error.
     pub repair: &'static str,
 }
 
@@ -234,7 +234,7 @@ impl RocksStore {
         let _ = self.on_corruption.set(Box::new(hook));
     }
 
-    /// What was read of a group; what is damaged is reported, and the error names the folder and the repair.
+    /// What was read of a group; what is corrupted is reported, and the error names the directory and the repair.
     fn of_group<T>(&self, group: GroupId, read: Result<T, StoreError>) -> Result<T, StoreError> {
         read.map_err(|error| {
             let error = with_repair(&self.path, &self.config, error);
@@ -305,7 +305,7 @@ impl RocksStore {
     }
 
     /// Writes a batch; after a failure the store takes nothing more. Synced whatever it holds: so a power cut can tear no record
-    /// but the last, and everything before that which does not read is damage.
+    /// but the last, and everything before that which does not read is corruption.
     fn commit(&self, writer: &mut Writer, batch: WriteBatch) -> Result<(), StoreError> {
         crate::failpoint!("wal.append", Err(fail(writer, "failpoint wal.append".to_owned())));
         let mut options = WriteOptions::default();
@@ -333,7 +333,7 @@ impl RocksStore {
     }
 }
 
-/// Figures of a store.
+/// Stats of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreUsage {
     /// Segments, the open one included.
@@ -355,7 +355,7 @@ fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, StoreE
     db.cf_handle(name).ok_or_else(|| StoreError::Read(format!("column family {name} is missing")))
 }
 
-/// Says which database is damaged, and what to do about it.
+/// Says which database is corrupted, and what to do about it.
 fn with_repair(path: &Path, config: &StoreConfig, error: StoreError) -> StoreError {
     match error {
         StoreError::Corrupt(why) => {
@@ -371,7 +371,7 @@ const CORRUPTED: &str = "DAMAGED";
 /// File beside those of RocksDB: locked by the process that has the database open.
 const IN_USE: &str = "IN_USE";
 
-/// Locks a database's folder. RocksDB's own lock comes too late: before it is taken, the ends of log files are cut.
+/// Locks a database's directory. RocksDB's own lock comes too late: before it is taken, the ends of log files are cut.
 fn lock(path: &Path) -> Result<File, StoreError> {
     let wrong = |error: io::Error| StoreError::Read(format!("{}: {error}", path.display()));
     fs::create_dir_all(path).map_err(wrong)?;

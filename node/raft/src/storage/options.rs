@@ -25,8 +25,8 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
 
-    // A torn last record is what a power cut leaves; damage before it makes the open fail. Stopping at the first bad
-    // record (the default) would silently drop entries that were acknowledged.
+    // A torn last record is what a power cut leaves; corruption before it makes the open fail. Stopping at the first
+    // bad record (the default) would silently drop entries that were acknowledged.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);

@@ -61,7 +61,7 @@ impl RocksStore {
         }
     }
 
-    /// Answers how many rows were written, and how many could not be read.
+    /// Returns how many rows were written, and how many could not be read.
     fn write_rows(
         &self,
         group: GroupId,

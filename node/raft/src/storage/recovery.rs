@@ -114,7 +114,7 @@ fn closed_segments(db: &DB) -> Result<BTreeMap<u32, Segment>, StoreError> {
     Ok(segments)
 }
 
-/// Reads what closed segments hold. Answers the rows that say more than the index: of segments that were dropped, of
+/// Reads what closed segments hold. Returns the rows that say more than the index: of segments that were dropped, of
 /// groups that were deleted, and with entries that were staged for nothing.
 fn rows(
     db: &DB,
@@ -156,7 +156,7 @@ fn open_segment(db: &DB) -> Result<Option<u32>, StoreError> {
     value.map(|v| values::parse_open_segment(&v)).transpose()
 }
 
-/// Reads the keys of the segment that nobody closed. Answers whether there were any.
+/// Reads the keys of the segment that nobody closed. Returns whether there were any.
 fn scan_open(
     db: &DB,
     open: u32,

@@ -44,7 +44,7 @@ struct OnDisk {
 }
 
 impl RocksStore {
-    /// Looks at the folder's files and asks the database; waits for a write that is under way.
+    /// Looks at the directory's files and asks the database; waits for a write that is under way.
     pub(super) fn read_stats(&self) -> LogStoreStats {
         let files: Vec<_> = std::fs::read_dir(&self.path).into_iter().flatten().flatten().collect();
         let wal_files =
@@ -311,9 +311,9 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Copies alive entries of groups in a segment, up to a batch, and takes those groups off the list that have none left there. The
-    /// copies, the new rows of the old segment and the new indexes are one write, so an entry is never in two places. Answers the
-    /// bytes.
+    /// Copies alive entries of groups in a segment, up to a batch, and takes those groups off the list that have none
+    /// left there. The copies, the new rows of the old segment and the new indexes are one write, so an entry is never
+    /// in two places. Returns the bytes.
     ///
     /// What cannot be read stays where it is, and is reported.
     fn copy_some(&self, groups: &mut VecDeque<GroupId>, segment: u32) -> Result<u64, StoreError> {

@@ -17,7 +17,7 @@ pub(super) const LAYOUT: u8 = 1;
 /// Bytes before an entry's data: version and kind.
 pub(super) const ENTRY_HEADER: usize = 2;
 
-/// Stored bytes that make no sense. Who opened the store hears the folder and the repair too.
+/// Stored bytes that make no sense. Who opened the store hears the directory and the repair too.
 pub(super) fn corrupt(what: impl std::fmt::Display) -> StoreError {
     StoreError::Corrupt(what.to_string())
 }

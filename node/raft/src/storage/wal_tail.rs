@@ -1,10 +1,10 @@
 //! What the write-ahead log must look like before RocksDB replays it.
 //!
 //! A power cut leaves a torn last record: the file had grown, and not all of its pages were written. Nothing in it was
-//! acknowledged, and it is cut off. Anything else is damage, and RocksDB does not find all of it: a length that reaches
-//! beyond the end of the file, or a page of zeroes, makes it drop acknowledged records without a word. And it takes a last
-//! record of full length with a wrong checksum for damage. So every file is read here first. A torn record is told from
-//! damage by what follows: behind a torn record no other begins.
+//! acknowledged, and it is cut off. Anything else is corruption, and RocksDB does not find all of it: a length that
+//! reaches beyond the end of the file, or a page of zeroes, makes it drop acknowledged records without a word. And it
+//! takes a last record of full length with a wrong checksum for corruption. So every file is read here first. A torn
+//! record is told from corruption by what follows: behind a torn record no other begins.
 //!
 //! The format is RocksDB's: blocks of 32 KiB; in them fragments of checksum (masked CRC-32C of type and payload, u32), length
 //! (u16) and type (u8), little-endian, and payload; a record is one full fragment, or a first, middles and a last.
@@ -20,11 +20,11 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// A log file with damage that a power cut does not explain.
+/// A log file with corruption that a power cut does not explain.
 #[derive(Debug)]
 pub(super) struct Corruption {
     pub file: PathBuf,
-    /// Where its last whole record before the damage ends.
+    /// Where its last whole record before the corruption ends.
     pub after: u64,
 }
 
@@ -91,7 +91,7 @@ pub(super) enum Tail {
     Room(u64),
     /// With a record that was not written in full, behind this many bytes of whole ones.
     Torn(u64),
-    /// It has damage before its tail, behind this many bytes of whole records.
+    /// It has corruption before its tail, behind this many bytes of whole records.
     Corrupted(u64),
 }
 
@@ -183,7 +183,7 @@ impl Scan {
         }
     }
 
-    /// Takes in the next block; false once the file is known to be damaged.
+    /// Takes in the next block; false once the file is known to be corrupted.
     fn take(&mut self, block: &[u8]) -> bool {
         let mut at = 0;
         while at < block.len() {
@@ -218,8 +218,9 @@ impl Scan {
         !self.corrupted
     }
 
-    /// Whether a record begins at any offset from `from` on that was written later than the last whole one. Where a length is
-    /// damaged nothing says where the next record is. What only looks like a record, as a message may, has other numbers.
+    /// Whether a record begins at any offset from `from` on that was written later than the last whole one. Where a
+    /// length is corrupted nothing says where the next record is. What only looks like a record, as a message may, has
+    /// other numbers.
     fn another_begins(&self, block: &[u8], from: usize) -> bool {
         (from..block.len()).any(|at| match fragment(block, at) {
             Some((FULL | FIRST, end)) => self.batches.may_follow(&block[at + HEADER..end]),
@@ -228,7 +229,7 @@ impl Scan {
     }
 }
 
-/// One fragment at an offset of a block: its type and where it ends; `None` if it is damaged or not there.
+/// One fragment at an offset of a block: its type and where it ends; `None` if it is corrupted or not there.
 fn fragment(block: &[u8], at: usize) -> Option<(u8, usize)> {
     let header = block.get(at..at + HEADER)?;
     let checksum = u32::from_le_bytes(header[..4].try_into().ok()?);

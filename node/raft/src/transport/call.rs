@@ -1,4 +1,4 @@
-//! Calls: a method with a payload, answered by any number of payloads. For forming clusters, joining, and the command
+//! Calls: a method with a payload, and any number of payloads in reply. For forming clusters, joining, and the command
 //! line; never for the hot path.
 
 use std::future::Future;
@@ -69,7 +69,7 @@ pub enum CallError {
     /// No reply within the time given.
     #[error("timed out after {0:?}")]
     TimedOut(Duration),
-    /// The other side answered with an error.
+    /// The other side replied with an error.
     #[error("{code}: {message}")]
     Failed {
         /// A machine-readable word.
@@ -80,15 +80,15 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// An error that the method answers with.
+    /// An error that the method replies with.
     pub fn failed(code: impl Into<String>, message: impl Into<String>) -> Self {
         CallError::Failed { code: code.into(), message: message.into() }
     }
 }
 
-/// Answers calls.
+/// Replies to calls.
 pub trait CallHandler: Send + Sync + 'static {
-    /// Answers one call through `replies`; the call ends when the future does.
+    /// Replies to one call through `replies`; the call ends when the future does.
     fn call(&self, call: IncomingCall, replies: Replies) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }
 

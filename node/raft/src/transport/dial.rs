@@ -1,4 +1,4 @@
-//! One attempt to reach a listener: connect, prove the secret, and check who answered.
+//! One attempt to reach a listener: connect, prove the secret, and check who replied.
 
 use std::io;
 use std::path::Path;
@@ -68,7 +68,7 @@ pub(crate) enum DialError {
     /// It is a node that does not go together with this one.
     #[error("{0}")]
     Incompatible(String),
-    /// The machine answers, and nobody listens there.
+    /// The machine replies, and nobody listens there.
     #[error("{0}")]
     Refused(String),
 }

@@ -41,8 +41,8 @@ pub(crate) struct RemotePeer {
     pub lanes: [Arc<Outbox>; 4],
     /// Cuts a backoff short.
     pub poke: Arc<Notify>,
-    /// Counts the times that the peer fell silent or did not answer. Lanes open then are given up: after a partition a new connection is
-    /// there sooner than TCP, which waits longer after each loss, gets anything through an old one.
+    /// Counts the times that the peer fell silent or did not reply. Lanes open then are given up: after a partition a
+    /// new connection is there sooner than TCP, which waits longer after each loss, gets anything through an old one.
     pub silences: watch::Sender<u64>,
     /// Sequence of the last beat heard from the peer.
     pub heard: AtomicU64,
@@ -60,7 +60,7 @@ pub(crate) struct RemotePeer {
 struct ReplyTracker {
     /// The last beat of this node that the peer says it heard.
     echo: u64,
-    /// When it last answered in any way; `None` while no control lane is open.
+    /// When it last replied in any way; `None` while no control lane is open.
     at: Option<Instant>,
 }
 
@@ -112,11 +112,11 @@ impl RemotePeer {
         }
     }
 
-    /// Sends a sign of life.
+    /// Sends a heartbeat.
     pub(crate) fn beat(&self, sequence: u64, notice: u32) {
         let control = &self.lanes[Lane::Control.number()];
         if control.is_open() {
-            // A full lane is a sign of life in itself.
+            // A full lane is a heartbeat in itself.
             let heard = self.heard.load(Ordering::Relaxed);
             let _ = control.push(Frame { kind: Some(frame::Kind::Beat(Beat { sequence, heard, notice })) });
         }
@@ -136,8 +136,8 @@ impl RemotePeer {
         self.replies.lock().at = Some(Instant::now());
     }
 
-    /// The peer may hear nothing of us while we hear it: its beats say nothing of this direction, its answers do. Without
-    /// any for too long, the lanes are given up. `stalled`: how long this process did not look.
+    /// The peer may hear nothing of us while we hear it: its beats say nothing of this direction, its replies do.
+    /// Without any for too long, the lanes are given up. `stalled`: how long this process did not look.
     pub(crate) fn check_replies(&self, now: Instant, limit: Duration, stalled: Duration) {
         let mut replies = self.replies.lock();
         replies.at = replies.at.map(|at| (at + stalled).min(now));

@@ -20,7 +20,7 @@ use super::fragment;
 pub enum Lane {
     /// Heartbeats and votes.
     Control,
-    /// Raft appends and their answers.
+    /// Raft appends and their replies.
     Append,
     /// Requests and events between sessions and queue leaders.
     Queue,
@@ -215,7 +215,7 @@ impl Outbox {
 
     /// The attempt is over. Frames accepted for a stream that was open are lost with it, so that none is delivered
     /// after a gap that the sender was not told of; before, they may wait for the next attempt, up to [`REDIAL_HOLD_TIMEOUT`].
-    /// Answers whether the lane had been open.
+    /// Returns whether the lane had been open.
     pub(crate) fn detach(&self) -> bool {
         let mut state = self.state.lock();
         state.attempt = next_attempt();

@@ -36,13 +36,13 @@ use super::secret::{self, NONCE_LEN, Side};
 use super::wire::peer_server::{Peer, PeerServer};
 use super::{Inner, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, PeerEvent};
 
-/// Of how many beats one is answered, where this node's own do not: enough for a peer whose silence limit is ten.
+/// Of how many beats one gets a reply, where this node's own do not: enough for a peer whose silence limit is ten.
 const BEATS_PER_REPLY: u64 = 3;
 
 /// Interval between checks of a throttled lane.
 const THROTTLE_POLL: Duration = Duration::from_millis(1);
 
-/// What a stranger may send at once.
+/// What an unknown peer may send at once.
 const MAX_CHALLENGE: usize = 16 << 10;
 /// Longest node name: a DNS name and then some.
 const MAX_NAME: usize = 512;
@@ -91,7 +91,7 @@ struct PeerService {
     inner: Arc<Inner>,
 }
 
-/// Sends strangers to the challenge and nowhere else, before a byte of their request is decoded.
+/// Sends unknown peers to the challenge and nowhere else, before a byte of their request is decoded.
 #[derive(Clone)]
 pub(crate) struct Gate {
     #[cfg(feature = "test-service")]
@@ -288,7 +288,7 @@ impl PeerService {
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.noted(peer.node, life, beat);
                 if !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % BEATS_PER_REPLY == 0 {
-                    // An answer that still waits to be sent says as much.
+                    // A reply that still waits to be sent says as much.
                     let _ = acks.try_send(Ok(LaneAck {}));
                 }
             }
@@ -426,7 +426,7 @@ impl Inner {
         }
     }
 
-    /// Notes a peer's beat. Answers whether the beats to the peer will tell it so.
+    /// Notes a peer's beat. Returns whether the beats to the peer will tell it so.
     fn replies_by_beat(&self, node: NodeId, beat: &Beat) -> bool {
         self.pulse.notify_one();
         self.remotes.read().get(&node).is_some_and(|remote| {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use warren_env::time::Instant;
 
-/// How often a sign of life is sent.
+/// How often a heartbeat is sent.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer whose control lane broke and did not come back for this long is down: its process died, or the path did.
 const BROKEN_GRACE: Duration = Duration::from_millis(250);
@@ -47,7 +47,7 @@ pub(crate) enum Change {
 pub(crate) struct Detector {
     up: Option<Life>,
     last_heard: Option<Instant>,
-    /// Largest gap between two signs of life lately.
+    /// Largest gap between two heartbeats lately.
     gap: f64,
     /// The peer's last notice, and the beat that it came with.
     notice: Option<(u64, u32)>,
@@ -77,7 +77,7 @@ impl Detector {
         let mut changes = Vec::new();
         match self.up {
             Some(known) if known == life => return changes,
-            // Another process answers to the name: whatever the old one held is gone, even if nobody noticed it die.
+            // Another process replies to the name: whatever the old one held is gone, even if nobody noticed it die.
             Some(_) => changes.push(Change::Down),
             None => {}
         }
@@ -104,7 +104,7 @@ impl Detector {
         None
     }
 
-    /// A beat of the peer came with this notice. Answers whether it changes what is known.
+    /// A beat of the peer came with this notice. Returns whether it changes what is known.
     pub(crate) fn noted(&mut self, life: Life, sequence: u64, notice: u32) -> bool {
         // A connection that was succeeded may still have old beats.
         if self.up != Some(life) || self.notice.is_some_and(|(last, _)| sequence <= last) {

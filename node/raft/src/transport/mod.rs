@@ -1,10 +1,10 @@
-//! Connections between nodes: four lanes to each peer, signs of life, and calls.
+//! Connections between nodes: four lanes to each peer, heartbeats, and calls.
 //!
 //! A [`Transport`] listens on the peer port (and on the admin socket) and dials every peer it was told of. Frames flow from
 //! the dialer to the listener, so a pair of nodes has two connections per lane. A lane keeps order; a frame is delivered at
 //! most once, and where frames may have been lost both ends learn of it by a [`PeerEvent::Gap`].
 //!
-//! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener answers nothing else.
+//! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener serves nothing else.
 //! With [`TransportConfig::tls`] the challenge runs inside mutual TLS.
 //!
 //! A peer that cannot be dialled is reached through other nodes (see `relay.rs`), so every node that is connected to the
@@ -87,13 +87,13 @@ const WINDOW: u32 = 4 << 20;
 /// Largest message taken from a peer. Callers keep frames below 8 MiB where they can; a client's message, of 512 MiB at most, goes in
 /// one.
 const MAX_MESSAGE: usize = 640 << 20;
-/// Calls answered at once.
+/// Calls served at once.
 const MAX_CALLS: usize = 1024;
 /// Connections accepted at once, those that proved nothing included.
 const MAX_CONNECTIONS: usize = 4096;
 /// Events that a slow receiver may be behind before it misses some.
 const EVENTS: usize = 4096;
-/// Refused strangers are logged at most this often.
+/// Refused unknown peers are logged at most this often.
 const REFUSAL_LOG: Duration = Duration::from_millis(200);
 /// A node that does not go together with this one is logged this often.
 const INCOMPATIBLE_LOG: Duration = Duration::from_secs(60);
@@ -220,7 +220,7 @@ pub(crate) struct Inner {
     noted: watch::Sender<u64>,
     tasks: TaskTracker,
     threads: Threads,
-    /// Where calls are answered: they may take long.
+    /// Where calls are served: they may take long.
     main: Handle,
     unix_socket: Option<PathBuf>,
 }
@@ -378,7 +378,7 @@ impl Transport {
         let _ = self.inner.throttles[lane.number()].set(throttle);
     }
 
-    /// Sets who answers calls.
+    /// Sets who serves calls.
     pub fn on_call(&self, handler: Arc<dyn CallHandler>) {
         *self.inner.call_handler.write() = Some(handler);
     }
@@ -388,7 +388,7 @@ impl Transport {
         self.inner.events.subscribe()
     }
 
-    /// Whether the peer gives signs of life.
+    /// Whether the peer sends heartbeats.
     pub fn is_up(&self, node: NodeId) -> bool {
         let detector = self.inner.detectors.lock().get(&node).cloned();
         detector.is_some_and(|d| d.lock().is_up())
@@ -400,8 +400,8 @@ impl Transport {
         detector.is_some_and(|d| d.lock().has_exited(Instant::now()))
     }
 
-    /// Has all peers know this from now on, also those that come later: it is said with each sign of life, so that no loss of
-    /// a message leaves anybody with something else. The bits' meaning is up to the layer above.
+    /// Has all peers know this from now on, also those that come later: it is said with each heartbeat, so that no loss
+    /// of a message leaves anybody with something else. The bits' meaning is up to the layer above.
     pub fn set_notice(&self, notice: u32) {
         self.inner.notice.store(notice, Ordering::Relaxed);
     }
@@ -540,7 +540,7 @@ impl Inner {
         self.noted.send_modify(|n| *n += 1);
     }
 
-    /// Sends signs of life and judges those of others. Whoever's timer is first has the others follow at once, so that an
+    /// Sends heartbeats and judges those of others. Whoever's timer is first has the others follow at once, so that an
     /// idle node is woken for all of it in one go.
     async fn beat_and_judge(&self) {
         let mut last = Instant::now();

@@ -28,11 +28,11 @@ const SECRET: &str = "warren-secret";
 type Response = http::Response<Body>;
 type ReplyFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// Answers requests to the service.
+/// Replies to requests to the service.
 pub(super) type TestHandler = Box<dyn Fn(http::Request<Body>) -> ReplyFuture + Send + Sync>;
 
 impl Transport {
-    /// Sets who answers the consistency tests. The first call counts.
+    /// Sets who replies to the consistency tests. The first call counts.
     pub fn on_test<T: MetaKv>(&self, service: Arc<T>) {
         let server = MetaKvServer::from_arc(service);
         let replying = move |request| -> ReplyFuture {
@@ -53,7 +53,7 @@ pub(super) fn is_for(request: &http::Request<Body>) -> bool {
     request.uri().path().starts_with(PATH)
 }
 
-/// Answers a request to the tests' service. The work is done where calls are answered.
+/// Replies to a request to the tests' service. The work is done where calls are served.
 pub(super) async fn reply(inner: Arc<Inner>, request: http::Request<Body>) -> Response {
     if !knows_secret(&inner, &request) {
         return Status::unauthenticated("the header `warren-secret` does not hold the cluster's secret").into_http();

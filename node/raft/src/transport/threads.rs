@@ -1,9 +1,9 @@
 //! The threads that serve peers: each has a runtime of its own, with its own share of the connections.
 //!
-//! A runtime whose threads share work wakes a second one for most of what happens, which for signs of life every 100 ms is
+//! A runtime whose threads share work wakes a second one for most of what happens, which for heartbeats every 100 ms is
 //! most of what an idle node costs; and it has client work before it when it is busy. A connection stays on the thread
-//! on which it was opened. Signs of life and what is judged by them have the first, with the control lanes; the other lanes
-//! are spread over the rest.
+//! on which it was opened. Heartbeats and what is judged by them have the first, with the control lanes; the other
+//! lanes are spread over the rest.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,7 +42,7 @@ impl Threads {
         Ok(Threads { runtimes, next: AtomicUsize::new(0), end })
     }
 
-    /// The one for signs of life.
+    /// The one for heartbeats.
     pub(crate) fn first(&self) -> &Handle {
         &self.runtimes[0]
     }

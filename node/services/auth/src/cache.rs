@@ -1,4 +1,4 @@
-//! Answers of the HTTP backend, kept for a fixed time.
+//! Replies of the HTTP backend, kept for a fixed time.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use warren_env::time::Instant;
 
 /// A digest of the request, so that no password is kept.
 pub type Key = [u8; 32];
-/// Bytes that an entry takes besides its answer.
+/// Bytes that an entry takes besides its reply.
 const ENTRY_OVERHEAD: usize = 128;
 
 pub fn key(url: &str, form: &str) -> Key {

@@ -94,7 +94,7 @@ impl Chain {
         Err(reasons)
     }
 
-    /// Forgets the answers that the `cache` backend holds. Open connections keep their own.
+    /// Forgets the replies that the `cache` backend holds. Open connections keep their own.
     pub fn clear_cache(&self) {
         for backend in self.backends() {
             if let Backend::Http(backend) = backend {

@@ -12,7 +12,7 @@ pub enum AuthError {
     /// The token is not acceptable.
     #[error("invalid token: {0}")]
     Token(&'static str),
-    /// A server gave no usable answer.
+    /// A server gave no usable reply.
     #[error("no usable answer from {url}: {reason}")]
     Unavailable {
         /// Without credentials and query.

@@ -18,7 +18,7 @@ const NODE_CACHE_BYTES: usize = 16 << 20;
 /// A connection remembers what it was allowed, or it would ask for every message.
 const SESSION_CACHE_BYTES: usize = 32 << 10;
 const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
-/// Bytes of an answer: a word, and tags or a reason.
+/// Bytes of a reply: a word, and tags or a reason.
 const MAX_RESPONSE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Default)]
@@ -124,7 +124,7 @@ impl HttpBackend {
         Ok(reply.split_whitespace().skip(1).map(str::to_lowercase).collect())
     }
 
-    /// Forgets the answers that connections share.
+    /// Forgets the replies that connections share.
     pub fn clear_cache(&self) {
         if let Some((_, cache)) = &self.cache {
             cache.lock().clear();
@@ -135,7 +135,7 @@ impl HttpBackend {
         self.cache.as_ref()?.1.lock().get(&cache::key(path, form), Instant::now())
     }
 
-    /// Returns an answer that starts with `allow` or `deny`. Failures are never cached.
+    /// Returns a reply that starts with `allow` or `deny`. Failures are never cached.
     fn ask(&self, path: &str, form: &str) -> Result<String, AuthError> {
         let unset = || AuthError::Unavailable { url: format!("auth_http.{path}"), reason: "it is not set".to_owned() };
         let url = self.paths.get(path).ok_or_else(unset)?;
@@ -168,7 +168,7 @@ impl HttpSession {
         HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
     }
 
-    /// Whether the server allows it. Blocks the calling task, and no other, unless the answer is cached.
+    /// Whether the server allows it. Blocks the calling task, and no other, unless the reply is cached.
     pub fn allows(&self, client: &Client, vhost: &str, question: Question<'_>) -> bool {
         let (path, form) = self.request(client, vhost, question);
         let key = cache::key(path, &form);

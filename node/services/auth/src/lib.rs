@@ -1,7 +1,7 @@
 //! Authentication backends.
 //!
 //! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
-//! [`Login`] names the [`Authority`] that answers each later [`Question`]: the internal database, which belongs to the
+//! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
 //! broker, a [`Token`], or an HTTP server. A backend that cannot be reached denies.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]

@@ -136,7 +136,7 @@ impl ChainSettings {
         Ok(Entry { authn: self.backend(authn)?, authz: (authn != authz).then(|| self.backend(authz)).transpose()? })
     }
 
-    /// Only the HTTP backend gains from a cache: the others answer from memory.
+    /// Only the HTTP backend gains from a cache: the others decide from memory.
     fn backend(&self, (kind, cached): (Kind, bool)) -> Result<Backend, SettingError> {
         match kind {
             Kind::Internal => Ok(Backend::Internal),

@@ -1,4 +1,4 @@
-//! A node's part in [placement](crate::placement): it claims its jobs, and answers claims while it coordinates.
+//! A node's part in [placement](crate::placement): it claims its jobs, and replies to claims while it coordinates.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl Claimant {
         self.claim(Claim::default()).await;
     }
 
-    /// Answers a claim. `None` unless this node coordinates.
+    /// Replies to a claim. `None` unless this node coordinates.
     pub fn grant(&self, node: NodeId, claim: Claim) -> Option<HashSet<JobId>> {
         (self.coordinating_node()? == self.broker.me())
             .then(|| self.coordinator.lock().grant(node, claim, &self.nodes(), Instant::now()))

@@ -6,7 +6,8 @@ use warren_env::time::Instant;
 
 use crate::{ApiError, Response};
 
-/// Records a request that has ended. An adapter calls this for one that it answers without [`handle`](crate::handle).
+/// Records a request that has ended. An adapter calls this for one that it replies to without
+/// [`handle`](crate::handle).
 pub fn report(
     broker: &Broker,
     caller: &Context,

@@ -58,7 +58,7 @@ pub enum Own {
     Wait,
     /// Asks until enough nodes are up.
     AwaitOnlineNodes,
-    /// Whether the process answers.
+    /// Whether the process replies.
     Ping,
     /// Stops the node and may wait for its end.
     Stop,

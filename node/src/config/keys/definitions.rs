@@ -54,7 +54,7 @@ fn two<'k>(parts: &[&'k str]) -> (&'k str, &'k str) {
     (part(0), part(1))
 }
 
-/// A file or a folder. The same one may be named by more than one key.
+/// A file or a directory. The same one may be named by more than one key.
 fn load_definitions(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     let path = value::readable_file(text)?;
     if !draft.settings.definitions.paths.contains(&path) {

@@ -134,7 +134,7 @@ impl Api {
         Ok(self.get("overview")?["product_name"] == "Warren")
     }
 
-    /// The ports on which the cluster serves a protocol, first that of the node which answers.
+    /// The ports on which the cluster serves a protocol, first that of the node which replies.
     pub fn ports(&self, protocol: &str) -> Result<Vec<u16>> {
         let overview = self.get("overview")?;
         let listeners = overview["listeners"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! A connection with one channel: the handshake, and requests whose answers are awaited one by one. The hot loops of
+//! A connection with one channel: the handshake, and requests whose replies are awaited one by one. The hot loops of
 //! producers and consumers then use its socket and inbox directly.
 
 use std::io;
@@ -16,7 +16,7 @@ use warren_proto::amqp091::{
 use super::inbox::Inbox;
 use crate::Uri;
 
-/// How long a broker may take to answer a request. Declaring queues on a loaded cluster takes seconds.
+/// How long a broker may take to reply to a request. Declaring queues on a loaded cluster takes seconds.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 pub use warren_client::amqp091::CHANNEL;
 
@@ -100,7 +100,7 @@ impl Connection {
         .await
     }
 
-    /// Asks for deliveries. The answer may come after the first of them, so it is left to the caller's loop.
+    /// Asks for deliveries. The reply may come after the first of them, so it is left to the caller's loop.
     pub async fn consume(&mut self, queue: &str, no_ack: bool, replay: bool) -> io::Result<()> {
         let arguments = if replay { FieldTable::new().with("x-stream-offset", "first") } else { FieldTable::new() };
         BasicConsume { queue: ShortStr::truncated(queue), no_ack, arguments, ..Default::default() }
@@ -108,7 +108,7 @@ impl Connection {
         self.send().await
     }
 
-    /// Says goodbye. A broker that does not answer within a second is left.
+    /// Says goodbye. A broker that does not reply within a second is left.
     pub async fn close(mut self) {
         let close = ConnectionClose { reply_code: 200, reply_text: ShortStr::from_static("bye"), ..Default::default() };
         close.write_frame(0, &mut self.out);

@@ -127,7 +127,7 @@ struct Deliveries {
     last: u64,
     /// Nothing came for [`IDLE`].
     idle: bool,
-    /// A `basic.get` is not answered yet.
+    /// A `basic.get` has no reply yet.
     awaits_get: bool,
     tag: u64,
     redelivered: bool,

@@ -11,12 +11,12 @@ const CHUNK: usize = 256 * 1024;
 const MAX_FRAME: usize = 16 << 20;
 const HEAD: usize = 7;
 
-/// A frame in the buffer: its type octet and payload.
+/// A frame in the buffer: its type byte and payload.
 #[derive(Debug, Clone, Copy)]
 pub struct RawFrame<'a> {
-    /// The type octet.
+    /// The type byte.
     pub kind: u8,
-    /// The bytes between head and end octet.
+    /// The bytes between head and end byte.
     pub payload: &'a [u8],
 }
 

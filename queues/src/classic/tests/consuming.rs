@@ -134,7 +134,7 @@ fn a_consumer_that_is_cut_off_requeues_what_it_holds_and_goes_on_when_it_is_back
     assert!(h.names().is_empty());
     h.apply(Command::NodeUp { node: NodeId(2) });
     assert_eq!(h.names(), ["1", "2"]);
-    // It had them before, under other numbers, whose answers mean nothing now.
+    // It had them before, under other numbers, whose settlements mean nothing now.
     assert!(h.delivered().iter().all(|(to, d)| *to == key && d.redelivered && d.msg_id >= 2));
     h.apply(settle(key, [0, 1]));
     assert_eq!(h.queue.overview().unacked, 2);

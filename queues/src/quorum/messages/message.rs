@@ -61,13 +61,13 @@ pub(in crate::quorum) struct Message {
     pub extra: Option<Box<Extra>>,
     /// Bytes of body.
     pub size: u32,
-    /// Times that it was given back.
+    /// Times that it was requeued.
     pub acquired_count: u32,
     /// Those of them that count as failed, in this queue: what the delivery limit looks at.
     pub delivery_count: u32,
     /// When it must have been handed out.
     pub expiry: When,
-    /// While a consumer holds it: when that must have answered.
+    /// While a consumer holds it: when that must have settled it.
     pub deadline: When,
 }
 

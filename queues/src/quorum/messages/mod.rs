@@ -22,7 +22,7 @@ pub(super) use packed::PackedFifo;
 /// Log bytes that a dead enqueue frees beyond its body.
 const ENQUEUE_OVERHEAD: u64 = 256;
 
-/// How a message is given back.
+/// How a message is requeued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReturnRule {
     pub failed: bool,
@@ -82,9 +82,9 @@ pub(super) struct Totals {
 pub(super) struct Messages {
     /// Never handed out.
     lanes: Lanes,
-    /// Given back, in the order of their return; served before the lanes.
+    /// Requeued, in the order of their return; served before the lanes.
     returns: VecDeque<Message>,
-    /// Given back and not ready before their time.
+    /// Requeued and not ready before their time.
     delayed: BTreeMap<(u64, Reference), Message>,
     totals: Totals,
     /// Not state: how many in the lanes and returns have an expiry time.
@@ -261,7 +261,7 @@ impl Messages {
         self.reclaimed(u64::from(message.size) + ENQUEUE_OVERHEAD);
     }
 
-    /// A held message comes back. It is answered, and nowhere, if it has come back too often.
+    /// A held message comes back. It is returned to the caller, and is nowhere, if it has come back too often.
     pub fn requeue(&mut self, mut message: Message, rule: &ReturnRule) -> Option<Message> {
         self.not_held(&message);
         message.deadline = When::NEVER;
@@ -293,7 +293,7 @@ impl Messages {
         self.returns.push_back(message);
     }
 
-    /// Drops all that is ready. Answers how many.
+    /// Drops all that is ready. Returns how many.
     pub fn purge(&mut self) -> u64 {
         let count = self.ready();
         self.reclaimed(self.totals.ready_bytes + count * ENQUEUE_OVERHEAD);
@@ -304,7 +304,7 @@ impl Messages {
         count
     }
 
-    /// Drops all that is delayed. Answers how many.
+    /// Drops all that is delayed. Returns how many.
     pub fn purge_delayed(&mut self) -> u64 {
         let count = self.delayed.len() as u64;
         self.reclaimed(self.totals.delayed_bytes + count * ENQUEUE_OVERHEAD);

@@ -182,7 +182,7 @@ fn a_consumer_that_attaches_again_is_served_again() {
     assert_eq!(released(&m), [(key, vec![0], false)]);
     assert_eq!(m.attach(&consumer(1, "c"), 1), key);
     assert_eq!(m.delivered().len(), 1);
-    // A late answer to what was taken is nobody's.
+    // A late settlement of what was taken is nobody's.
     m.settle(key, [0]);
     assert_eq!(m.queue.overview().unacked, 1);
 }

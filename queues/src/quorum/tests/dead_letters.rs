@@ -113,7 +113,7 @@ fn kept_messages_wait_for_the_worker_in_the_order_of_their_deaths() {
 
 #[test]
 fn a_newer_worker_gets_what_the_older_one_had_first_and_under_new_ids() {
-    // Acceptance 30: nothing is lost when the worker is, whoever answers late.
+    // Acceptance 30: nothing is lost when the worker is, whoever settles late.
     let mut m = keeping();
     discard(&mut m, 4);
     attach_worker(&mut m, WORKER, 3);

@@ -1,4 +1,4 @@
-//! Messages that are given back and not ready at once.
+//! Messages that are requeued and not ready at once.
 
 use super::*;
 

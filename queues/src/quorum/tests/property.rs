@@ -140,7 +140,7 @@ impl Run {
         self.check_told(&command);
     }
 
-    /// What the host takes from the answer and the effects.
+    /// What the host takes from the reply and the effects.
     fn hear(&mut self, reply: &Reply) {
         if let Reply::Attached { key, active, .. } = reply {
             self.turns.insert(*key, *active);

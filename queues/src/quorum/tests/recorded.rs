@@ -43,7 +43,7 @@ fn path(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/quorum/tests/recorded").join(file)
 }
 
-/// Numbers that stand for an answer, a delivery or a drop; a new one gets new numbers, and none is ever changed.
+/// Numbers that stand for a reply, a delivery or a drop; a new one gets new numbers, and none is ever changed.
 fn outcome(reply: &Reply, effects: &Effects) -> u32 {
     let mut hash = 0x811c_9dc5u32;
     let mut note = |numbers: &[u64]| {
@@ -203,7 +203,7 @@ fn record(config: Config, seed: u64, version: impl Fn(u64) -> MachineVersion) ->
         for _ in 0..1 + random(4) {
             let position = batch.len() as u16;
             let command = command(&random_op(&mut random), &model, ts_ms);
-            // Forms that the version does not know are recorded too: they are answered, and change nothing.
+            // Forms that the version does not know are recorded too: they get a reply, and change nothing.
             let written = if random(8) == 0 { MV2 } else { version };
             let mut bytes = BytesMut::new();
             command.encode(written, &mut bytes);

@@ -71,7 +71,7 @@ pub struct ImportError {
     pub what: String,
     /// What is wrong with it.
     pub why: String,
-    /// No majority of the metadata answered.
+    /// No majority of the metadata replied.
     pub timed_out: bool,
 }
 
@@ -86,7 +86,7 @@ struct Run<'a> {
     user: Arc<str>,
 }
 
-/// The write of an object and its octets; `None` where nothing is to be done.
+/// The write of an object and its bytes; `None` where nothing is to be done.
 type Made = Result<Option<(Write, usize)>, Rejection>;
 
 impl Broker {

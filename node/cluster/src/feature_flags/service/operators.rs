@@ -14,7 +14,7 @@ use crate::feature_flags::registry::{FlagId, Properties};
 use crate::feature_flags::states::State;
 use crate::metadata::Metadata;
 
-/// How long a node has to answer about others.
+/// How long a node has to reply about others.
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl FeatureFlags {

@@ -41,7 +41,7 @@ impl FeatureFlags {
         });
     }
 
-    /// Answers a controller.
+    /// Replies to a controller.
     async fn reply_to_ask(&self, payload: &[u8], replies: &Replies) {
         let ask: Ask = match serde_json::from_slice(payload) {
             Ok(ask) => ask,
@@ -74,7 +74,7 @@ impl FeatureFlags {
             Ok(guest) => guest,
             Err(error) => return replies.fail("unreadable", error.to_string()).await,
         };
-        // An answer that is certain needs no turn.
+        // A result that is certain needs no turn.
         if let Err(why) = check_compatible(&guest, &self.inventories().await) {
             return replies.fail(why.word(), why.to_string()).await;
         }
@@ -101,8 +101,8 @@ impl FeatureFlags {
     }
 }
 
-/// Has the cluster at an address check that it goes together with a node, and waits for the node's turn to join. Answers what the
-/// cluster has enabled; no feature flag changes there while the second part of the answer is kept.
+/// Has the cluster at an address check that it goes together with a node, and waits for the node's turn to join.
+/// Returns what the cluster has enabled; no feature flag changes there while the second part of the result is kept.
 pub(crate) async fn join_turn(
     guest: Inventory,
     transport: &Transport,

@@ -1,4 +1,4 @@
-//! Methods that only concern the session: answers to deliveries, qos, confirm and transaction modes.
+//! Methods that only concern the session: settlements, qos, confirm and transaction modes.
 
 use warren_broker::Settlement;
 use warren_proto::amqp091::{
@@ -10,7 +10,7 @@ use super::{Channel, Context};
 use crate::errors::from_broker;
 
 impl Channel {
-    /// Handles one of them and says what to answer.
+    /// Handles one of them and says what to reply.
     pub(super) fn basic(&mut self, method: Method, context: &Context) -> Result<Option<Method>, ProtocolError> {
         match method {
             Method::BasicAck(ack) => self.settle(ack.delivery_tag, ack.multiple, Settlement::Ack),

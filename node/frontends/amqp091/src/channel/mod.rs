@@ -60,9 +60,9 @@ pub enum Step {
     Close,
 }
 
-/// What a slow method is answered with.
+/// The reply to a slow method.
 pub enum MethodReply {
-    /// Nothing: the client asked for no answer.
+    /// Nothing: the client asked for no reply.
     Silence,
     /// A method.
     Method(Method),
@@ -232,7 +232,7 @@ impl Channel {
             | Method::BasicGet(_) => Ok(self.in_order(method, context)),
             Method::BasicCancel(cancel) => Ok(self.cancel(cancel, context, egress)),
             Method::ChannelClose(_) => Ok(Step::Close),
-            // The client's answers to what the server sent on its own.
+            // The client's replies to what the server sent on its own.
             Method::BasicCancelOk(_) | Method::ChannelFlowOk(_) => Ok(Step::Done),
             Method::TxCommit(_) => self.commit(context, egress),
             Method::ChannelOpen(_) => Err(ProtocolError::new(ReplyCode::ChannelError, "second 'channel.open' seen")),
@@ -297,7 +297,7 @@ impl Channel {
         });
     }
 
-    /// Whether something waits for an answer.
+    /// Whether something waits for a reply.
     pub fn is_waiting(&self) -> bool {
         self.wait.is_some() || self.session.is_waiting()
     }

@@ -33,7 +33,7 @@ impl Channel {
         self.session.submit(&route, message, options).map_err(from_broker)
     }
 
-    /// Answers a passive declare of the exchange of puts.
+    /// Replies to a passive declare of the exchange of puts.
     pub(super) fn offer_puts(&self, declare: &ExchangeDeclare) -> Result<MethodReply, ProtocolError> {
         self.publisher.check_put().map_err(from_broker)?;
         Ok(if declare.nowait { MethodReply::Silence } else { MethodReply::Method(ExchangeDeclareOk::default().into()) })

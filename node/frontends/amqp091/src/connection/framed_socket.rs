@@ -241,7 +241,7 @@ impl FramedSocket {
         &self.transport.input
     }
 
-    /// Reads one frame; for the handshake, where one is answered at a time. Heartbeats are skipped.
+    /// Reads one frame; for the handshake, where each waits for the reply to the one before. Heartbeats are skipped.
     pub async fn read_frame(&mut self) -> Result<Result<Frame, ProtocolError>, FramedError> {
         loop {
             match self.limits.decode(&mut self.transport.input) {

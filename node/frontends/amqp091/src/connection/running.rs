@@ -35,7 +35,7 @@ use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
 use busy::{Busy, Late, Operation};
 
-/// How often channels are looked at while something of theirs waits for an answer.
+/// How often channels are looked at while something of theirs waits for a reply.
 const TICK: Duration = Duration::from_millis(100);
 /// The same after a long time in which nothing happened.
 const LONGEST_TICK: Duration = Duration::from_millis(3200);
@@ -49,7 +49,7 @@ enum Slot {
     Open(Box<Channel>),
     /// The channel is at something slow, and what comes for it waits.
     Busy(Box<Busy>),
-    /// `channel.close` was sent: everything is ignored until the client has answered.
+    /// `channel.close` was sent: everything is ignored until the client has replied.
     Closing,
 }
 
@@ -117,7 +117,7 @@ pub struct Running {
     blocked: Option<Blocked>,
     /// The client wants to hear of that.
     tell_blocked: bool,
-    /// Something happened since the last tick, or waits for an answer.
+    /// Something happened since the last tick, or waits for a reply.
     active: bool,
     /// Something waited for messages at the last tick, or buffers are still to be freed.
     waiting: bool,
@@ -349,7 +349,7 @@ impl Running {
         if frame.kind == FrameKind::Method {
             match Method::decode(&frame.payload)? {
                 Method::ChannelOpen(open) => return self.open_channel(number, open),
-                // An answer to a close that crossed the client's own.
+                // A reply to a close that crossed the client's own.
                 Method::ChannelCloseOk(_) => return Ok(()),
                 _ => {}
             }
@@ -421,7 +421,7 @@ impl Running {
                 Err(End::ClosedByClient)
             }
             Method::ConnectionUpdateSecret(update) => self.update_secret(&update),
-            // Answers a close that is not ours any more.
+            // Replies to a close that is not ours any more.
             Method::ConnectionCloseOk(_) => Ok(()),
             other => {
                 let (class, id) = other.ids();

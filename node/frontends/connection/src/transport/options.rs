@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A protocol's buffer sizes, in bytes, and its patience at the end.
+/// A protocol's buffer sizes, in bytes, and its timeout for closing.
 #[derive(Debug)]
 pub struct TransportOptions {
     /// The room made for the first read, and for the first after an idle time.

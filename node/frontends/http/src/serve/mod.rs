@@ -52,7 +52,7 @@ impl Default for ServeOptions {
     }
 }
 
-/// A connection handler that answers requests with `router`.
+/// A connection handler that replies to requests with `router`.
 pub fn serve(router: Router, options: ServeOptions) -> Handler {
     let compression = CompressionLayer::new().gzip(options.compress).quality(CompressionLevel::Fastest);
     let router = router.layer(compression.compress_when(SizeAbove::new(1024)));

@@ -1,4 +1,4 @@
-//! Reports by name the queues that the store found damaged.
+//! Reports by name the queues that the store found corrupted.
 
 use warren_classic_store::Corruption;
 use warren_cluster::metadata::Metadata;

@@ -70,7 +70,7 @@ impl ClassicQueue {
         self.send(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
     }
 
-    /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until their targets answer.
+    /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until their targets reply.
     pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State) {
         while state.machine.dead_letters().0 > 0 && !state.outlet_busy {
             if self.cx.dead_letters.is_stopping()

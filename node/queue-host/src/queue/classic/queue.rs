@@ -42,7 +42,7 @@ pub(super) struct State {
     pub sessions: BTreeSet<SessionRef>,
     pub purges: RecentPurges,
     pub outlet: Outlet,
-    /// The body sizes of dead letters that the outlet has and their targets have not answered, by position.
+    /// The body sizes of dead letters that the outlet has and their targets have not confirmed, by position.
     pub dead_lettering: BTreeMap<u64, u32>,
     /// The outlet has not read all of them yet.
     pub outlet_busy: bool,

@@ -251,7 +251,7 @@ pub fn refuse(
             QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation, .. } => {
                 correlations.push(*correlation)
             }
-            // Its consumer takes no deliveries until a leader has answered.
+            // Its consumer takes no deliveries until a leader has replied.
             QueueItem::Redeliver { .. } => misdirected = !busy,
             // Said again with the queue's next ping.
             QueueItem::Ended => {}

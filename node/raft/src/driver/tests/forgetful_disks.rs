@@ -11,7 +11,7 @@ fn forgets(c: &mut Cluster, node: usize, then: &Memory) {
     c.start(node);
 }
 
-/// A cluster whose first follower will have forgotten ten entries, which the others keep; answers the leader, that
+/// A cluster whose first follower will have forgotten ten entries, which the others keep; returns the leader, that
 /// follower, and what its disk had before.
 fn about_to_forget(seed: u64, config: fn(&mut DriverConfig)) -> (Cluster, usize, usize, Memory) {
     let mut c = Cluster::new(3, 3, seed, config);

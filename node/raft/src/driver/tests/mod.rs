@@ -586,7 +586,7 @@ fn who_joins_a_member_that_was_left_alone_does_not_count_those_that_are_lost() {
             c.start(left);
         }
         serves_alone(&mut c, left);
-        // A node that lost its data joins as another member, and is told the founders, as the broker does.
+        // A node that lost its data joins as another member, and is told the initial members, as the broker does.
         let initial_members = c.voters(3);
         c.start_anew(2, initial_members);
         let new = Member { uid: c.nodes[2].uid, node: c.nodes[2].id, role: MemberRole::Promotable { target: 0 } };
@@ -673,7 +673,7 @@ fn messages_to_or_from_another_incarnation_are_dropped() {
         c.driver(follower).step(from, message);
         c.poll(follower);
     }
-    // A stranger asks for a vote in a much later term.
+    // An unknown peer asks for a vote in a much later term.
     let vote = warren_proto::peer::RaftMessage {
         from_uid: 77,
         to_uid: before.me.0,

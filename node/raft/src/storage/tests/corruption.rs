@@ -198,7 +198,7 @@ fn numbers_that_no_log_reaches_are_refused() {
     }
 }
 
-/// Acknowledged records are behind the damage, so the store must not open without them.
+/// Acknowledged records are behind the corruption, so the store must not open without them.
 #[test]
 fn any_corruption_before_the_last_record_of_the_log_is_refused() {
     let dir = TempDir::new().unwrap();
@@ -430,7 +430,7 @@ fn a_corrupted_file_that_stops_background_work_is_named_and_refused_at_the_next_
     let store = open(&dir);
     assert!(matches!(store.snapshot(G), Err(StoreError::Corrupt(_))));
     append(&store, GroupId(8), entries(1..=5, 1, 10));
-    // A file around the damaged one, so that the two are merged.
+    // A file around the corrupted one, so that the two are merged.
     store.write(&[Write::Create(record(GroupId(6)))]).unwrap();
     append(&store, GroupId(6), entries(1..=5, 1, 10));
     for group in [GroupId(6), GroupId(8)] {

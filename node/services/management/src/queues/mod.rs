@@ -207,7 +207,8 @@ pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
     }
 }
 
-/// Whether a queue without a member on this node runs if its members that are down have no vote. Founders have one.
+/// Whether a queue without a member on this node runs if its members that are down have no vote. Initial members have
+/// one.
 fn may_be_running(broker: &Broker, target: &QueueTarget) -> bool {
     let members = target.members();
     let up = members.iter().filter(|member| peers::is_up(broker, member.node)).count();

@@ -117,7 +117,7 @@ impl End {
         Ok(End { client, stream: stream.clone() })
     }
 
-    /// Without the figures that an empty stream lacks.
+    /// Without the stats that an empty stream lacks.
     async fn stats(&mut self) -> io::Result<BTreeMap<Bytes, u64>> {
         let mut reply = self.client.call(key::STREAM_STATS, Code::Ok, |frame| frame.string(&self.stream)).await?;
         let mut stats = BTreeMap::new();

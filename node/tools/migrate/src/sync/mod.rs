@@ -37,7 +37,7 @@ pub enum TargetError {
     /// An object is at fault; requests for others may succeed.
     #[error("{0}")]
     Rejected(String),
-    /// The cluster did not answer, or has no quorum.
+    /// The cluster did not reply, or has no quorum.
     #[error("{0}")]
     Unavailable(String),
 }

@@ -35,7 +35,7 @@ pub struct Outcome {
     pub without_puts: bool,
 }
 
-/// Deliveries of one queue that are neither moved nor given back.
+/// Deliveries of one queue that are neither moved nor requeued.
 #[derive(Default)]
 struct Held {
     /// To be published, oldest first.

@@ -158,7 +158,7 @@ impl Running {
         Ok(())
     }
 
-    /// Ends a channel: its session first, then the client is answered, or told why.
+    /// Ends a channel: its session first, then the client gets a reply, or is told why.
     pub(super) fn close_channel(&mut self, number: u16, error: Option<ProtocolError>) -> Result<(), End> {
         self.end_batch()?;
         let Some(Slot::Open(channel)) = self.channels.remove(&number) else { return Ok(()) };
@@ -189,7 +189,7 @@ impl Running {
                 match reply {
                     Ok(reply) => self.reply(number, reply),
                     Err(error) => {
-                        // Publishes that were answered meanwhile are not to be given up.
+                        // Publishes that got a reply meanwhile are not to be given up.
                         self.catch_up(number, &mut busy);
                         self.fault(number, error)?;
                     }
