@@ -46,7 +46,7 @@ id!(
     u64
 );
 id!(
-    /// How a group interprets its log (spec: quorum-queues.md, section 11).
+    /// How a group interprets its log.
     MachineVersion,
     u16
 );

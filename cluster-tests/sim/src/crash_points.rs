@@ -70,7 +70,7 @@ impl Point {
     }
 }
 
-/// See the module's head.
+/// Decides at which step of its work a simulated node crashes.
 pub(crate) struct CrashPoints {
     random: Random,
     /// The next node that comes to this point dies there.

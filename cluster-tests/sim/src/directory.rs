@@ -27,7 +27,7 @@ struct Seat {
     since: u64,
 }
 
-/// See the module's head.
+/// The members of each group, and the changes of membership that are under way.
 #[derive(Default)]
 pub(crate) struct Directory {
     seats: BTreeMap<(GroupId, usize), Seat>,

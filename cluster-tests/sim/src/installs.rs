@@ -31,7 +31,7 @@ pub enum Step {
 /// All steps, in order.
 pub const STEPS: [Step; 5] = [Step::Offered, Step::Arrived, Step::Staged, Step::Switching, Step::Switched];
 
-/// See the module's head.
+/// The snapshot installations in progress, and the faults planned for them.
 pub(crate) struct Installs {
     random: Random,
     /// By receiver and group: the sender, the last step and its time.

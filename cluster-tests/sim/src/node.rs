@@ -9,7 +9,7 @@ use warren_raft::driver::{Driver, EntryCache};
 use crate::disk::SimDisk;
 use crate::member::{Member, Said};
 
-/// See the module's head.
+/// A simulated node: its disk, and its process while it runs.
 pub struct Node {
     /// Its name.
     pub id: NodeId,

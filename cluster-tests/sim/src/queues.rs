@@ -13,7 +13,7 @@ const COMMON_PRIORITIES: [Option<u8>; 6] = [None, None, None, Some(4), Some(5), 
 /// Others, which the newest version tells apart.
 const ALL_PRIORITIES: [Option<u8>; 8] = [None, None, Some(0), Some(3), Some(9), Some(10), Some(31), Some(200)];
 
-/// See the module's head.
+/// A queue's configuration, workload and dead-letter target, drawn from the seed.
 #[derive(Debug, Clone, Default)]
 pub struct QueuePlan {
     /// Its configuration.

@@ -104,7 +104,7 @@ struct PendingRead {
     least: u64,
 }
 
-/// See the module's head.
+/// The whole state of one simulated run.
 pub struct World {
     pub(crate) plan: Plan,
     pub(crate) now_us: u64,

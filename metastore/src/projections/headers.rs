@@ -1,4 +1,4 @@
-//! Headers exchanges: binding arguments against message headers (spec: broker-model.md, section 3).
+//! Headers exchanges: binding arguments against message headers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! From an exchange, routing keys and headers to queues (spec: broker-model.md, section 3).
+//! From an exchange, routing keys and headers to queues.
 
 #![allow(clippy::disallowed_types, reason = "sets of what was met, which nobody lists")]
 

@@ -1,5 +1,4 @@
-//! Topic exchanges: a trie of the words of binding keys, one for each exchange (spec: metadata-store.md, section 7;
-//! edge cases: broker-model.md, section 3).
+//! Topic exchanges: a trie of the words of binding keys, one for each exchange.
 //!
 //! The empty key has no words; otherwise there is one word more than dots, and words may be empty. `*` stands for one
 //! word, `#` for any number. Persistent: a view shares all but the changed branches with the one before.

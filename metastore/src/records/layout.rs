@@ -1,4 +1,4 @@
-//! Where records lie (spec: metadata-store.md, section 6), and what lies at a path.
+//! Where records lie, and what lies at a path.
 
 use std::sync::Arc;
 

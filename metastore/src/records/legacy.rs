@@ -1,4 +1,4 @@
-//! Where RabbitMQ's older, table-based store keeps each record (spec: migration.md, parts A1 and B6): the table, and the
+//! Where RabbitMQ's older, table-based store keeps each record: the table, and the
 //! key in it, as a term. The migration reads and writes by these.
 
 use std::sync::Arc;

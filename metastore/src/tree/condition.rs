@@ -1,4 +1,4 @@
-//! Conditions on one node (spec: metadata-store.md, section 2).
+//! Conditions on one node.
 
 use warren_proto::ids::Reference;
 

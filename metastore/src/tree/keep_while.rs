@@ -1,5 +1,4 @@
-//! Conditions that a node attaches to other nodes: it goes when they no longer hold (spec: metadata-store.md,
-//! section 5).
+//! Conditions that a node attaches to other nodes: it goes when they no longer hold.
 
 use super::Tree;
 use super::condition::Condition;

@@ -1,4 +1,4 @@
-//! Questions about what a node's payload says: `data_matches` (spec: metadata-store.md, section 2).
+//! Questions about what a node's payload says: `data_matches`.
 //!
 //! Fields have names and types; [`records`](crate::records) knows those of each kind of payload. A payload that cannot be
 //! read has no fields, and a question about a field that is not there yields false.

@@ -1,4 +1,4 @@
-//! Paths and patterns as people write them: `/:vhosts/prod/:queues/my%2Fq` (spec: metadata-store.md, section 1.1).
+//! Paths and patterns as people write them: `/:vhosts/prod/:queues/my%2Fq`.
 //!
 //! Components are separated by `/`; a symbol begins with `:`; bytes of a name may be percent-encoded, and `/`, `%`, `*`
 //! and a leading `:` must be. `.` is the place itself and `..` what lies above it; above the root there is the root. In

@@ -1,4 +1,4 @@
-//! Declarative transactions (spec: metadata-store.md, section 4).
+//! Declarative transactions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

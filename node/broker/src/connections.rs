@@ -278,7 +278,7 @@ impl Connection {
     }
 }
 
-/// See the module's head.
+/// The registry of this node's client connections.
 #[derive(Debug, Default)]
 pub struct Connections {
     next: AtomicU64,

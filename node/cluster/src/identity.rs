@@ -1,4 +1,4 @@
-//! What clients and operators are told about this product (spec: README.md, section 6).
+//! What clients and operators are told about this product.
 
 use warren_metastore::records::QueueKind;
 

@@ -40,7 +40,7 @@ struct PendingCommand {
     sent: bool,
 }
 
-/// See the module's head.
+/// A simulated consumer of one queue, with the deliveries that it has not settled.
 pub struct Consumer {
     group: GroupId,
     aim: Aim,

@@ -39,7 +39,7 @@ struct Open {
     sent_us: Option<u64>,
 }
 
-/// See the module's head.
+/// A simulated metadata client, which predicts the reply to each of its requests.
 pub struct MetadataClient {
     origin: u64,
     members: Vec<NodeId>,

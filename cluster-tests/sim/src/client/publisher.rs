@@ -21,7 +21,7 @@ const ASK_US: u64 = 800_000;
 /// The first number of a refused message, which the queue never sees.
 const REFUSED: u64 = 1 << 23;
 
-/// See the module's head.
+/// A simulated publisher, with the messages that are not confirmed yet.
 pub struct Publisher {
     group: GroupId,
     aim: Aim,

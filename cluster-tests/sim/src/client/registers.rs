@@ -38,7 +38,7 @@ struct Open {
     sent: u32,
 }
 
-/// See the module's head.
+/// A simulated client of shared registers, whose calls are checked for linearizability.
 pub struct RegisterClient {
     origin: u64,
     members: Vec<NodeId>,

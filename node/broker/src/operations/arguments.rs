@@ -1,4 +1,4 @@
-//! The arguments of queues (spec: broker-model.md, section 4; quorum-queues.md, section 9).
+//! The arguments of queues.
 //!
 //! An argument whose meaning Warren does not have yet is refused, never ignored: a queue that quietly lacks its limit or
 //! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning, because

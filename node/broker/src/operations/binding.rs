@@ -1,4 +1,4 @@
-//! Binding queues and exchanges to exchanges (spec: amqp091.md, sections 5 and 6; broker-model.md, section 3).
+//! Binding queues and exchanges to exchanges.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Declaring and deleting exchanges (spec: amqp091.md, section 5).
+//! Declaring and deleting exchanges.
 
 use warren_cluster::events::Attributed;
 use warren_cluster::metadata::WriteError;

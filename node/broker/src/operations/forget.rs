@@ -1,5 +1,4 @@
-//! Taking a node that has ended for good out of the cluster (spec: operations.md, section 2.1; quorum-queues.md, section
-//! 10.1; metadata-store.md, section 10).
+//! Taking a node that has ended for good out of the cluster.
 //!
 //! The order is what makes a repetition finish an interrupted attempt: first its members leave the quorum queues, which is
 //! the caller's part, since it may be long; then the queues that lived on it alone go; then its member of the metadata

@@ -1,5 +1,4 @@
-//! Maintenance: a node gives up what it leads, so that it can be stopped without anybody noticing (spec: operations.md,
-//! section 6.4).
+//! Maintenance: a node gives up what it leads, so that it can be stopped without anybody noticing.
 //!
 //! The mark is a record in the metadata, which every node sees. The node itself keeps to it for as long as it is there: what
 //! comes to lead here all the same, since nobody else could at that moment, is handed over when somebody can.

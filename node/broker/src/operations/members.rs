@@ -1,4 +1,4 @@
-//! Members of quorum queues, and who leads them (spec: quorum-queues.md, section 10.1).
+//! Members of quorum queues, and who leads them.
 //!
 //! A member is first written into the queue's record, so that its node starts it, and then added to the group by the
 //! group's leader, as one without a vote that gets one when it has caught up. To remove one goes the other way round:

@@ -1,4 +1,4 @@
-//! Setting and clearing policies and runtime parameters (spec: broker-model.md, section 5).
+//! Setting and clearing policies and runtime parameters.
 
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -1,4 +1,4 @@
-//! Declaring, deleting and purging queues, and finding them for consumers (spec: amqp091.md, section 6).
+//! Declaring, deleting and purging queues, and finding them for consumers.
 
 mod redeclare;
 

@@ -1,5 +1,4 @@
-//! What the leaders of quorum queues do about their queues' records and members without being asked (spec:
-//! quorum-queues.md, section 10.1).
+//! What the leaders of quorum queues do about their queues' records and members without being asked.
 //!
 //! The group knows who belongs to it; a queue's record says who should. They differ for as long as a change is under way,
 //! and for longer where whoever made it died half way. A leader that sees the same difference several times in a row

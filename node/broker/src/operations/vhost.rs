@@ -1,4 +1,4 @@
-//! Creating virtual hosts, with what the configuration gives to new ones (spec: operations.md, section 3.2).
+//! Creating virtual hosts, with what the configuration gives to new ones.
 
 use serde_json::{Map, Value};
 use warren_metastore::machine::Write;

@@ -1,4 +1,4 @@
-//! Memory and disk alarms (spec: operations.md, section 6.1): while any node of the cluster is short of one of them, clients
+//! Memory and disk alarms: while any node of the cluster is short of one of them, clients
 //! publish nowhere.
 //!
 //! Every node measures itself, and says what it is short of with each of its heartbeats. Each compares what all say

@@ -1,5 +1,4 @@
-//! The flags of this version, by the names that RabbitMQ's operators and tools know (spec: feature-flags.md, sections 6
-//! and 7).
+//! The flags of this version, by the names that RabbitMQ's operators and tools know.
 
 use super::registry::{Entry, Phase, Properties, RequireLevel, Stability};
 

@@ -1,4 +1,4 @@
-//! Enabling flags on all nodes (spec: feature-flags.md, sections 3 and 5).
+//! Enabling flags on all nodes.
 //!
 //! One controller in the cluster works at a time: it takes a lease on every running node, in the order of their names. A
 //! flag is first *being decided* on every node that has it off; its callbacks run there, all at once; then it is enabled on

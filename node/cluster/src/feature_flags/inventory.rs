@@ -1,4 +1,4 @@
-//! What nodes tell each other of their flags, and whether they can be one cluster (spec: feature-flags.md, section 4).
+//! What nodes tell each other of their flags, and whether they can be one cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -149,7 +149,7 @@ pub struct Description {
     pub denied: BTreeSet<String>,
 }
 
-/// See the module's head.
+/// This node's feature flags, and its side of the protocol that enables them.
 pub struct Member {
     description: Description,
     states: Arc<States>,

@@ -1,4 +1,4 @@
-//! Feature flags and deprecated features (spec: feature-flags.md).
+//! Feature flags and deprecated features.
 //!
 //! A flag says whether a change of messages between nodes, of stored data or of the cluster's behaviour is in force, so that
 //! nodes of neighbouring versions can be one cluster. [`registry`] is what flags are, [`catalogue`] those of this version;

@@ -75,7 +75,7 @@ pub enum FlagsError {
     Sync(EnableError),
 }
 
-/// See the module's head.
+/// Tells which feature flags are enabled on this node, and enables them across the cluster.
 pub struct FeatureFlags {
     member: Arc<Member>,
     controller: Arc<Controller>,

@@ -1,4 +1,4 @@
-//! Joining a cluster that an operator names by one of its nodes (spec: operations.md, sections 2.1 and 5.5).
+//! Joining a cluster that an operator names by one of its nodes.
 //!
 //! Everything that may stand against it is found out before the node loses anything: the cluster takes the new member in
 //! first, as one without a vote, and only then the node writes down that it begins anew. A node that dies in between is

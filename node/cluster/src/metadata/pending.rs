@@ -16,7 +16,7 @@ const PRUNE_AT: usize = 1024;
 /// The reply to a write.
 pub type MetaResult = Result<Reply, MetaError>;
 
-/// See the module's head.
+/// This node's metadata writes that wait for their replies.
 #[derive(Default)]
 pub(super) struct Pending {
     writes: FxHashMap<u64, Writing>,

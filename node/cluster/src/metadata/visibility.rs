@@ -1,4 +1,4 @@
-//! Changes that other nodes have seen too, by the time that they get a reply (spec: metadata-store.md, section 3.3).
+//! Changes that other nodes have seen too, by the time that they get a reply.
 //!
 //! A client that declared something finds it on its own node in any case. Another client, on another node, may have
 //! been told of it by the first, and be quicker than the change. So a reply waits for a moment,

@@ -31,7 +31,7 @@ fn both<'v>(name: &str, policys: &'v Value, operators: &'v Value) -> &'v Value {
     if policys_counts { policys } else { operators }
 }
 
-/// The lower one; a negative one is no limit, and gives way to the other (spec: quorum-queues.md, section 6.8).
+/// The lower one; a negative one is no limit, and gives way to the other.
 pub(super) fn delivery_limit(a: i64, b: i64) -> i64 {
     if a < 0 || b < 0 { a.max(b) } else { a.min(b) }
 }

@@ -1,5 +1,4 @@
-//! What policies may say, and what they, operator policies and a queue's own arguments make together (spec:
-//! broker-model.md, section 5; quorum-queues.md, section 9).
+//! What policies may say, and what they, operator policies and a queue's own arguments make together.
 //!
 //! Which policy applies to what is the metadata's business ([`Policies`](warren_metastore::projections::Policies)).
 

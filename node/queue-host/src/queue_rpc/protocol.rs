@@ -251,7 +251,7 @@ pub enum QueueReply {
     },
 }
 
-/// A message on its way to a queue: the container's head and body (spec: broker-model.md, section 8).
+/// A message on its way to a queue: the container's head and body.
 #[derive(Debug, Clone, Default)]
 pub struct QueuedMessage {
     /// Exchange, routing keys and properties, encoded.
@@ -274,8 +274,7 @@ impl QueuedMessage {
     }
 }
 
-/// Body bytes that one [`QueueEvent::Deliver`] carries, unless its first message alone has more (spec: quorum-queues.md,
-/// section 6.9).
+/// Body bytes that one [`QueueEvent::Deliver`] carries, unless its first message alone has more.
 pub const DELIVERY_BYTES: usize = 128_000;
 
 /// Counts down the bytes that still fit. The first always does.

@@ -84,7 +84,7 @@ struct PendingSettlement {
     ids: MsgIds,
 }
 
-/// See the module's head.
+/// A session's client of one queue: it numbers publishes and resends them until they are applied.
 #[derive(Debug)]
 pub struct QueueClient {
     /// The queue.

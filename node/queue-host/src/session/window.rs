@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-/// See the module's head.
+/// The prefetch limit that all consumers of a session share.
 #[derive(Debug, Default)]
 pub struct SharedWindow {
     /// 0 = none.

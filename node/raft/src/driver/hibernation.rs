@@ -1,4 +1,4 @@
-//! Groups without work sleep: no ticks, no heartbeats, nothing to send (spec: quorum-queues.md, section 10.2).
+//! Groups without work sleep: no ticks, no heartbeats, nothing to send.
 //!
 //! A leader whose members all have everything asks them to sleep, and sleeps when all whose nodes are up have agreed. A
 //! sleeper is woken by any message that tells it something, by an append of its own, and by the report that a node is

@@ -203,7 +203,7 @@ pub struct CommitMark {
     before: u64,
 }
 
-/// What a follower may lag behind (spec: quorum-queues.md, section 6.9).
+/// What a follower may lag behind.
 const KEEPING_UP_MS: u64 = 1000;
 /// How often a leader's machine is ticked when it asks for nothing sooner.
 const MACHINE_TICK_MS: u64 = 1000;

@@ -28,7 +28,7 @@ fn deadline_timer(at_ms: u64) -> Effect {
 
 #[test]
 fn a_message_held_too_long_is_ready_again_and_its_consumer_gets_no_more() {
-    // Acceptance 26: x-consumer-timeout=1000, one message held; the client's cancel is applied by its session.
+    // x-consumer-timeout=1000, one message held; the client's cancel is applied by its session.
     let mut m = queue(Some(1000));
     m.publish(1);
     let key = m.attach(&consumer(1, "c"), 5);
@@ -49,7 +49,6 @@ fn a_message_held_too_long_is_ready_again_and_its_consumer_gets_no_more() {
 
 #[test]
 fn deliveries_go_on_when_every_message_that_was_taken_away_is_settled() {
-    // Acceptance 27.
     for outcome in 0..3 {
         let mut m = queue(Some(1000));
         m.publish(2);

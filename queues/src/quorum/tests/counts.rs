@@ -8,7 +8,7 @@ fn reject_once(m: &mut Member) -> Delivered {
 
 #[test]
 fn a_rejected_message_is_redelivered_with_its_failures_counted() {
-    // Acceptance 3: publish one, then get and reject with requeue thrice.
+    // Publish one, then get and reject with requeue thrice.
     let mut m = Member::new(MV2);
     m.publish(1);
     let seen: Vec<_> = (0..3).map(|_| reject_once(&mut m)).collect();
@@ -18,7 +18,7 @@ fn a_rejected_message_is_redelivered_with_its_failures_counted() {
 
 #[test]
 fn a_nacked_message_is_delivered_fifty_times_without_a_failure() {
-    // Acceptance 4: the default limit counts failures only.
+    // The default limit counts failures only.
     let mut m = Member::new(MV2);
     m.publish(1);
     for _ in 0..50 {

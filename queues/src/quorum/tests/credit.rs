@@ -21,7 +21,7 @@ fn grant(m: &mut Member, key: ConsumerKey, credit: u32, delivery_count: u32, dra
 
 #[test]
 fn a_drain_gives_up_what_cannot_be_used() {
-    // Acceptance 21: credit 5, three messages, drain.
+    // Credit 5, three messages, drain.
     let mut m = Member::new(MV2);
     m.publish(3);
     let key = receiver(&mut m, "r", 7);
@@ -34,7 +34,7 @@ fn a_drain_gives_up_what_cannot_be_used() {
 
 #[test]
 fn delivery_counts_wrap_around() {
-    // Acceptance 22: twenty messages one credit at a time from 0xFFFFFFFB on.
+    // Twenty messages one credit at a time from 0xFFFFFFFB on.
     let mut m = Member::new(MV2);
     let key = receiver(&mut m, "r", 0xffff_fffb);
     m.publish(20);
@@ -145,7 +145,7 @@ fn an_unknown_consumer_and_one_that_has_a_prefetch_count_take_no_credit() {
 
 #[test]
 fn a_consumer_that_detaches_requeues_in_order_and_without_a_failure() {
-    // Acceptance 24: DETACH with three unsettled; then the same with a lost connection.
+    // DETACH with three unsettled; then the same with a lost connection.
     let mut m = Member::new(MV2);
     m.publish(3);
     let key = receiver(&mut m, "r", 0);

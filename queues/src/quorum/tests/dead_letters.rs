@@ -51,7 +51,6 @@ fn rejected_messages_die_in_the_clients_order() {
 
 #[test]
 fn a_limit_of_three_means_four_deliveries_and_then_one_dead_letter() {
-    // Acceptance 5.
     let config = Config { delivery_limit: Some(3), dead_letter: dead_letter(false), ..Config::default() };
     let mut m = Member::with(MV2, config);
     m.publish(1);
@@ -65,7 +64,7 @@ fn a_limit_of_three_means_four_deliveries_and_then_one_dead_letter() {
 
 #[test]
 fn the_outcomes_of_amqp_1_0_count_as_they_should() {
-    // Acceptance 23: released, modified(failed), modified(undeliverable-here).
+    // Released, modified(failed), modified(undeliverable-here).
     let mut m = Member::with(MV2, Config { dead_letter: dead_letter(false), ..Config::default() });
     m.publish(1);
     let key = m.attach(&consumer(1, "c"), 1);
@@ -95,7 +94,6 @@ fn the_outcomes_of_amqp_1_0_count_as_they_should() {
 
 #[test]
 fn kept_messages_wait_for_the_worker_in_the_order_of_their_deaths() {
-    // Acceptance 29.
     let mut m = keeping();
     discard(&mut m, 100);
     assert_eq!((m.queue.overview().dead, m.queue.overview().messages), (100, 0));
@@ -113,7 +111,7 @@ fn kept_messages_wait_for_the_worker_in_the_order_of_their_deaths() {
 
 #[test]
 fn a_newer_worker_gets_what_the_older_one_had_first_and_under_new_ids() {
-    // Acceptance 30: nothing is lost when the worker is, whoever settles late.
+    // Nothing is lost when the worker is, whoever settles late.
     let mut m = keeping();
     discard(&mut m, 4);
     attach_worker(&mut m, WORKER, 3);

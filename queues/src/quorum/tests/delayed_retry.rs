@@ -21,7 +21,7 @@ fn timer(m: &Member) -> Option<u64> {
 
 #[test]
 fn each_failure_delays_longer_up_to_the_longest_wait() {
-    // Acceptance 28: min 1000, max 2500, modified(failed).
+    // Min 1000, max 2500, modified(failed).
     let mut m = queue(RetryOn::All, 1000, 2500);
     m.publish(1);
     let key = m.attach(&consumer(1, "c"), 1);

@@ -166,7 +166,7 @@ fn a_cancelled_consumer_can_be_attached_again() {
 
 #[test]
 fn a_multiple_nack_comes_back_in_order_before_new_messages() {
-    // Acceptance 8: prefetch 10, messages 1..10 unacked, nack 5 multiple.
+    // Prefetch 10, messages 1..10 unacked, nack 5 multiple.
     let mut m = Member::new(MV2);
     m.publish(12);
     let key = m.attach(&consumer(1, "c"), 10);
@@ -187,7 +187,7 @@ fn returns_keep_the_order_in_which_the_client_named_them() {
 
 #[test]
 fn requeued_messages_go_round_after_a_lost_connection() {
-    // Acceptance 7: publish 1..8, prefetch 5 unacked, close the connection, then get and requeue six times.
+    // Publish 1..8, prefetch 5 unacked, close the connection, then get and requeue six times.
     let mut m = Member::new(MV2);
     m.publish(8);
     m.attach(&consumer(1, "c"), 5);

@@ -26,7 +26,6 @@ fn pass(m: &mut Member, ms: u64) {
 
 #[test]
 fn the_shorter_of_the_queues_and_the_messages_time_counts() {
-    // Acceptance 15.
     let mut m = queue(Some(100));
     publish_for(&mut m, Some(50), None);
     assert_eq!(timer(&m), Some(m.ts_ms + 50));
@@ -52,7 +51,6 @@ fn a_message_that_may_not_wait_goes_to_a_consumer_that_is_there_or_dies() {
 
 #[test]
 fn a_live_head_holds_only_its_own_priority_back() {
-    // Acceptance 16.
     let mut m = queue(None);
     for (priority, ttl) in [(9, Some(100)), (9, None), (7, Some(100)), (7, None)] {
         publish_for(&mut m, ttl, Some(priority));
@@ -143,7 +141,6 @@ fn a_queue_that_was_idle_for_long_has_the_whole_time_once_it_is_to_expire() {
 
 #[test]
 fn a_queue_without_consumers_expires_some_time_after_its_last_use() {
-    // Acceptance 17.
     let mut m = Member::with(MV2, Config { expires_ms: Some(1000), ..Config::default() });
     m.publish(1);
     assert_eq!(m.queue.expires_at(), Some(1_001_000));

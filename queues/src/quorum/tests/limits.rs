@@ -26,7 +26,6 @@ fn told(m: &Member) -> Vec<bool> {
 
 #[test]
 fn the_oldest_message_makes_room_for_a_new_one() {
-    // Acceptance 11.
     let mut m = queue(Config { max_length: Some(1), dead_letter: dead_letter(false), ..Config::default() });
     m.apply(publish(Some((session(1, 1), 1)), 4));
     m.apply(publish(Some((session(2, 1), 1)), 4));
@@ -88,7 +87,7 @@ fn only_bytes_of_bodies_are_limited() {
 
 #[test]
 fn publishers_are_told_to_stop_when_the_limit_is_passed_and_to_go_on_when_there_is_room() {
-    // Acceptance 12: max-length 1 takes two, then nacks; after two gets it takes more.
+    // max-length 1 takes two, then nacks; after two gets it takes more.
     let mut m = rejecting(1);
     let s = session(1, 1);
     m.apply(Command::RegisterEnqueuer { session: s });
@@ -104,7 +103,7 @@ fn publishers_are_told_to_stop_when_the_limit_is_passed_and_to_go_on_when_there_
 
 #[test]
 fn room_means_four_fifths_of_the_limit() {
-    // Acceptance 13: full at 11; at 9 still refused, at 8 accepted.
+    // Full at 11; at 9 still refused, at 8 accepted.
     let mut m = rejecting(10);
     for seq in 1..=11 {
         m.apply(publish(Some((session(1, 1), seq)), 4));
@@ -118,7 +117,7 @@ fn room_means_four_fifths_of_the_limit() {
 
 #[test]
 fn without_the_limit_publishers_go_on() {
-    // Acceptance 12: clearing the limiting policy also unblocks.
+    // Clearing the limiting policy also unblocks.
     for config in [Config { overflow: Overflow::RejectPublish, ..Config::default() }, Config::default()] {
         let mut m = rejecting(1);
         (1..=2).for_each(|seq| drop(m.apply(publish(Some((session(1, 1), seq)), 4))));

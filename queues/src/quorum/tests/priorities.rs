@@ -23,7 +23,7 @@ fn consumed(m: &mut Member, published: &[u64]) -> Vec<usize> {
 
 #[test]
 fn version_2_serves_the_highest_priority_first() {
-    // Acceptance 9: 0, 4, none, 9, 5, 31, 200 come as 31, 200, 9, 5, 4, none, 0.
+    // 0, 4, none, 9, 5, 31, 200 come as 31, 200, 9, 5, 4, none, 0.
     let mut m = Member::new(MV2);
     let priorities = [Some(0), Some(4), None, Some(9), Some(5), Some(31), Some(200)];
     let published = priorities.map(|priority| publish_at(&mut m, priority));
@@ -35,7 +35,7 @@ fn version_2_serves_the_highest_priority_first() {
 
 #[test]
 fn version_1_gives_high_messages_two_turns_of_three() {
-    // Acceptance 10: six normal ones, then six high ones.
+    // Six normal ones, then six high ones.
     let mut m = Member::new(MV1);
     let published: Vec<_> = (0..12).map(|n| publish_at(&mut m, Some(if n < 6 { 4 } else { 5 }))).collect();
     assert_eq!(consumed(&mut m, &published), [6, 7, 0, 8, 9, 1, 10, 11, 2, 3, 4, 5]);

@@ -24,7 +24,6 @@ fn cancel(m: &mut Member, key: ConsumerKey) {
 
 #[test]
 fn only_one_gets_messages_and_the_next_follows_at_once_when_it_is_cancelled() {
-    // Acceptance 18.
     let mut m = queue(MV2);
     let (a, b) = (m.attach(&consumer(1, "a"), 1), m.attach(&consumer(1, "b"), 9));
     m.publish(3);
@@ -51,7 +50,6 @@ fn attaching_tells_whether_it_is_ones_turn() {
 
 #[test]
 fn a_higher_priority_takes_over_when_the_active_one_has_settled() {
-    // Acceptance 19.
     let mut m = queue(MV2);
     m.publish(1);
     let a = m.attach_at(&consumer(1, "a"), 5, 1);
@@ -64,7 +62,6 @@ fn a_higher_priority_takes_over_when_the_active_one_has_settled() {
 
 #[test]
 fn a_higher_priority_gets_what_the_active_one_gives_back() {
-    // Acceptance 19, the variant.
     for failed in [false, true] {
         let mut m = queue(MV2);
         m.publish(1);
