@@ -1,5 +1,8 @@
 //! Consistency testing: clusters of real nodes are broken on purpose while clients work, and what the clients saw is judged.
 //!
+//! Start at [`run::run`], which carries out one run. A *workload* drives the clients, a *nemesis* injects faults, and
+//! the *history* of calls and their results goes to the checkers.
+//!
 //! | module | what it does |
 //! |---|---|
 //! | [`check`] | judges histories: a crate of its own, pure, used by the simulation too |

@@ -6,6 +6,8 @@
 //! back, [`subscription`] lets others follow its changes. All of it is pure: no I/O, no clock, no runtime.
 //!
 //! [`legacy`] holds the same tree as rows of the legacy store, and [`migration`] moves those into the Raft group.
+//!
+//! Start at [`machine::Machine::apply`]. Every node applies the same commands in the same order, and so holds the same tree.
 
 pub mod export;
 pub mod legacy;

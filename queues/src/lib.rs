@@ -3,6 +3,11 @@
 //! [`quorum::Queue`] is replicated: every member of a Raft group applies the same commands and gets the same state;
 //! bodies stay in the log. [`classic::Machine`] lives on one node and leaves its bodies to its host. Both take a
 //! command, change their state, return a [`Reply`] and push what must happen outside into an [`Effects`] buffer.
+//! [`stream::Stream`] is replicated too: it assigns offsets and segments to chunks, and decides what retention deletes.
+//!
+//! Start at [`quorum::Queue::apply`]. A message is *ready* until it is delivered, and then *unsettled* until its consumer
+//! settles it. One that is *requeued* is ready again. One that is rejected, expires or exceeds a limit is *dead-lettered*:
+//! it leaves the queue, for the dead-letter exchange if there is one.
 
 pub mod classic;
 pub mod quorum;

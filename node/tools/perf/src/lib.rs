@@ -4,6 +4,8 @@
 //!
 //! In the open loop (`--rate`) a latency counts from the time at which a message was due, not from when it could be
 //! sent, so that a stalled broker does not hide its own stalls.
+//!
+//! Start at [`run`], which drives the producers and consumers that the [`Options`] describe and returns a [`Report`].
 
 pub mod amqp10;
 mod clock;
