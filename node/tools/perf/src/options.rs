@@ -282,11 +282,10 @@ mod tests {
 
     #[test]
     fn impossible_loads_are_refused() {
-        for wrong in
-            ["--queues 0", "-x 0 -y 0", "--rate 0", "--duration=-1", "--uri http://x", "--no-publish --no-consume"]
-        {
+        for wrong in ["--queues 0", "-x 0 -y 0", "--rate 0", "--duration=-1", "--uri http://x"] {
             assert!(plan(wrong).is_err(), "{wrong}");
         }
+        assert!(Command::try_parse_from(["perf", "--no-publish", "--no-consume"]).is_err());
     }
 
     #[test]
