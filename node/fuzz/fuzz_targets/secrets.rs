@@ -8,6 +8,9 @@ mod certificate;
 #[path = "../../net/src/tls/key.rs"]
 mod key;
 #[allow(dead_code)]
+#[path = "../../net/src/tls/normalize.rs"]
+mod normalize;
+#[allow(dead_code)]
 #[path = "../../src/sealed.rs"]
 mod sealed;
 #[allow(dead_code)]
