@@ -25,6 +25,7 @@ const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// Not [`std::process::exit`]: the handlers that it runs wait for RocksDB's background threads, which wait for the disk.
 /// Nothing is lost by that: whatever was acknowledged is on disk already.
 pub fn abandon(status: i32, last_words: impl FnOnce() + Send + 'static) -> ! {
+    let last_words = warren_env::process::exit_if_simulated(status, last_words);
     if let Ok(saying) = std::thread::Builder::new().name("last-words".into()).spawn(last_words) {
         let deadline = Instant::now() + FINAL_LOG_TIMEOUT;
         while !saying.is_finished() && Instant::now() < deadline {

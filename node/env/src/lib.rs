@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod blocking;
+pub mod process;
 pub mod random;
 #[cfg(feature = "simulation")]
 pub mod simulation;

@@ -24,6 +24,10 @@ pub fn is_active() -> bool {
     CURRENT.try_with(|current| current.borrow().is_some()).unwrap_or(false)
 }
 
+/// The panic payload with which a simulated process exits, and its exit status. The simulation must then drop the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Exit(pub i32);
+
 /// One simulated machine. Create and enter it within a single-threaded runtime whose clock is paused.
 pub struct Host {
     rng: Mutex<fastrand::Rng>,
@@ -71,6 +75,11 @@ impl Host {
         let mut devices = self.devices.lock();
         let device = devices.entry(TypeId::of::<T>()).or_insert_with(|| Arc::new(T::default()));
         Arc::clone(device).downcast().expect("stored under its own type")
+    }
+
+    /// Gives this host a `T` that exists already, such as the disk of the host that it replaces.
+    pub fn attach<T: Send + Sync + 'static>(&self, device: Arc<T>) {
+        self.devices.lock().insert(TypeId::of::<T>(), device);
     }
 
     pub(crate) fn rng(&self) -> MutexGuard<'_, fastrand::Rng> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_cluster::abandon::EXIT_INTERNAL;
+use warren_cluster::abandon::{EXIT_INTERNAL, abandon};
 use warren_cluster::metadata::MetaMachine;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
@@ -104,7 +104,7 @@ fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
             Event::Stopped { group, reason } => {
                 tracing::error!(%group, ?reason, "Raft group stopped on this node; its log is kept");
                 if exit_on_fault && matches!(reason, StopReason::Faulted(_)) {
-                    std::process::exit(EXIT_INTERNAL);
+                    abandon(EXIT_INTERNAL, || ());
                 }
             }
             Event::LostWrites { group, commit, last_index } => {
