@@ -85,6 +85,21 @@ impl Inode {
         }
     }
 
+    /// Goes back to the last sync, except for the first bytes that differ: `kept` chooses how many of them.
+    pub fn tear(&self, keeps_names: bool, kept: impl FnOnce(usize) -> usize) {
+        match &self.content {
+            Content::File(data) => {
+                let Data { current, synced, clean_len, .. } = &mut *data.lock();
+                let end = *clean_len + kept(current.len() - *clean_len);
+                synced.resize(end.max(synced.len()), 0);
+                synced[*clean_len..end].copy_from_slice(&current[*clean_len..end]);
+            }
+            Content::Directory { .. } if keeps_names => self.sync(),
+            Content::Directory { .. } => {}
+        }
+        self.revert();
+    }
+
     /// Goes back to the last sync.
     pub fn revert(&self) {
         match &self.content {

@@ -55,6 +55,20 @@ impl Disk {
         self.visit(Inode::revert);
     }
 
+    /// A power loss during writeback: each file keeps a random first part of what was not synced, and the directories
+    /// keep all of their changes or none.
+    pub fn crash_torn(&self) {
+        self.crashes.fetch_add(1, Relaxed);
+        let mut rng = warren_env::random::rng();
+        let keeps_names = rng.bool();
+        self.visit(|inode| inode.tear(keeps_names, |unsynced| rng.usize(..=unsynced)));
+    }
+
+    /// The process dies and the machine stays up: nothing is lost or synced, and open files fail from now on.
+    pub fn close_files(&self) {
+        self.crashes.fetch_add(1, Relaxed);
+    }
+
     /// Limits the bytes of all files together. A write that needs more fails whole, with `ENOSPC`.
     pub fn set_limit(&self, bytes: Option<u64>) {
         *self.limit.lock() = bytes;
