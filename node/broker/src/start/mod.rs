@@ -65,7 +65,7 @@ impl Broker {
         let (meta_store, queue_store) = stores?;
         let lost_writes = queue_store.has_lost_writes();
         let flags = Arc::downgrade(&boot.flags);
-        queue_store.split_entries_if(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2()));
+        queue_store.split_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2())));
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
         let mut corruption = classic_store.0.corruption().clone();
@@ -75,7 +75,7 @@ impl Broker {
         let (supervisor, changes) = mpsc::unbounded_channel();
         // Before the metadata log is replayed, so that the supervisor sees every deletion in it.
         boot.metadata.observe(Arc::new(crate::queue_supervisor::Changes(supervisor.clone())));
-        stores::watch_corruption(&meta_store, &queue_store, &quarantine, supervisor);
+        stores::watch_corruption(&*meta_store, &*queue_store, &quarantine, supervisor);
         let meta_host = raft::start_metadata_host(&boot, meta_store.clone())?;
         let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), classic_store, &quarantine)?;
         boot.metadata.connect(meta_host.clone(), boot.transport.clone());

@@ -14,7 +14,7 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::classic;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::log_store::{LogStore, StoreError};
-use warren_raft::storage::{RocksStore, StoreConfig};
+use warren_raft::storage::{self, Database, StoreConfig};
 
 use super::membership::is_alone;
 use crate::config::NodeConfig;
@@ -48,17 +48,16 @@ pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) 
 pub(super) async fn open(
     config: &NodeConfig,
     budget: &Budget,
-) -> Result<(Arc<RocksStore>, Arc<RocksStore>), StoreError> {
+) -> Result<(Arc<dyn Database>, Arc<dyn Database>), StoreError> {
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
     let sync = !config.faults.has(Fault::NoFsync);
     let (metadata_sizes, queue_sizes) = sizes(budget);
     let opened = warren_env::blocking::spawn(move || {
-        let metadata = RocksStore::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
-        let queues = RocksStore::open(&queues, StoreConfig { sync, ..queue_sizes })?;
+        let metadata = storage::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
+        let queues = storage::open(&queues, StoreConfig { sync, ..queue_sizes })?;
         Ok::<_, StoreError>((metadata, queues))
     });
-    let (metadata, queues) = opened.await.map_err(|e| StoreError::Read(e.to_string()))??;
-    Ok((Arc::new(metadata), Arc::new(queues)))
+    opened.await.map_err(|e| StoreError::Read(e.to_string()))?
 }
 
 /// The sizes of the metadata's database and of the queues'.
@@ -113,23 +112,23 @@ pub(super) fn report_lost_writes(metadata: &Metadata, me: NodeId) {
 
 /// Has members with corrupt data stopped and replaced. Corrupt metadata exits the process.
 pub(super) fn watch_corruption(
-    metadata: &RocksStore,
-    queues: &RocksStore,
+    metadata: &dyn Database,
+    queues: &dyn Database,
     quarantine: &Arc<Quarantine>,
     changes: mpsc::UnboundedSender<QueueChange>,
 ) {
     let quarantine = Arc::downgrade(quarantine);
-    queues.on_corruption(move |group, error| {
+    queues.on_corruption(Box::new(move |group, error| {
         // Every reader hits the same corruption; report it once.
         if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_corruption(group)) {
             tracing::error!(%group, %error, "corrupt replica data, stopping and replacing the replica");
             let _ = changes.send(QueueChange::Corrupted(group));
         }
-    });
-    metadata.on_corruption(|_, error| {
+    }));
+    metadata.on_corruption(Box::new(|_, error| {
         let error = error.clone();
         abandon(EXIT_NEEDS_OPERATOR, move || tracing::error!(%error, "corrupt metadata, exiting"));
-    });
+    }));
 }
 
 /// Exits: after a failed write nothing may be acknowledged.

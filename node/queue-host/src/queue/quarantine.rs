@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
-use warren_raft::storage::RocksStore;
+use warren_raft::storage::Database;
 
 /// How long the metadata must have known no queue of a group before the group's data is set aside: deletions that were
 /// applied a moment ago are on their way.
@@ -18,7 +18,7 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 /// What is known of such data, and where it goes.
 pub struct Quarantine {
     /// The log that groups are taken from.
-    pub store: Arc<RocksStore>,
+    pub store: Arc<dyn Database>,
     /// Where their data goes.
     pub directory: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.
@@ -35,7 +35,7 @@ pub struct Quarantine {
 
 impl Quarantine {
     /// Sets data of `store` aside in `directory`.
-    pub fn new(store: Arc<RocksStore>, directory: PathBuf) -> Self {
+    pub fn new(store: Arc<dyn Database>, directory: PathBuf) -> Self {
         Quarantine {
             store,
             directory,
@@ -95,7 +95,7 @@ impl Quarantine {
 mod tests {
     use warren_files::quarantine::files_in;
     use warren_files::{DirEntry, File};
-    use warren_raft::storage::StoreConfig;
+    use warren_raft::storage::{RocksStore, StoreConfig};
 
     use super::*;
 

@@ -13,6 +13,7 @@
 //! - [`quarantine`]: setting a group's data aside.
 
 mod batch;
+mod database;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod index;
@@ -22,6 +23,8 @@ mod quarantine;
 mod ranges;
 mod read;
 mod recovery;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod split;
 mod upkeep;
 mod values;
@@ -48,6 +51,7 @@ use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
+pub use database::{Database, open};
 use index::Index;
 pub use quarantine::Quarantined;
 pub use wal_loss::lacks_wal;
@@ -164,7 +168,7 @@ pub struct RocksStore {
 }
 
 /// Told which group's data cannot be read, and why.
-type OnCorruption = Box<dyn Fn(GroupId, &StoreError) + Send + Sync>;
+pub type OnCorruption = Box<dyn Fn(GroupId, &StoreError) + Send + Sync>;
 
 /// Errors of RocksDB while writing.
 fn write_error(error: rocksdb::Error) -> StoreError {

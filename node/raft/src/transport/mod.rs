@@ -236,6 +236,12 @@ impl Transport {
         }
         let mut start = [0; 8];
         warren_env::random::fill(&mut start).map_err(|_| TransportError::Config("the system gives no random bytes"))?;
+        // A Unix socket is a real file.
+        #[cfg(feature = "simulation")]
+        let config = TransportConfig {
+            unix_socket: config.unix_socket.filter(|_| !warren_env::simulation::is_active()),
+            ..config
+        };
         let threads = Threads::start().map_err(TransportError::Thread)?;
         let listeners = serve::Listeners::bind(config.listen, threads.first(), config.unix_socket.as_deref())?;
         let (events, _) = broadcast::channel(EVENTS);

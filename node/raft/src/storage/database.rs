@@ -1,0 +1,75 @@
+//! What a node asks of a log's database besides the log itself.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use warren_proto::ids::{GroupId, MemberUid};
+
+use super::{OnCorruption, Quarantined, RocksStore, StoreConfig};
+use crate::log_store::{LogStore, StoreError};
+
+/// A [`LogStore`] in a directory of its own. [`RocksStore`] documents the methods.
+pub trait Database: LogStore {
+    /// Where it is.
+    fn path(&self) -> &Path;
+
+    /// Whether synced writes were found missing when it was opened.
+    fn has_lost_writes(&self) -> bool;
+
+    /// Lets large entries be stored in parts from the time that `allowed` says so.
+    fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
+
+    /// Tells `hook` of every group whose data cannot be read.
+    fn on_corruption(&self, hook: OnCorruption);
+
+    /// The member of a group here, if its record can be read.
+    fn member(&self, group: GroupId) -> Option<MemberUid>;
+
+    /// Copies what can be read of a group into a new file in `directory`.
+    fn set_aside(
+        &self,
+        group: GroupId,
+        directory: &Path,
+        has_room: &dyn Fn() -> bool,
+    ) -> Result<Quarantined, StoreError>;
+}
+
+/// Opens or creates the database at `path`: in RocksDB, or in memory on a simulated host.
+pub fn open(path: &Path, config: StoreConfig) -> Result<Arc<dyn Database>, StoreError> {
+    #[cfg(feature = "simulation")]
+    if let Some(host) = warren_env::simulation::Host::current() {
+        return Ok(Arc::new(host.device::<super::simulation::Databases>().open(path)?));
+    }
+    Ok(Arc::new(RocksStore::open(path, config)?))
+}
+
+impl Database for RocksStore {
+    fn path(&self) -> &Path {
+        self.path()
+    }
+
+    fn has_lost_writes(&self) -> bool {
+        self.has_lost_writes()
+    }
+
+    fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.split_entries_if(allowed);
+    }
+
+    fn on_corruption(&self, hook: OnCorruption) {
+        self.on_corruption(hook);
+    }
+
+    fn member(&self, group: GroupId) -> Option<MemberUid> {
+        self.member(group)
+    }
+
+    fn set_aside(
+        &self,
+        group: GroupId,
+        directory: &Path,
+        has_room: &dyn Fn() -> bool,
+    ) -> Result<Quarantined, StoreError> {
+        self.set_aside(group, directory, has_room)
+    }
+}
