@@ -1,16 +1,15 @@
-//! The legacy store's RocksDB database: a header and one key per row.
+//! The legacy store's database: a header and one key per row.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use rocksdb::{DB, DBRecoveryMode, Direction, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch, WriteOptions};
-use warren_files::stats::{SYNCS, WRITES};
 use warren_files::{self as fs, File};
 use warren_metastore::legacy::{Replica, Row, Tables};
 use warren_raft::log_store::StoreError;
 
 use super::State;
+use super::database::{self, Database, DatabaseError, Pair};
 use super::messages::{Header, View};
 
 const ACTIVE: &str = "legacy";
@@ -21,7 +20,6 @@ const FORCE_LOAD: &str = "force_load";
 const HEADER_KEY: &[u8] = b"h";
 const ROW_PREFIX: &[u8] = b"r";
 const FORMAT: &[u8] = &[1];
-const WRITE_BUFFER: usize = 8 << 20;
 
 /// The store's directory before and after the migration.
 pub fn directories(data: &Path) -> [PathBuf; 2] {
@@ -59,7 +57,7 @@ fn existed(result: io::Result<()>) -> io::Result<bool> {
 /// The database is created by the first write: a node that joins after the migration never has one.
 pub(super) struct Disk {
     data: PathBuf,
-    db: Option<DB>,
+    db: Option<Box<dyn Database>>,
     retired: bool,
 }
 
@@ -68,21 +66,12 @@ impl Disk {
         Disk { data: data.to_owned(), db: None, retired: false }
     }
 
-    fn db(&mut self) -> Result<&DB, rocksdb::Error> {
+    fn db(&mut self) -> Result<&mut dyn Database, DatabaseError> {
         let db = match self.db.take() {
             Some(db) => db,
-            None => {
-                let mut options = Options::default().get_options_from_string("allow_fallocate=false")?;
-                options.create_if_missing(true);
-                // The default would silently drop everything after a corrupt record.
-                options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-                options.set_write_buffer_size(WRITE_BUFFER);
-                options.set_log_level(LogLevel::Warn);
-                options.set_keep_log_file_num(2);
-                DB::open(&options, self.data.join(ACTIVE))?
-            }
+            None => database::open(&self.data.join(ACTIVE))?,
         };
-        Ok(self.db.insert(db))
+        Ok(&mut **self.db.insert(db))
     }
 
     /// Reads and verifies the tables of `node`.
@@ -95,22 +84,20 @@ impl Disk {
             let advice = "move it away, and the node loads the tables from a running one";
             StoreError::Corrupt(format!("{}: {why}; {advice}", path.display()))
         };
-        let failed = |error: rocksdb::Error| match error.kind() {
-            ErrorKind::Corruption => corrupt(&error),
-            _ => StoreError::Read(error.to_string()),
+        let failed = |error: DatabaseError| match error.is_corruption {
+            true => corrupt(&error),
+            false => StoreError::Read(error.to_string()),
         };
         if warren_raft::storage::lacks_wal(&path) {
             tracing::error!(database = %path.display(), "the write-ahead log is missing; synced writes are lost");
         }
-        let db = self.db().map_err(failed)?;
-        let stored = db.get(HEADER_KEY).map_err(failed)?.unwrap_or_else(|| FORMAT.to_vec());
+        let pairs = self.db().and_then(|db| db.read()).map_err(failed)?;
+        let stored = pairs.iter().find(|(key, _)| key == HEADER_KEY).map_or(FORMAT, |(_, value)| value);
         let newer = || StoreError::Newer(format!("{} has an unknown format", path.display()));
         let mut header = Header::decode(stored.strip_prefix(FORMAT).ok_or_else(newer)?).map_err(|e| corrupt(&e))?;
-        let mut rows = Vec::new();
-        for entry in db.iterator(IteratorMode::From(ROW_PREFIX, Direction::Forward)) {
-            let (key, value) = entry.map_err(failed)?;
-            rows.push(Row { key: key[ROW_PREFIX.len()..].to_vec(), value: Some(value.into()) });
-        }
+        let row =
+            |(key, value): Pair| Some(Row { key: key.strip_prefix(ROW_PREFIX)?.to_vec(), value: Some(value.into()) });
+        let rows: Vec<Row> = pairs.into_iter().filter_map(row).collect();
         let mut tables = Tables::default();
         tables.load(&rows).map_err(|error| corrupt(&error))?;
         if tables.digest() != header.digest {
@@ -130,20 +117,10 @@ impl Disk {
         if self.retired {
             return Ok(());
         }
-        let mut batch = WriteBatch::default();
-        for row in rows {
-            let key = [ROW_PREFIX, &row.key].concat();
-            match &row.value {
-                Some(value) => batch.put(key, value),
-                None => batch.delete(key),
-            }
-        }
-        batch.put(HEADER_KEY, [FORMAT, &header.encode_to_vec()].concat());
-        let mut options = WriteOptions::default();
-        options.set_sync(true);
-        self.db()
-            .and_then(|db| SYNCS.time(|| WRITES.transfer(batch.size_in_bytes(), || db.write_opt(batch, &options))))
-            .map_err(|error| StoreError::Write(error.to_string()))
+        let header = [FORMAT, &header.encode_to_vec()].concat();
+        let rows = rows.iter().map(|row| ([ROW_PREFIX, &row.key].concat(), row.value.as_deref()));
+        let changes = rows.chain([(HEADER_KEY.to_vec(), Some(&header[..]))]).collect();
+        self.db().and_then(|db| db.write(changes)).map_err(|error| StoreError::Write(error.to_string()))
     }
 
     /// Closes the database for good and moves it aside.

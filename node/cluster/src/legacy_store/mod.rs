@@ -6,6 +6,7 @@
 //!
 //! The protocol does all I/O through an [`Environment`]. [`runtime`] is the real one, and the simulation has another.
 
+mod database;
 mod disk;
 mod lock;
 mod messages;
