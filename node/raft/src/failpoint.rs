@@ -20,6 +20,24 @@
 //! | `queue.expire` | before an expired quorum queue is reported for deletion | it is reported later |
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |
 //! | `peer.relay` | when a peer asks this node to relay a connection | it is refused |
+//!
+//! These bring a fault back that was once shipped, so that the simulation can be shown to find it. See [`is_set`].
+//!
+//! | point | `return` |
+//! |---|---|
+//! | `defect.confirm_deleted` | a publish whose queue was deleted is confirmed |
+//! | `defect.former_leader` | a session believes a former leader, which ignores its request for missed deliveries |
+//! | `defect.release_dead_letters` | a classic queue removes dead letters before their targets have them |
+//! | `defect.drop_last_copy` | a redelivered QoS 2 message is acknowledged as a duplicate before its PUBREC |
+
+/// Whether a test has set a point to `return`. Without the feature it is the constant `false`.
+#[inline(always)]
+#[cfg_attr(not(feature = "failpoints"), allow(unused_variables))]
+pub fn is_set(name: &str) -> bool {
+    #[cfg(feature = "failpoints")]
+    fail_point!(name, |_| true);
+    false
+}
 
 #[cfg(feature = "failpoints")]
 pub use fail::fail_point;

@@ -5,6 +5,7 @@
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::failpoint;
 
 use super::Session;
 use crate::queue_rpc::protocol::{EnqueueOutcome, NO_TERM, QueueEvent, QueueReply, ToSession};
@@ -76,6 +77,12 @@ impl Session {
     pub(super) fn check_term(&mut self, mut to: ToSession, now: Instant) -> Option<ToSession> {
         let Some(client) = self.clients.get_mut(&to.group) else { return Some(to) };
         let other = client.leader().filter(|leader| *leader != to.leader);
+        if other.is_some() && failpoint::is_set("defect.former_leader") {
+            if claims_leadership(&to.event) {
+                client.follow(to.leader, NO_TERM);
+            }
+            return Some(to);
+        }
         // Without a reachable leader anybody is believed: terms start lower after a last member was forced to lead.
         if let Some(leader) = other.filter(|leader| self.broker.queue_transport().is_up(*leader)) {
             let corroborated = self.broker.known_leader(&client.target) == Some(leader);

@@ -148,7 +148,7 @@ impl Session {
     fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
         if client.gone {
-            self.stranded.get_or_insert_default().add(target, None, publish);
+            self.strand(target, None, publish);
         } else if client.takes_publishes() {
             client.waits_for_leader = self.waits_for_leaders;
             client.publish(publish);

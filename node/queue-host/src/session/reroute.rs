@@ -11,6 +11,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use warren_metastore::projections::{QueueTarget, Routed};
 use warren_proto::ids::{GroupId, SessionRef};
 use warren_proto::message::{KeysHeader, Message};
+use warren_raft::failpoint;
 
 use super::Session;
 use super::confirms::Cause;
@@ -55,7 +56,7 @@ pub(super) struct Stranded {
 }
 
 impl Stranded {
-    pub fn add(&mut self, target: &Arc<QueueTarget>, sent_as: Option<(SessionRef, u64)>, publish: PendingPublish) {
+    fn add(&mut self, target: &Arc<QueueTarget>, sent_as: Option<(SessionRef, u64)>, publish: PendingPublish) {
         self.bytes += publish.message.len();
         self.publishes.push(StrandedPublish { target: Arc::clone(target), sent_as, publish, fenced: false });
     }
@@ -105,11 +106,25 @@ impl Session {
             || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
     }
 
+    /// Keeps a publish whose queue is deleted.
+    pub(super) fn strand(
+        &mut self,
+        target: &Arc<QueueTarget>,
+        sent_as: Option<(SessionRef, u64)>,
+        publish: PendingPublish,
+    ) {
+        match publish.confirm {
+            Some(number) if failpoint::is_set("defect.confirm_deleted") => self.confirms.resolve(number, true),
+            _ => self.stranded.get_or_insert_default().add(target, sent_as, publish),
+        }
+    }
+
     /// Takes back what a deleted queue has not confirmed.
     pub(super) fn strand_pending(&mut self, group: GroupId) {
         let Some(client) = self.clients.get_mut(&group) else { return };
-        for (seq, publish) in client.take_pending() {
-            self.stranded.get_or_insert_default().add(&client.target, Some((client.enqueuer, seq)), publish);
+        let (target, enqueuer) = (Arc::clone(&client.target), client.enqueuer);
+        for (seq, publish) in Vec::from_iter(client.take_pending()) {
+            self.strand(&target, Some((enqueuer, seq)), publish);
         }
     }
 

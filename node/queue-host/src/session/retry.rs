@@ -141,7 +141,7 @@ impl Session {
                 .leader()
                 .filter(|node| broker.queue_transport().is_up(*node))
                 .or_else(|| client.find_leader(find))
-                && (overdue || resync.node != Some(leader))
+                && (overdue || resync.node != Some(leader) && !warren_raft::failpoint::is_set("defect.former_leader"))
             {
                 consumer.ask(self.me, leader, &mut self.outbox);
             }

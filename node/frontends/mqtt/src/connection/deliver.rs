@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use twox_hash::XxHash64;
 use warren_broker::dead_letter::Treatment;
+use warren_broker::failpoint;
 use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
 use warren_proto::egress::FrameSink;
@@ -221,6 +222,7 @@ impl Connection {
         }
         if publish.qos == Qos::Two
             && let Some(fingerprint) = fingerprint.filter(|fingerprint| self.flows.held(*fingerprint).is_some())
+            && !failpoint::is_set("defect.drop_last_copy")
         {
             return (self.keep_newer_copy(fingerprint, delivery), false);
         }
@@ -256,7 +258,7 @@ impl Connection {
 
     /// Only the session's owner knows what the client has had, so the acknowledgement waits for a commit.
     pub(super) fn drop_duplicate(&mut self) -> Outcome {
-        self.staged.needs_owner = self.record.is_some();
+        self.staged.needs_owner = self.record.is_some() && !failpoint::is_set("defect.drop_last_copy");
         Outcome::Done
     }
 

@@ -97,7 +97,15 @@ impl ClassicQueue {
                 .map(|entry| (bodies.delivery(Assigned { msg_id: entry.position, entry }), entry.size()))
                 .collect();
             let queue = Arc::clone(self);
-            let published = move || queue.update(|state, _| state.outlet_busy = false);
+            let published = move || {
+                queue.update(|state, _| {
+                    state.outlet_busy = false;
+                    if warren_raft::failpoint::is_set("defect.release_dead_letters") {
+                        let positions = std::mem::take(&mut state.dead_lettering).into_keys();
+                        queue.cx.store.remove(queue.record.group, &positions.collect());
+                    }
+                })
+            };
             state.outlet.publish_then(&self.cx.dead_letters, self.record.group, reason, to, messages, published);
         }
     }
