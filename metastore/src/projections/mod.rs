@@ -11,6 +11,7 @@ mod destinations;
 mod direct;
 mod exchange;
 mod fanout;
+mod hasher;
 mod hashing;
 mod headers;
 mod hop_limit;
@@ -48,7 +49,7 @@ use crate::records::{Node, Stored, User, Vhost};
 use crate::tree::{Changes, Tree};
 
 /// A persistent hash map. Its hasher is seeded at random: keys come from clients.
-pub(crate) type Map<K, V> = imbl::GenericHashMap<K, V, foldhash::fast::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
+pub(crate) type Map<K, V> = imbl::GenericHashMap<K, V, hasher::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
 
 /// The read models at one point of the log.
 #[derive(Clone, Default)]
