@@ -65,8 +65,8 @@ pub enum Event {
         /// `basic.ack` rather than `basic.nack`.
         accepted: bool,
     },
-    /// A mandatory message had no route. Its confirm follows.
-    Returned,
+    /// A mandatory message with this body had no route. Its confirm follows.
+    Returned(Bytes),
     /// The broker cancelled a consumer.
     Cancelled,
 }
@@ -294,11 +294,10 @@ impl Client {
                 FrameKind::Method => self.handle(Method::decode(&frame.payload)?)?,
                 FrameKind::Header | FrameKind::Body => {
                     if let Some(Content { method, properties, body }) = self.assembly.frame(frame)? {
-                        self.events.push_back(
-                            method.map_or(Event::Returned, |method| {
-                                Event::Delivery(Content { method, properties, body })
-                            }),
-                        );
+                        self.events.push_back(match method {
+                            Some(method) => Event::Delivery(Content { method, properties, body }),
+                            None => Event::Returned(body),
+                        });
                     }
                 }
             }

@@ -65,7 +65,7 @@ impl Remote {
                 let range = if multiple { 0..=tag } else { tag..=tag };
                 Ok(if accepted { Event::Confirmed(range) } else { Event::Rejected(range) })
             }
-            client::Event::Returned => Err(Error::Unroutable),
+            client::Event::Returned(_) => Err(Error::Unroutable),
             client::Event::Cancelled => Err(Error::Cancelled),
         }
     }

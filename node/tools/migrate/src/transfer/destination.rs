@@ -209,7 +209,7 @@ impl Destination {
             let exchanged = self.channel.exchange(REPLY_TIMEOUT);
             while let Some(event) = self.channel.client.events().pop_front() {
                 // A return does not say which message it is, and precedes its confirm: no later confirm is believed.
-                returned |= matches!(event, Event::Returned);
+                returned |= matches!(event, Event::Returned(_));
                 let Event::Confirm { tag, multiple, accepted } = event else { continue };
                 let covered = (first..).zip(resolved.iter_mut().zip(&mut *confirmed));
                 for (_, (resolved, confirmed)) in covered.filter(|(at, _)| *at == tag || (multiple && *at < tag)) {

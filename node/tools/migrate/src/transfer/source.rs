@@ -77,7 +77,7 @@ impl Source {
             match event {
                 Event::Delivery(delivery) if delivery.method.consumer_tag == tag => taken.push(delivery),
                 Event::Delivery(delivery) => self.requeue(delivery.method.delivery_tag),
-                Event::Confirm { .. } | Event::Returned | Event::Cancelled => {}
+                Event::Confirm { .. } | Event::Returned(_) | Event::Cancelled => {}
             }
         }
     }
