@@ -1,0 +1,112 @@
+//! A client that consumes from a queue for as long as the run lasts. It holds messages, requeues some, and leaves abruptly.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::Queue;
+pub use super::receiver::Settlement;
+use super::receiver::{Mode, Receiver};
+use crate::health::Needs;
+use crate::ledger::Ledger;
+use crate::node::HOSTS;
+use crate::system::now;
+use crate::trace::{note, violation};
+use crate::world::{Attempt, Phase, TICK, World};
+
+/// Consumers take turns, so each with room gets one of so many messages.
+const FAIR_SHARE: usize = 12;
+/// A confirmed message is on its way to a consumer within this time.
+const DELIVERY_MS: u64 = 1_500;
+
+struct Consumer {
+    world: Rc<World>,
+    queue: Queue,
+    ledger: Rc<Ledger>,
+    settlement: Settlement,
+    needs: Option<Needs>,
+}
+
+/// Starts from one to three consumers, which end each message with `settlement`.
+pub fn spawn(world: &Rc<World>, queue: &Queue, ledger: &Rc<Ledger>, settlement: Settlement) {
+    for _ in 0..world.pick(&[1, 2, 2, 3]) {
+        let (world, queue, ledger) = (Rc::clone(world), queue.clone(), Rc::clone(ledger));
+        // Messages take their time to come to a queue behind the one that confirms them.
+        let needs = ledger.promises.needs.filter(|_| ledger.name == queue.name);
+        tokio::task::spawn_local(Consumer { world, queue, ledger, settlement, needs }.run());
+    }
+}
+
+impl Consumer {
+    async fn run(self) {
+        let world = &self.world;
+        loop {
+            let (node, me) = (world.any_node(), world.new_id());
+            if let Err(error) = self.session(node, me).await {
+                world.report_failure(&format!("consumer c{me} of {}", self.queue.name), node, self.needs, &*error);
+            }
+            // Now and then a backlog forms.
+            world.sleep(if world.one_in(8) { 0..6_000 } else { 20..300 }).await;
+        }
+    }
+
+    async fn session(&self, node: usize, me: u64) -> Attempt {
+        let Consumer { world, queue, ledger, needs, .. } = self;
+        let is_draining = world.phase.get() == Phase::Drain;
+        let mode = world.pick(&[Mode::Consume, Mode::Consume, Mode::Consume, Mode::Consume, Mode::Amqp10, Mode::Get]);
+        let (mode, prefetch, hold_ms) = if is_draining {
+            (Mode::Consume, 100, 1)
+        } else {
+            (mode, world.pick(&[1, 10, 50]), world.pick(&[1, 1, 50, 600]))
+        };
+        note!("c{me} takes from {} at {} with {mode:?}, prefetch {prefetch}", queue.name, HOSTS[node]);
+        let open = async {
+            if queue.is_declared_by_clients {
+                queue.declare_at(node).await?;
+            }
+            Receiver::open(node, &queue.name, mode, prefetch).await
+        };
+        let mut receiver = world.expect("connecting a consumer", node, *needs, open).await?;
+        let leaves_at = if is_draining { u64::MAX } else { now() + world.number(2_000..40_000) };
+        // Each with the time when it is settled.
+        let mut held: VecDeque<(u64, u64, u64)> = VecDeque::new();
+        let mut idle_since = now();
+        // One that is slow leaves when the run drains, and comes back as a quick one.
+        while now() < leaves_at && (is_draining || world.is_publishing()) {
+            while let Some((_, tag, id)) = held.pop_front_if(|(due, ..)| *due <= now()) {
+                let settlement = if world.one_in(15) { Settlement::Requeue } else { self.settlement };
+                note!("{}#{id} {settlement:?} by c{me}", ledger.name);
+                receiver.settle(tag, settlement);
+                if settlement == Settlement::Ack {
+                    ledger.consume(id);
+                }
+                idle_since = now();
+            }
+            if held.is_empty() && mode != Mode::Get {
+                self.check_progress(node, me, idle_since);
+            }
+            let wait = held.front().map_or(TICK, |(due, ..)| Duration::from_millis(due - now()).min(TICK));
+            let exchange = receiver.exchange(wait);
+            let deliveries = match mode {
+                Mode::Get => world.expect("a get", node, *needs, exchange).await?,
+                Mode::Consume | Mode::Amqp10 => exchange.await?,
+            };
+            for delivery in deliveries {
+                let Some(id) = ledger.identify(&delivery.body) else { continue };
+                ledger.deliver(id, me, delivery.redelivered);
+                held.push_back((now() + world.number(0..hold_ms), delivery.tag, id));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_progress(&self, node: usize, me: u64, idle_since: u64) {
+        let Consumer { world, ledger, .. } = self;
+        let Some(needs) = self.needs.filter(|needs| world.is_overdue(node, *needs, idle_since)) else { return };
+        let from = world.stable_since(node, needs).unwrap_or(0).max(idle_since);
+        let passed_by = ledger.confirms_between(from, now() - DELIVERY_MS);
+        if passed_by >= FAIR_SHARE {
+            violation!("consumer c{me} at {} has got none of {passed_by} messages of {}", HOSTS[node], ledger.name);
+        }
+    }
+}

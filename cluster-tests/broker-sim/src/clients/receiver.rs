@@ -1,0 +1,122 @@
+//! One connection that takes messages from a queue and settles them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use warren_client::{amqp10, amqp091};
+use warren_proto::amqp10::{Accepted, DeliveryId, Rejected, Released, Role, Sections};
+use warren_proto::amqp091::{BasicAck, BasicConsume, BasicGet, BasicNack, BasicQos, Method};
+
+use super::{connect, short, uri};
+use crate::node::AMQP_PORT;
+use crate::world::Attempt;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Consume,
+    Get,
+    Amqp10,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Settlement {
+    Ack,
+    Requeue,
+    Reject,
+}
+
+pub struct Delivery {
+    pub tag: u64,
+    pub redelivered: bool,
+    pub body: Bytes,
+}
+
+pub enum Receiver {
+    Consume(amqp091::Client),
+    /// With the queue.
+    Get(amqp091::Client, String),
+    /// With the credit.
+    Amqp10(amqp10::Client, u16),
+}
+
+impl Receiver {
+    pub async fn open(node: usize, queue: &str, mode: Mode, prefetch: u16) -> Attempt<Self> {
+        Ok(match mode {
+            Mode::Get => Receiver::Get(connect(node).await?, queue.into()),
+            Mode::Consume => {
+                let mut client = connect(node).await?;
+                client.call(BasicQos { prefetch_count: prefetch, ..Default::default() }).await?;
+                client.call(BasicConsume { queue: short(queue), ..Default::default() }).await?;
+                Receiver::Consume(client)
+            }
+            Mode::Amqp10 => {
+                let mut client = amqp10::Client::open(&uri(node, AMQP_PORT, "guest"), 1).await?;
+                client.attach(Role::Receiver, queue, false).await?;
+                Receiver::Amqp10(client, prefetch)
+            }
+        })
+    }
+
+    /// Writes, and waits up to `wait` for deliveries. A get is waited for, however long it takes.
+    pub async fn exchange(&mut self, wait: Duration) -> Attempt<Vec<Delivery>> {
+        let client = match self {
+            Receiver::Amqp10(client, credit) => {
+                let mut deliveries = Vec::new();
+                client.top_up((*credit).into());
+                let on_event = |event: amqp10::Event<'_>| {
+                    let amqp10::Event::Message(id, message) = event else { return };
+                    let sections = Sections::locate(message).unwrap_or_default();
+                    let body = Bytes::copy_from_slice(Sections::data(sections.body).next().unwrap_or_default());
+                    let redelivered = sections.header.first_acquirer != Some(true);
+                    deliveries.push(Delivery { tag: id.0.into(), redelivered, body });
+                };
+                client.exchange(wait, on_event).await?;
+                return Ok(deliveries);
+            }
+            Receiver::Consume(client) => {
+                tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
+                client
+            }
+            Receiver::Get(client, queue) => {
+                let reply = client.call(BasicGet { queue: short(queue), ..Default::default() }).await?;
+                if let Method::BasicGetEmpty(_) = reply {
+                    tokio::time::sleep(wait).await;
+                }
+                while matches!(reply, Method::BasicGetOk(_)) && client.events().is_empty() {
+                    client.exchange().await?;
+                }
+                client
+            }
+        };
+        let delivery = |event| match event {
+            amqp091::Event::Delivery(content) => Ok(Delivery {
+                tag: content.method.delivery_tag,
+                redelivered: content.method.redelivered,
+                body: content.body,
+            }),
+            other => Err(format!("{other:?}").into()),
+        };
+        client.events().drain(..).map(delivery).collect()
+    }
+
+    pub fn settle(&mut self, tag: u64, settlement: Settlement) {
+        match self {
+            Receiver::Consume(client) | Receiver::Get(client, _) => match settlement {
+                Settlement::Ack => client.send(BasicAck { delivery_tag: tag, multiple: false }),
+                _ => client.send(BasicNack {
+                    delivery_tag: tag,
+                    multiple: false,
+                    requeue: settlement == Settlement::Requeue,
+                }),
+            },
+            Receiver::Amqp10(client, _) => {
+                let id = DeliveryId(tag as u32);
+                match settlement {
+                    Settlement::Ack => client.settle(id, id, Accepted {}),
+                    Settlement::Requeue => client.settle(id, id, Released {}),
+                    Settlement::Reject => client.settle(id, id, Rejected { error: None }),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Faults that a run can put into the broker on purpose. A simulation that does not find them proves nothing.
+
+use clap::ValueEnum;
+use warren_queues::{Defect as Rule, break_rule};
+use warren_raft::failpoint;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Defect {
+    /// No node relays, so one behind a cut link routes by stale bindings
+    NoRelay,
+    /// A publish into a deleted queue is confirmed
+    ConfirmDeleted,
+    /// Consumers stall when a paused leader resumes
+    FormerLeader,
+    /// A classic queue removes dead letters before their target has them
+    ReleaseDeadLetters,
+    /// The last copy of a QoS 2 message is dropped as a duplicate
+    DropLastCopy,
+    /// A quorum queue loses what is requeued
+    ReturnLost,
+    /// A quorum queue enqueues a publish again when it is resent
+    Duplicates,
+}
+
+impl Defect {
+    /// Puts it into all nodes that this thread runs.
+    pub fn inject(self) {
+        let set = |point| failpoint::set(point, "return").expect("a valid action");
+        match self {
+            Defect::NoRelay => set("peer.relay"),
+            Defect::ConfirmDeleted => set("defect.confirm_deleted"),
+            Defect::FormerLeader => set("defect.former_leader"),
+            Defect::ReleaseDeadLetters => set("defect.release_dead_letters"),
+            Defect::DropLastCopy => set("defect.drop_last_copy"),
+            Defect::ReturnLost => std::mem::forget(break_rule(Rule::ReturnLost)),
+            Defect::Duplicates => std::mem::forget(break_rule(Rule::Duplicates)),
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Breaks the cluster at random times, and repairs it again.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::health::{Condition, Incident};
+use crate::node::{HOSTS, Status, Unsynced, ip};
+use crate::plan::pick;
+use crate::system::now;
+use crate::trace::note;
+use crate::world::{CLIENTS_IP, World};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Kill,
+    PowerLoss,
+    /// All nodes lose power at once.
+    Blackout,
+    Stop,
+    Pause,
+    /// At most once in a run: two could hold the only copies of a message.
+    DiskLoss,
+    Isolate,
+    /// Two groups of random size.
+    Split,
+    CutLink,
+    /// Each direction of each link is cut or not: bridges, rings, chains and one-way links.
+    CutAtRandom,
+    ResetLink,
+    Delay,
+    ClockStep,
+    MemoryAlarm,
+    DiskAlarm,
+    ResetClients,
+}
+
+impl Fault {
+    pub const ALL: &[Fault] = &[
+        Fault::Kill,
+        Fault::PowerLoss,
+        Fault::Blackout,
+        Fault::Stop,
+        Fault::Pause,
+        Fault::DiskLoss,
+        Fault::Isolate,
+        Fault::Split,
+        Fault::CutLink,
+        Fault::CutAtRandom,
+        Fault::ResetLink,
+        Fault::Delay,
+        Fault::ClockStep,
+        Fault::MemoryAlarm,
+        Fault::DiskAlarm,
+        Fault::ResetClients,
+    ];
+
+    /// Whether two running nodes may take each other for down.
+    pub fn can_split_the_cluster(self) -> bool {
+        use Fault::*;
+        matches!(self, Pause | Isolate | Split | CutLink | CutAtRandom | Delay)
+    }
+}
+
+/// What lasts until it is repaired.
+#[derive(Debug, PartialEq, Eq)]
+enum Effect {
+    /// The process is gone, and its machine resets connections.
+    Down(usize),
+    /// The machine is off, and its peers hear nothing.
+    Off(Vec<usize>),
+    Paused(usize),
+    Cut(Vec<(usize, usize)>),
+    /// Links, and their delay in ms.
+    Slow(Vec<(usize, usize)>, u64),
+    MemoryFull(usize),
+    DiskFull(usize),
+}
+
+pub struct Faults {
+    rng: Rng,
+    /// With the time of their repair.
+    active: Vec<(Effect, u64)>,
+    next_at: Option<u64>,
+    /// Each directed link's delay without a fault, in ms.
+    latency: [[u64; HOSTS.len()]; HOSTS.len()],
+    has_lost_a_disk: bool,
+    pub count: u64,
+}
+
+impl Faults {
+    /// Boots the nodes on a sound network.
+    pub fn new(mut rng: Rng, world: &World) -> Self {
+        let step = world.plan.step_ms;
+        let latency = [(); HOSTS.len()].map(|()| [(); HOSTS.len()].map(|()| step + pick(&mut rng, &[0, 0, 0, 1, 4])));
+        let mut faults = Faults { rng, active: Vec::new(), next_at: None, latency, has_lost_a_disk: false, count: 0 };
+        faults.apply(world);
+        faults
+    }
+
+    pub fn begin(&mut self) {
+        self.next_at = Some(now() + self.rng.u64(..2_000));
+    }
+
+    /// Repairs all, for good.
+    pub fn end(&mut self, world: &World) {
+        note!("all faults end");
+        (self.next_at, self.active) = (None, Vec::new());
+        self.apply(world);
+    }
+
+    pub fn step(&mut self, world: &World) {
+        let mut has_changed = false;
+        for (effect, _) in self.active.extract_if(.., |(_, until)| *until <= now()) {
+            note!("repaired: {effect:?}");
+            has_changed = true;
+        }
+        if self.next_at.is_some_and(|at| at <= now()) {
+            self.next_at = Some(now() + self.rng.u64(..world.plan.fault_interval_ms));
+            if self.active.len() < world.plan.overlap {
+                self.inject(world);
+                has_changed = true;
+            }
+        }
+        let statuses = world.nodes.iter().map(|node| node.borrow().status());
+        if has_changed || !statuses.eq(world.health.borrow().condition().statuses.iter().copied()) {
+            self.apply(world);
+        }
+    }
+
+    fn inject(&mut self, world: &World) {
+        let (rng, nodes) = (&mut self.rng, world.plan.nodes);
+        let (fault, a) = (pick(rng, &world.plan.faults), rng.usize(..nodes));
+        let b = (a + rng.usize(1..nodes)) % nodes;
+        let all_links =
+            (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))).filter(|(from, to)| from != to);
+        let node = &world.nodes[a];
+        note!("{fault:?} at {}", HOSTS[a]);
+        let effect = match fault {
+            Fault::Kill => {
+                node.borrow_mut().kill(Unsynced::Kept);
+                Some(Effect::Down(a))
+            }
+            Fault::PowerLoss => Some(self.cut_power(world, vec![a])),
+            Fault::Blackout => Some(self.cut_power(world, (0..nodes).collect())),
+            Fault::Stop => {
+                node.borrow_mut().stop();
+                Some(Effect::Down(a))
+            }
+            Fault::DiskLoss if self.has_lost_a_disk => return,
+            Fault::DiskLoss => {
+                self.has_lost_a_disk = true;
+                node.borrow_mut().replace_disk();
+                world.health.borrow_mut().note(Incident::DiskLoss, a);
+                Some(Effect::Down(a))
+            }
+            Fault::Pause => Some(Effect::Paused(a)),
+            Fault::Isolate => Some(Effect::Cut(all_links.filter(|(from, to)| a == *from || a == *to).collect())),
+            Fault::Split => {
+                let side: Vec<bool> = (0..nodes).map(|node| node == a || node != b && rng.bool()).collect();
+                Some(Effect::Cut(all_links.filter(|(from, to)| side[*from] != side[*to]).collect()))
+            }
+            Fault::CutLink => Some(Effect::Cut(vec![(a, b), (b, a)])),
+            Fault::CutAtRandom => Some(Effect::Cut(all_links.filter(|_| rng.u8(..4) == 0).collect())),
+            Fault::Delay => Some(Effect::Slow(all_links.filter(|_| rng.bool()).collect(), pick(rng, &[30, 200, 900]))),
+            Fault::MemoryAlarm => Some(Effect::MemoryFull(a)),
+            Fault::DiskAlarm => Some(Effect::DiskFull(a)),
+            Fault::ResetLink => {
+                world.network.reset(ip(a), ip(b));
+                [a, b].into_iter().for_each(|node| world.health.borrow_mut().note(Incident::BadLink, node));
+                None
+            }
+            Fault::ResetClients => {
+                world.network.reset(ip(a), CLIENTS_IP);
+                world.health.borrow_mut().disturb();
+                None
+            }
+            Fault::ClockStep => {
+                let most = pick(rng, &[1_000, 60_000, 7_200_000]);
+                node.borrow_mut().step_clock(rng.i64(-most..most));
+                None
+            }
+        };
+        self.count += 1;
+        if let Some(effect) = effect {
+            let most = pick(&mut self.rng, &[500, 3_000, 3_000, 12_000]);
+            let lasts = self.rng.u64(most / 10..most);
+            note!("for {lasts} ms: {effect:?}");
+            self.active.push((effect, now() + lasts));
+        }
+    }
+
+    fn cut_power(&mut self, world: &World, nodes: Vec<usize>) -> Effect {
+        for &node in &nodes {
+            // First, so that the sockets that close tell nobody.
+            let others = (0..world.plan.nodes).filter(|other| *other != node).map(ip).chain([CLIENTS_IP]);
+            others.for_each(|other| world.network.cut(ip(node), other));
+            world.nodes[node].borrow_mut().kill(pick(&mut self.rng, &[Unsynced::Lost, Unsynced::Torn]));
+            world.health.borrow_mut().note(Incident::PowerLoss, node);
+        }
+        Effect::Off(nodes)
+    }
+
+    fn has(&self, wanted: &Effect) -> bool {
+        self.active.iter().any(|(effect, _)| effect == wanted)
+    }
+
+    fn is_off(&self, node: usize) -> bool {
+        self.active.iter().any(|(effect, _)| matches!(effect, Effect::Off(nodes) if nodes.contains(&node)))
+    }
+
+    /// Makes nodes and network what the active faults say, and tells the invariants.
+    fn apply(&mut self, world: &World) {
+        let mut condition = Condition::default();
+        for (number, node) in world.nodes.iter().enumerate() {
+            let mut node = node.borrow_mut();
+            if node.status() == Status::Down && !self.has(&Effect::Down(number)) && !self.is_off(number) {
+                note!("starting {}", HOSTS[number]);
+                node.start(self.rng.u64(..), &world.plan, &world.network);
+            }
+            let (memory, disk) = (self.has(&Effect::MemoryFull(number)), self.has(&Effect::DiskFull(number)));
+            node.fill_memory(memory);
+            if world.plan.faults.contains(&Fault::DiskAlarm) {
+                node.fill_disk(disk);
+            }
+            node.is_paused = self.has(&Effect::Paused(number));
+            condition.has_alarm |= memory || disk;
+            condition.statuses.push(node.status());
+            for (from, to) in [(ip(number), CLIENTS_IP), (CLIENTS_IP, ip(number))] {
+                set_link(world, from, to, world.plan.step_ms, self.is_off(number));
+            }
+        }
+        for from in 0..world.plan.nodes {
+            for to in (0..world.plan.nodes).filter(|to| *to != from) {
+                let (link, mut delay, mut is_cut) = ((from, to), self.latency[from][to], false);
+                for (effect, _) in &self.active {
+                    match effect {
+                        Effect::Cut(links) if links.contains(&link) => is_cut = true,
+                        Effect::Slow(links, extra) if links.contains(&link) => delay += extra,
+                        _ => {}
+                    }
+                }
+                condition.cuts.extend(is_cut.then_some(link));
+                condition.slow_links.extend((delay > self.latency[from][to]).then_some(link));
+                set_link(world, ip(from), ip(to), delay, is_cut || self.is_off(from) || self.is_off(to));
+            }
+        }
+        if condition != *world.health.borrow().condition() {
+            world.health.borrow_mut().set(condition);
+        }
+    }
+}
+
+fn set_link(world: &World, from: std::net::IpAddr, to: std::net::IpAddr, delay_ms: u64, is_cut: bool) {
+    world.network.set_delay(from, to, Duration::from_millis(delay_ms));
+    if is_cut { world.network.cut(from, to) } else { world.network.heal(from, to) }
+}

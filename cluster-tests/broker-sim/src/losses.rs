@@ -1,0 +1,61 @@
+//! The ways in which the manual says that a confirmed message may be lost. Any other loss fails a run.
+
+use warren_metastore::records::QueueKind;
+
+use crate::faults::Fault;
+use crate::health::{Health, Incident};
+use crate::ledger::Message;
+use crate::plan::Plan;
+
+/// For this long after a node is back or a link is repaired, peers may still take the node for down.
+const RECONNECT_MS: u64 = 3_000;
+
+/// A node is `None` where clients cannot know which one it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// A classic queue's only copy was on the disk that was lost.
+    Disk(Option<usize>),
+    /// Its home lost power, and does not sync before it confirms.
+    Unsynced(Option<usize>),
+    /// The queue was deleted after the message was sent.
+    Deletion,
+    /// A node that is cut off goes on by the metadata that it has, and so confirms into a classic queue that is deleted.
+    CutOff,
+    /// Dead letters are not retried, and the classic queue that was to take them could not be reached.
+    TargetAway(Option<usize>),
+    /// A quorum queue dead-letters at most once, and a node died or was taken for dead.
+    AtMostOnce,
+}
+
+impl Loss {
+    /// What a queue may lose by itself.
+    pub fn of_queue(kind: QueueKind, home: Option<usize>, plan: &Plan) -> Vec<Loss> {
+        // A queue that is declared again after the loss of its disk may get another home.
+        let home = home.filter(|_| !plan.faults.contains(&Fault::DiskLoss));
+        match kind {
+            QueueKind::Classic if plan.classic_fsync => vec![Loss::Disk(home)],
+            QueueKind::Classic => vec![Loss::Disk(home), Loss::Unsynced(home)],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether it can have struck `message`. `deletions` are the times during which its queue may have been deleted.
+    pub fn applies(self, message: &Message, health: &Health, deletions: &[(u64, u64)]) -> bool {
+        use Incident::*;
+        let since_sent = |incidents: &[Incident], node| health.had(incidents, node, message.sent_at, u64::MAX);
+        let since_shortly_before = |incidents: &[Incident], node| {
+            health.had(incidents, node, message.sent_at.saturating_sub(RECONNECT_MS), u64::MAX)
+        };
+        let confirmed_at = message.outcome.map_or(u64::MAX, |(_, at)| at);
+        match self {
+            Loss::Disk(home) => since_sent(&[DiskLoss], home),
+            Loss::Unsynced(home) => since_sent(&[PowerLoss], home),
+            Loss::Deletion => deletions.iter().any(|(_, end)| *end >= message.sent_at),
+            Loss::CutOff => health.had(&[BadLink], None, message.sent_at.saturating_sub(RECONNECT_MS), confirmed_at),
+            Loss::TargetAway(home) => {
+                since_shortly_before(&[Down, Paused], home) || since_shortly_before(&[BadLink], None)
+            }
+            Loss::AtMostOnce => since_shortly_before(&[Down, Paused, BadLink], None),
+        }
+    }
+}

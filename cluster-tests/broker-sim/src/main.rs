@@ -1,0 +1,107 @@
+//! Simulates a whole cluster: three or five brokers as they are shipped, and their clients, in one thread and in virtual
+//! time. Only sockets, files, RocksDB, clocks and randomness are replaced, and everything follows from one seed.
+//!
+//! Start at [`run`]. A seed draws a [`plan`]. [`workloads`] use the cluster through [`clients`] while [`faults`] break it,
+//! and a [`ledger`] accounts for each message. [`health`] and [`losses`] say what may be demanded at each moment.
+
+mod clients;
+mod defects;
+mod faults;
+mod health;
+mod ledger;
+mod losses;
+mod node;
+mod plan;
+mod process;
+mod run;
+mod sweep;
+mod system;
+mod trace;
+mod workloads;
+mod world;
+
+use std::process::ExitCode;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use clap::{Args, Parser};
+
+use defects::Defect;
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Real time after which a run whose virtual time stands still is taken to be in a deadlock or an endless loop.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+/// Unoptimised futures are large.
+const STACK_BYTES: usize = 64 << 20;
+
+/// Simulates whole brokers and their clients
+#[derive(Parser)]
+enum Command {
+    /// Runs one seed
+    Run(Run),
+    /// Runs many seeds, and prints those that fail
+    Sweep(sweep::Sweep),
+}
+
+#[derive(Args)]
+struct Run {
+    seed: u64,
+    /// Prints the trace
+    #[arg(long)]
+    trace: bool,
+    /// The nodes' log lines that go into the trace, and so into its hash
+    #[arg(long, default_value = "info")]
+    log: String,
+    /// Breaks the broker on purpose
+    #[arg(long)]
+    defect: Option<Defect>,
+}
+
+impl Run {
+    /// Prints one line about the run, after its trace. Returns whether it passed.
+    fn simulate(self) -> bool {
+        trace::start(self.trace, &self.log);
+        if let Some(defect) = self.defect {
+            defect.inject();
+        }
+        let stats = std::panic::catch_unwind(|| run::run(self.seed)).unwrap_or_default();
+        let (hash, violation) = trace::summary();
+        let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
+        let (seed, seconds, run::Stats { faults, confirmed, excused }) = (self.seed, system::now() / 1000, stats);
+        println!(
+            "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} excused={excused} {verdict}"
+        );
+        violation.is_none()
+    }
+
+    /// The run has a new thread, since a thread draws the keys of its hash maps only once.
+    fn supervise(self) -> ExitCode {
+        let (seed, (done, passed)) = (self.seed, mpsc::channel());
+        system::simulate(seed);
+        let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || done.send(self.simulate()));
+        started.expect("a thread can be started");
+        std::thread::spawn(move || watch(seed));
+        if passed.recv() == Ok(true) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+/// Ends the process if virtual time stands still. A sleep is relative, so it takes real time.
+fn watch(seed: u64) {
+    loop {
+        let before = system::now();
+        std::thread::sleep(HANG_TIMEOUT);
+        if system::now() == before {
+            println!("seed={seed} FAILED: the run hangs at {before} ms");
+            std::process::exit(1);
+        }
+    }
+}
+
+fn main() -> ExitCode {
+    match Command::parse() {
+        Command::Run(run) => run.supervise(),
+        Command::Sweep(sweep) => sweep.run(),
+    }
+}

@@ -1,0 +1,108 @@
+//! The settings of a simulated node: the defaults of a release, except for what the plan draws.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use warren_broker::alarms::{AlarmSettings, DiskLimit, MemoryLimit};
+use warren_broker::feature_flags::FlagSettings;
+use warren_broker::feature_flags::first_start::Forced;
+use warren_broker::membership::discovery::Discovery;
+use warren_broker::membership::formation::Peer;
+use warren_broker::metadata::WriteLimits;
+use warren_broker::plugins::Plugins;
+use warren_broker::{LeaderLocator, MACHINE_VERSIONS, NodeConfig};
+use warren_env::simulation::Host;
+use warren_metastore::records::QueueKind;
+
+use super::{DATA, HOSTS, PEER_PORT, name};
+use crate::plan::Plan;
+
+const TOTAL_MEMORY: u64 = 1 << 30;
+pub const DISK_FREE_LIMIT: u64 = 50_000_000;
+
+/// Whether a host says that all of its memory is in use.
+#[derive(Default)]
+pub struct MemoryPressure(pub AtomicBool);
+
+fn memory_used() -> Option<u64> {
+    let is_full = Host::current()?.device::<MemoryPressure>().0.load(Ordering::Relaxed);
+    Some(if is_full { TOTAL_MEMORY } else { 0 })
+}
+
+pub fn config(node: usize, plan: &Plan) -> NodeConfig {
+    let peer = |node: usize| Peer { name: name(node), address: format!("{}:{PEER_PORT}", HOSTS[node]) };
+    let without = |flag| Forced::parse(&format!("-{flag}")).expect("one name");
+    NodeConfig {
+        name: name(node),
+        plugins: Plugins::resolve(["rabbitmq_mqtt", "rabbitmq_shovel", "rabbitmq_stream"]),
+        data: DATA.into(),
+        queues_data: DATA.into(),
+        streams_data: DATA.into(),
+        peer_listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PEER_PORT),
+        peer_address: peer(node).address,
+        secret: "simulated".into(),
+        previous_secret: None,
+        peer_tls: None,
+        peers: (0..plan.nodes).map(peer).collect(),
+        discovery: Discovery::Static,
+        cluster_name: None,
+        cluster_tags: Default::default(),
+        node_tags: Default::default(),
+        metadata_limits: WriteLimits { timeout: Duration::from_secs(30), fail_fast_after: None },
+        visibility_wait: Duration::from_millis(50),
+        legacy: Default::default(),
+        leader_wait: Duration::from_secs(300),
+        voter_replacement: Duration::from_secs(600),
+        metadata_snapshot_interval: plan.metadata_snapshot_interval,
+        disk_stall: Duration::from_secs(10),
+        discovery_pause: Duration::from_secs(1),
+        leader_locator: LeaderLocator::ClientLocal,
+        limits: Default::default(),
+        parameter_limits: Vec::new(),
+        max_global_parameter_size: None,
+        disabled_queue_types: Vec::new(),
+        machine_version: *MACHINE_VERSIONS.end(),
+        flags: FlagSettings {
+            forced: plan.upgrade.map(|upgrade| without(upgrade.flag())).unwrap_or_default(),
+            ..FlagSettings::default()
+        },
+        reconciliation: Default::default(),
+        consumer_timeout_ms: Some(30 * 60 * 1000),
+        consumer_disconnected_timeout_ms: plan.consumer_disconnected_timeout_ms,
+        dead_letter_prefetch: 32,
+        // The default of three minutes would only make runs longer.
+        dead_letter_retry: Duration::from_secs(5),
+        quorum_size: 3,
+        classic_fsync: plan.classic_fsync,
+        default_queue_type: QueueKind::Classic,
+        loads_definitions: false,
+        target_cluster_size: 1,
+        default_vhost: "/".into(),
+        default_user: "guest".into(),
+        default_pass: "guest".into(),
+        passwords: Default::default(),
+        default_user_tags: vec!["administrator".into()],
+        default_permissions: [".*"; 3].map(String::from),
+        vhost_defaults: Default::default(),
+        event_vhost: "/".into(),
+        statistics: Default::default(),
+        auth_backends: Default::default(),
+        http_auth_backends: None,
+        loopback_users: Vec::new(),
+        track_login_sources: false,
+        shards: 0,
+        max_connections: None,
+        alarms: AlarmSettings {
+            memory: MemoryLimit::Relative(0.6),
+            // Short alarms would go unnoticed at the default.
+            memory_interval: Duration::from_millis(500),
+            total_memory: Some(TOTAL_MEMORY),
+            budget: None,
+            memory_used,
+            trim_memory: |_| None,
+            disk: DiskLimit::Absolute(DISK_FREE_LIMIT),
+        },
+        faults: Default::default(),
+    }
+}

@@ -1,0 +1,99 @@
+//! What `warren server` does around its broker: boot, open the listeners, and stop in order.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use warren_broker::{Broker, NodeConfig};
+use warren_management::wire::Reply;
+use warren_metastore::records::QueueKind;
+use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions};
+use warren_raft::transport::{CallHandler, IncomingCall, Replies};
+
+use super::{AMQP_PORT, MQTT_PORT};
+use crate::trace::{note, violation};
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How the simulation sees and stops a node.
+#[derive(Default)]
+pub struct Control {
+    /// Set once clients are served.
+    pub broker: OnceLock<Weak<Broker>>,
+    pub stop: Notify,
+}
+
+/// The one management call that nodes make among themselves here.
+struct Shovels(Arc<Control>);
+
+impl CallHandler for Shovels {
+    fn call(&self, call: IncomingCall, replies: Replies) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async move {
+            let broker = self.0.broker.get().and_then(Weak::upgrade);
+            let request = serde_json::from_slice(&call.payload).ok();
+            let is_for_shovels = call.method.ends_with(warren_shovel::COMMAND);
+            if let Some((broker, request)) = broker.zip(request).filter(|_| is_for_shovels)
+                && let Ok(value) = warren_shovel::serve(&broker, &request)
+                && let Ok(reply) = serde_json::to_vec(&Reply::Ok(value))
+            {
+                let _ = replies.send(reply).await;
+            }
+        })
+    }
+}
+
+pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<Control>) {
+    let admin = Arc::new(Shovels(Arc::clone(&control)));
+    let broker = tokio::select! {
+        started = Broker::start(config, admin, Arc::new(|phase| note!("boot: {phase}"))) => match started {
+            Ok(broker) => broker,
+            Err(error) => return violation!("a node failed to boot: {error}"),
+        },
+        () = control.stop.notified() => return,
+    };
+    let shovels = warren_shovel::Service::start(&broker, Default::default());
+    let settings = warren_mqtt::Settings { durable_queue_type: mqtt_queue_type, ..Default::default() };
+    let mqtt = warren_mqtt::Mqtt::start(Arc::clone(&broker), settings);
+    let listeners = [(AMQP_PORT, amqp(&broker)), (MQTT_PORT, mqtt.handler())].map(|(port, handler)| {
+        let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
+        Listener::bind(address, ListenerOptions::default()).expect("the port is free").serve(handler)
+    });
+    let _ = control.broker.set(Arc::downgrade(&broker));
+
+    control.stop.notified().await;
+    shovels.stop().await;
+    for listener in listeners {
+        listener.abort();
+        let _ = listener.await;
+    }
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.shutdown()).await.is_err() {
+        violation!("an orderly stop took more than {SHUTDOWN_TIMEOUT:?}");
+    }
+}
+
+fn amqp(broker: &Arc<Broker>) -> Handler {
+    let shared = warren_amqp091::Settings::default();
+    let amqp10 = warren_amqp10::Settings {
+        max_frame_size: shared.tuning.frame_max,
+        initial_frame_max: shared.initial_frame_max,
+        heartbeat: shared.tuning.heartbeat,
+        handshake_timeout: shared.handshake_timeout,
+        max_message_size: shared.max_message_size as usize,
+        max_connections: None,
+        channel_max_per_node: None,
+        auth_failure_delay: shared.auth_failure_delay,
+        mechanisms: vec![warren_amqp10::Mechanism::Plain],
+        server_properties: Default::default(),
+        cluster_name: String::new(),
+        default_vhost: "/".into(),
+        tuning: Default::default(),
+    };
+    AmqpDispatch {
+        timeout: shared.handshake_timeout,
+        amqp091: warren_amqp091::handler(Arc::clone(broker), shared),
+        amqp10: Some(warren_amqp10::handler(Arc::clone(broker), amqp10)),
+    }
+    .into_handler()
+}

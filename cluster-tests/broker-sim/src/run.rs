@@ -1,0 +1,149 @@
+//! One run: boot, set up, faults, recovery, and the checks of the cluster at rest.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::task::LocalSet;
+
+use crate::faults::Faults;
+use crate::node::{HOSTS, Status};
+use crate::plan::Plan;
+use crate::process::Process;
+use crate::system::{self, now};
+use crate::trace::{self, note, violation};
+use crate::workloads::{self, Workload};
+use crate::world::{CLIENTS_IP, PROGRESS_BOUND_MS, Phase, World};
+
+const BOOT_TIMEOUT_MS: u64 = 120_000;
+/// Longer than a queue keeps the messages of a consumer whose node is gone, and than an operator's command takes.
+const DRAIN_TIMEOUT_MS: u64 = 150_000;
+/// Longer than a closing session waits for its queues.
+const RELEASE_TIMEOUT_MS: u64 = 90_000;
+/// How often a condition that is waited for is evaluated.
+const POLL_MS: u64 = 100;
+
+/// What a run did.
+#[derive(Debug, Default)]
+pub struct Stats {
+    pub faults: u64,
+    pub confirmed: usize,
+    /// Confirmed messages that were lost as the manual allows.
+    pub excused: usize,
+}
+
+struct Run {
+    world: Rc<World>,
+    faults: Faults,
+    clients: Process,
+    tasks: LocalSet,
+}
+
+pub fn run(seed: u64) -> Stats {
+    let mut rng = Rng::with_seed(seed);
+    let plan = Plan::draw(&mut rng);
+    note!("{plan:?}");
+    let world = Rc::new(World::new(plan, rng.fork()));
+    let clients = Process::new("client", rng.u64(..), 0);
+    world.network.attach(&clients.host, "clients", CLIENTS_IP);
+    let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
+    run.phases();
+    let mut stats = Stats { faults: run.faults.count, ..Stats::default() };
+    for ledger in run.world.ledgers.borrow().iter() {
+        stats.confirmed += ledger.confirms_between(0, u64::MAX);
+        stats.excused += ledger.missing(&run.world, u64::MAX).iter().filter(|(_, loss)| loss.is_some()).count();
+    }
+    // The process ends here, and destructors would only add to the trace.
+    std::mem::forget(run);
+    stats
+}
+
+impl Run {
+    /// `None` once an invariant is broken.
+    fn phases(&mut self) -> Option<()> {
+        let world = Rc::clone(&self.world);
+        self.wait(BOOT_TIMEOUT_MS, unready_node)?;
+        self.pass(1_000)?;
+        let set_up = self.tasks.spawn_local(workloads::start(Rc::clone(&world)));
+        self.wait(BOOT_TIMEOUT_MS, |_| (!set_up.is_finished()).then(|| "the workloads are not set up".into()))?;
+
+        world.phase.set(Phase::Faults);
+        self.faults.begin();
+        self.pass(world.plan.duration_ms)?;
+
+        world.phase.set(Phase::Recovery);
+        self.faults.end(&world);
+        self.wait(BOOT_TIMEOUT_MS, unready_node)?;
+        self.pass(PROGRESS_BOUND_MS + 2_000)?;
+
+        world.phase.set(Phase::Drain);
+        note!("publishers stop");
+        let duties = |world: &World| (world.duties.get() > 0).then(|| "a client still waits for a reply".into());
+        self.wait(DRAIN_TIMEOUT_MS, |world| lost_messages(world).or_else(|| duties(world)))?;
+        // Copies that must not exist may come last.
+        self.pass(1_000)?;
+
+        note!("all clients leave");
+        let tasks = std::mem::take(&mut self.tasks);
+        self.clients.run(async { drop(tasks) });
+        self.wait(RELEASE_TIMEOUT_MS, held_memory)
+    }
+
+    fn pass(&mut self, ms: u64) -> Option<()> {
+        let (until, step) = (now() + ms, self.world.plan.step_ms);
+        while now() < until {
+            self.world.nodes.iter().for_each(|node| node.borrow_mut().step(step));
+            self.clients.run(self.tasks.run_until(self.clients.step(step)));
+            system::advance(step);
+            self.world.network.advance(Duration::from_millis(step));
+            self.faults.step(&self.world);
+            if trace::has_failed() {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Runs until `problem` finds none. One that outlasts the timeout is a violation.
+    fn wait(&mut self, timeout_ms: u64, problem: impl Fn(&World) -> Option<String>) -> Option<()> {
+        let deadline = now() + timeout_ms;
+        while let Some(problem) = problem(&self.world) {
+            if now() >= deadline {
+                violation!("{problem} after {} s", timeout_ms / 1000);
+                return None;
+            }
+            self.pass(POLL_MS)?;
+        }
+        Some(())
+    }
+}
+
+fn unready_node(world: &World) -> Option<String> {
+    let statuses = world.nodes.iter().map(|node| node.borrow().status());
+    let (host, status) = HOSTS.iter().zip(statuses).find(|(_, status)| *status != Status::Ready)?;
+    Some(format!("{host} is {status:?}"))
+}
+
+fn lost_messages(world: &World) -> Option<String> {
+    world.ledgers.borrow().iter().find_map(|ledger| {
+        let owed = ledger.owed(world, u64::MAX);
+        Some(format!("{} confirmed messages are lost, the first {}#{},", owed.len(), ledger.name, owed.first()?))
+    })
+}
+
+fn held_memory(world: &World) -> Option<String> {
+    world.nodes.iter().zip(HOSTS).find_map(|(node, host)| {
+        let (broker, _) = node.borrow().broker()?;
+        let budget = broker.sessions().budget();
+        let has_shovel = world.plan.workloads.contains(&Workload::Shovel);
+        let accounts = [
+            ("connections", if has_shovel { 0 } else { broker.sessions().connection_count() }),
+            ("bytes of publishes", budget.publishes.used()),
+            ("bytes of deliveries", budget.deliveries.used()),
+            ("bytes of intake", budget.intake.used()),
+            ("bytes of dead letters", budget.dead_letters.used()),
+        ];
+        let (account, used) = accounts.into_iter().find(|(_, used)| *used > 0)?;
+        Some(format!("{host} holds {used} {account} without any client"))
+    })
+}

@@ -1,0 +1,116 @@
+//! Runs many seeds, each in a process of its own, so that none inherits another's statics, leaks or deadlock.
+
+use std::io;
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant, SystemTime};
+
+use clap::{Args, ValueEnum};
+use parking_lot::Mutex;
+
+use crate::defects::Defect;
+
+#[derive(Args)]
+pub struct Sweep {
+    /// The first seed; a new one by default
+    #[arg(long)]
+    from: Option<u64>,
+    /// How many seeds to run at most
+    #[arg(long, required_unless_present = "minutes")]
+    count: Option<u64>,
+    /// How long to begin new seeds
+    #[arg(long)]
+    minutes: Option<f64>,
+    /// How many seeds run at a time; one for each core by default
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Stops after so many seeds have failed
+    #[arg(long, default_value_t = 20)]
+    max_failures: u64,
+    /// Runs each seed twice, and fails it if the traces differ
+    #[arg(long)]
+    twice: bool,
+    /// Breaks the broker on purpose
+    #[arg(long)]
+    defect: Option<Defect>,
+}
+
+#[derive(Default)]
+struct Totals {
+    begun: u64,
+    failed: u64,
+    simulated_s: u64,
+    faults: u64,
+    confirmed: u64,
+    excused: u64,
+}
+
+impl Sweep {
+    pub fn run(&self) -> ExitCode {
+        let first =
+            self.from.unwrap_or_else(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+        let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+        let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
+        let next_seed = || {
+            let mut totals = totals.lock();
+            let is_over = self.count.is_some_and(|count| totals.begun >= count)
+                || self.minutes.is_some_and(|minutes| began.elapsed().as_secs_f64() >= minutes * 60.0)
+                || totals.failed >= self.max_failures;
+            (!is_over).then(|| {
+                totals.begun += 1;
+                first + totals.begun - 1
+            })
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..jobs {
+                scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.judge(seed, &totals)));
+            }
+        });
+        let Totals { begun, failed, simulated_s, faults, confirmed, excused } = totals.into_inner();
+        let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
+        println!(
+            "{begun} seeds from {first}, {failed} failed: {simulated_s} simulated seconds ({pace:.0} for each processor \
+             second), {faults} faults, {confirmed} confirmed messages, {excused} of them lost as the manual allows"
+        );
+        if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
+    fn judge(&self, seed: u64, totals: &Mutex<Totals>) {
+        let outcome = |seed| self.run_seed(seed).unwrap_or_else(|error| format!("seed={seed} FAILED: {error}"));
+        let mut line = outcome(seed);
+        if let Some(second) = self.twice.then(|| outcome(seed)).filter(|second| *second != line) {
+            line = format!("seed={seed} FAILED: two runs differ: {line} / {second}");
+        }
+        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok()).unwrap_or(0);
+        let mut totals = totals.lock();
+        totals.simulated_s += field("seconds=");
+        totals.faults += field("faults=");
+        totals.confirmed += field("confirmed=");
+        totals.excused += field("excused=");
+        if !line.ends_with(" passed") {
+            totals.failed += 1;
+            println!("{line}");
+        }
+    }
+
+    /// Returns the run's one line of output.
+    fn run_seed(&self, seed: u64) -> io::Result<String> {
+        // The link stays valid if the file is rebuilt during a sweep.
+        let mut command = Command::new("/proc/self/exe");
+        command.args(["run", &seed.to_string()]);
+        if let Some(defect) = self.defect.and_then(|defect| defect.to_possible_value()) {
+            command.args(["--defect", defect.get_name()]);
+        }
+        let output = command.output()?;
+        match String::from_utf8_lossy(&output.stdout).lines().last() {
+            Some(line) => Ok(line.to_owned()),
+            None => Err(io::Error::other(format!("the run ended with {}", output.status))),
+        }
+    }
+}
+
+fn processor_time_of_runs() -> Duration {
+    // The fields after the command's name; the 14th and 15th are the time of children, in hundredths of a second.
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    Duration::from_millis(10 * fields.skip(13).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>())
+}

@@ -1,0 +1,86 @@
+//! What clients and operators do. Each workload declares what it needs, and then starts tasks that last through the faults.
+
+mod bindings;
+mod mqtt;
+mod operator;
+mod pipelines;
+mod queues;
+mod streams;
+mod users;
+
+use std::rc::Rc;
+
+use warren_metastore::records::QueueKind;
+
+use crate::health::Needs;
+use crate::world::World;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    Quorum,
+    Classic,
+    /// A queue is deleted and declared again while messages flow.
+    Redeclare,
+    Stream,
+    DeadLetters,
+    Shovel,
+    Bindings,
+    Users,
+    /// Policies, leaders and members change.
+    Operator,
+    MqttSessions,
+    MqttRetained,
+    MqttWills,
+}
+
+impl Workload {
+    /// Those that hold most messages are listed twice.
+    pub const ALL: &[Workload] = &[
+        Workload::Quorum,
+        Workload::Quorum,
+        Workload::Classic,
+        Workload::Redeclare,
+        Workload::Stream,
+        Workload::DeadLetters,
+        Workload::DeadLetters,
+        Workload::Shovel,
+        Workload::Bindings,
+        Workload::Users,
+        Workload::Operator,
+        Workload::MqttSessions,
+        Workload::MqttSessions,
+        Workload::MqttRetained,
+        Workload::MqttWills,
+    ];
+}
+
+/// Returns once all workloads of the plan are set up.
+pub async fn start(world: Rc<World>) {
+    let world = &world;
+    for (number, workload) in world.plan.workloads.iter().enumerate() {
+        let name = &format!("{workload:?}{number}").to_lowercase();
+        match workload {
+            Workload::Quorum => queues::start(world, name, QueueKind::Quorum).await,
+            Workload::Classic => queues::start(world, name, QueueKind::Classic).await,
+            Workload::Redeclare => queues::start_redeclared(world, name).await,
+            Workload::Stream => streams::start(world, name).await,
+            Workload::DeadLetters => pipelines::start_dead_letters(world, name).await,
+            Workload::Shovel => pipelines::start_shovel(world, name).await,
+            Workload::Bindings => bindings::start(world, name).await,
+            Workload::Users => world.spawn_duty(users::run(Rc::clone(world))),
+            Workload::Operator => world.spawn_duty(operator::run(Rc::clone(world))),
+            Workload::MqttSessions => mqtt::start_sessions(world, name).await,
+            Workload::MqttRetained => mqtt::start_retained(world, name),
+            Workload::MqttWills => mqtt::start_wills(world, name).await,
+        }
+    }
+    if let Some(upgrade) = world.plan.upgrade {
+        world.spawn_duty(operator::enable_flag(Rc::clone(world), upgrade.flag()));
+    }
+}
+
+/// What the clients of a queue with so many members need.
+fn needs(world: &World, kind: QueueKind, members: usize) -> Needs {
+    let is_everywhere = members == world.plan.nodes && !world.plan.workloads.contains(&Workload::Operator);
+    if kind != QueueKind::Classic && is_everywhere { Needs::Majority } else { Needs::AllNodes }
+}

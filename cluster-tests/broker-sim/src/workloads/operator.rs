@@ -1,0 +1,141 @@
+//! What an operator does beside the other workloads. None of it may cost them a message.
+
+use std::rc::Rc;
+
+use serde_json::json;
+use warren_broker::operations::Actor;
+use warren_broker::operations::members::{MemberError, Part};
+use warren_broker::operations::policy::PolicySpec;
+use warren_broker::policy::Kind;
+use warren_metastore::records::QueueKind;
+
+use crate::faults::Fault;
+use crate::health::Needs;
+use crate::node::{HOSTS, name};
+use crate::system::now;
+use crate::trace::{note, violation};
+use crate::world::{Attempt, Phase, World};
+
+const POLICY: &str = "limits";
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+pub async fn run(world: Rc<World>) {
+    while world.phase.get() <= Phase::Faults {
+        world.sleep(200..4_000).await;
+        let result = match world.number(0..4) {
+            0 => set_policy(&world).await,
+            1 => clear_policy(&world).await,
+            2 => move_leader(&world).await,
+            _ => move_member(&world).await,
+        };
+        if let Err(error) = result {
+            note!("the operator failed: {error}");
+        }
+    }
+}
+
+/// No run reaches its limits.
+async fn set_policy(world: &World) -> Attempt {
+    let spec = PolicySpec {
+        vhost: "/".into(),
+        name: POLICY.into(),
+        pattern: ".*".into(),
+        apply_to: "queues".into(),
+        priority: 0,
+        definition: json!({"max-length": world.number(100_000..200_000), "message-ttl": DAY_MS}),
+    };
+    note!("a policy is set");
+    let set = |broker: std::sync::Arc<warren_broker::Broker>| async move {
+        broker.parameters().set_policy(&Actor::Operator, Kind::Policy, spec).await
+    };
+    world.operate(world.any_node(), set).await
+}
+
+async fn clear_policy(world: &World) -> Attempt {
+    note!("a policy is cleared");
+    let clear = world.operate(world.any_node(), |broker| async move {
+        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", POLICY).await
+    });
+    clear.await
+}
+
+/// A replicated queue, and the nodes of its members, as some node knows them.
+fn any_queue(world: &World) -> Attempt<(String, Vec<usize>)> {
+    let (broker, _) = world.nodes[world.any_node()].borrow().broker().ok_or("the node is not running")?;
+    let mut queues = broker.metadata().queues();
+    queues.retain(|queue| matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream));
+    let queue = queues.get(world.number(0..queues.len().max(1) as u64) as usize).ok_or("no queue is replicated")?;
+    let is_member = |node: &usize| {
+        queue.members.iter().any(|member| member.node == warren_proto::ids::NodeId::of_name(&name(*node)))
+    };
+    Ok((queue.name.to_string(), (0..world.plan.nodes).filter(is_member).collect()))
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    Lead,
+    Add,
+    Remove,
+}
+
+async fn change(world: &World, queue: String, change: Change, node: usize) -> Attempt {
+    note!("{change:?} {} of {queue}", HOSTS[node]);
+    world.health.borrow_mut().disturb();
+    let changed = world.operate(world.any_node(), |broker| async move {
+        let target = broker.metadata().queue_target("/", &queue).ok_or(MemberError::NotFound)?;
+        match change {
+            Change::Lead => broker.replicas().transfer_leadership(&target, &name(node)).await,
+            Change::Add => broker.replicas().add_member(&target, &name(node), Part::Promotable).await,
+            Change::Remove => broker.replicas().delete_member(&target, &name(node)).await,
+        }
+    });
+    changed.await
+}
+
+async fn move_leader(world: &World) -> Attempt {
+    let (queue, members) = any_queue(world)?;
+    change(world, queue, Change::Lead, world.pick(&members)).await
+}
+
+async fn move_member(world: &World) -> Attempt {
+    let ((queue, members), node) = (any_queue(world)?, world.any_node());
+    // Two members do not survive the loss of a disk.
+    let fewest = if world.plan.faults.contains(&Fault::DiskLoss) { world.plan.nodes } else { 2 };
+    match members.contains(&node) {
+        false => change(world, queue, Change::Add, node).await,
+        true if members.len() > fewest => change(world, queue, Change::Remove, node).await,
+        true => Ok(()),
+    }
+}
+
+/// Enables a feature flag at some time during the faults, and tries again until it succeeds.
+pub async fn enable_flag(world: Rc<World>, flag: &'static str) {
+    world.sleep(0..world.plan.duration_ms).await;
+    loop {
+        let (node, began) = (world.any_node(), now());
+        note!("{flag} is being enabled at {}", HOSTS[node]);
+        match world.operate(node, |broker| async move { broker.feature_flags().enable(flag, true).await }).await {
+            Ok(()) => break,
+            Err(error) if world.was_calm(node, Needs::AllNodes, began) => {
+                violation!("{flag} cannot be enabled: {error}")
+            }
+            Err(error) => note!("{flag} is not enabled: {error}"),
+        }
+        world.sleep(200..2_000).await;
+    }
+    note!("{flag} is enabled");
+    world.is_upgraded.set(true);
+    while world.is_publishing() {
+        world.sleep(200..300).await;
+    }
+    for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes) {
+        let states =
+            world.operate(node, |broker| async move { Ok::<_, MemberError>(broker.feature_flags().states().await) });
+        if !states
+            .await
+            .is_ok_and(|states| states.iter().any(|(known, state)| known.name == flag && *state == "enabled"))
+        {
+            violation!("{flag} is not enabled at {host} in the end");
+        }
+    }
+}

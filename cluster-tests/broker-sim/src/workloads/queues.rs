@@ -1,0 +1,86 @@
+//! Publishers and consumers of one queue.
+
+use std::rc::Rc;
+
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::QueueDelete;
+
+use crate::clients::consumer::{self, Settlement};
+use crate::clients::{Queue, connect, publisher, short};
+use crate::faults::Fault;
+use crate::health::Needs;
+use crate::ledger::{Ledger, Promises};
+use crate::losses::Loss;
+use crate::node::HOSTS;
+use crate::system::now;
+use crate::trace::note;
+use crate::world::{Attempt, Phase, World};
+
+pub async fn start(world: &Rc<World>, name: &str, kind: QueueKind) {
+    let members = world.pick(&[3, world.plan.nodes]);
+    let mut queue = Queue::new(name, kind, members);
+    queue.is_declared_by_clients = world.one_in(4) || world.plan.faults.contains(&Fault::DiskLoss);
+    let home = queue.set_up(world).await;
+    let promises = Promises {
+        losses: Loss::of_queue(kind, Some(home), &world.plan),
+        marks_redeliveries: true,
+        keeps_order: true,
+        refusal_is_final: kind == QueueKind::Quorum,
+        needs: Some(super::needs(world, kind, members)),
+    };
+    let ledger = Ledger::open(world, name, promises);
+    publisher::spawn(world, &queue, &ledger);
+    consumer::spawn(world, &queue, &ledger, Settlement::Ack);
+}
+
+/// Publishers do not know of the deletions. What is confirmed after one, and not returned, must be in the new queue.
+pub async fn start_redeclared(world: &Rc<World>, name: &str) {
+    let kind = world.pick(&[QueueKind::Classic, QueueKind::Quorum]);
+    let queue = Queue::new(name, kind, 3);
+    queue.set_up(world).await;
+    let mut losses = Loss::of_queue(kind, None, &world.plan);
+    losses.push(Loss::Deletion);
+    losses.extend((kind == QueueKind::Classic).then_some(Loss::CutOff));
+    // A publish that the old queue delivered and never confirmed is routed again.
+    let promises =
+        Promises { losses, marks_redeliveries: false, keeps_order: false, refusal_is_final: false, needs: None };
+    let ledger = Ledger::open(world, name, promises);
+    publisher::spawn(world, &queue, &ledger);
+    consumer::spawn(world, &queue, &ledger, Settlement::Ack);
+    world.spawn_duty(redeclare(Rc::clone(world), queue, ledger));
+}
+
+async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
+    loop {
+        world.sleep(500..5_000).await;
+        // Otherwise the next deletion would excuse what the last one has lost.
+        let until = now();
+        while world.phase.get() <= Phase::Faults && !ledger.owed(&world, until).is_empty() {
+            world.sleep(100..300).await;
+        }
+        if world.phase.get() > Phase::Faults {
+            return;
+        }
+        let node = world.any_node();
+        let _ = world.expect("a deletion", node, Some(Needs::AllNodes), delete(node, &queue, &ledger)).await;
+        loop {
+            let node = world.any_node();
+            note!("{} is declared at {}", queue.name, HOSTS[node]);
+            if world.expect("a declaration", node, Some(Needs::AllNodes), queue.declare_at(node)).await.is_ok() {
+                break;
+            }
+            world.sleep(20..300).await;
+        }
+    }
+}
+
+/// A deletion without a reply may take effect at any later time, so it excuses all that follows.
+async fn delete(node: usize, queue: &Queue, ledger: &Ledger) -> Attempt {
+    let mut client = connect(node).await?;
+    note!("{} is being deleted at {}", queue.name, HOSTS[node]);
+    ledger.begin_deletion();
+    client.call(QueueDelete { queue: short(&queue.name), ..Default::default() }).await?;
+    note!("{} is deleted", queue.name);
+    ledger.end_deletion();
+    Ok(())
+}

@@ -1,0 +1,172 @@
+//! What the workloads of a run share.
+
+use std::cell::{Cell, RefCell};
+use std::error::Error;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use warren_broker::Broker;
+use warren_net::tcp::simulation::Network;
+
+use crate::health::{Health, Needs};
+use crate::ledger::Ledger;
+use crate::node::{HOSTS, Node};
+use crate::plan::{self, Plan};
+use crate::system::now;
+use crate::trace::{note, violation};
+
+pub const CLIENTS_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 100));
+/// A client that has what it needs makes progress within this time after the last fault began or ended.
+pub const PROGRESS_BOUND_MS: u64 = 4_000;
+/// How often a client that waits checks whether it has waited too long.
+pub const TICK: Duration = Duration::from_millis(250);
+/// How long an operator waits for a node.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A client's attempt failed, as faults make it do. This is no violation.
+pub type Attempt<T = ()> = Result<T, Box<dyn Error>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// Workloads declare what they need, and no fault happens.
+    SetUp,
+    Faults,
+    /// Faults are over, and clients go on.
+    Recovery,
+    /// Only consumers go on.
+    Drain,
+}
+
+pub struct World {
+    pub plan: Plan,
+    pub nodes: Vec<RefCell<Node>>,
+    pub network: Network,
+    pub health: RefCell<Health>,
+    pub phase: Cell<Phase>,
+    pub ledgers: RefCell<Vec<Rc<Ledger>>>,
+    /// All feature flags are enabled.
+    pub is_upgraded: Cell<bool>,
+    /// Tasks that must end before the run may.
+    pub duties: Cell<usize>,
+    rng: RefCell<Rng>,
+    last_id: Cell<u64>,
+}
+
+impl World {
+    pub fn new(plan: Plan, rng: Rng) -> Self {
+        World {
+            nodes: (0..plan.nodes).map(|number| RefCell::new(Node::new(number, &plan))).collect(),
+            is_upgraded: Cell::new(plan.upgrade.is_none()),
+            plan,
+            network: Network::default(),
+            health: RefCell::default(),
+            phase: Cell::new(Phase::SetUp),
+            ledgers: RefCell::default(),
+            duties: Cell::new(0),
+            rng: RefCell::new(rng),
+            last_id: Cell::new(0),
+        }
+    }
+
+    pub fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        plan::pick(&mut self.rng.borrow_mut(), choices)
+    }
+
+    pub fn number(&self, range: Range<u64>) -> u64 {
+        self.rng.borrow_mut().u64(range)
+    }
+
+    pub fn one_in(&self, n: u64) -> bool {
+        self.number(0..n) == 0
+    }
+
+    pub fn any_node(&self) -> usize {
+        self.number(0..self.plan.nodes as u64) as usize
+    }
+
+    /// A number that the run has not used yet.
+    pub fn new_id(&self) -> u64 {
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+
+    /// Sleeps for a random number of ms.
+    pub async fn sleep(&self, ms: Range<u64>) {
+        tokio::time::sleep(Duration::from_millis(self.number(ms))).await;
+    }
+
+    pub fn is_publishing(&self) -> bool {
+        self.phase.get() < Phase::Drain
+    }
+
+    /// Since when a client of `node` has had what it needs.
+    pub fn stable_since(&self, node: usize, needs: Needs) -> Option<u64> {
+        self.health.borrow().stable_since(node, needs)
+    }
+
+    /// Whether what a client of `node` began at `began` has had all the time that it may take.
+    pub fn is_overdue(&self, node: usize, needs: Needs, began: u64) -> bool {
+        self.stable_since(node, needs).is_some_and(|since| now() > since.max(began) + PROGRESS_BOUND_MS)
+    }
+
+    /// Whether `node` had recovered from all faults by `began`, and none has come since.
+    pub fn was_calm(&self, node: usize, needs: Needs, began: u64) -> bool {
+        self.stable_since(node, needs).is_some_and(|since| since + PROGRESS_BOUND_MS < began)
+    }
+
+    /// Runs what a client of `node` does. It is a violation if that fails or lasts although the client has what it needs.
+    pub async fn expect<T>(
+        &self,
+        what: &str,
+        node: usize,
+        needs: Option<Needs>,
+        attempt: impl Future<Output = Attempt<T>>,
+    ) -> Attempt<T> {
+        let began = now();
+        let overdue = async {
+            while !needs.is_some_and(|needs| self.is_overdue(node, needs, began)) {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = attempt => result,
+            () = overdue => Err("it makes no progress".into()),
+        };
+        result.inspect_err(|error| self.report_failure(what, node, needs, &**error))
+    }
+
+    /// A client of `node` has failed. It is a violation unless a fault explains it.
+    pub fn report_failure(&self, what: &str, node: usize, needs: Option<Needs>, error: &dyn Error) {
+        if needs.is_some_and(|needs| self.was_calm(node, needs, now())) {
+            violation!("{what} failed at {}, which is stable: {error}", HOSTS[node]);
+        } else {
+            note!("{what} failed at {}: {error}", HOSTS[node]);
+        }
+    }
+
+    /// Runs an operator's command on a node.
+    pub async fn operate<T, E, F>(&self, node: usize, command: impl FnOnce(Arc<Broker>) -> F) -> Attempt<T>
+    where
+        T: Send + 'static,
+        E: Error + Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let (broker, runtime) = self.nodes[node].borrow().broker().ok_or("the node is not running")?;
+        Ok(tokio::time::timeout(OPERATOR_TIMEOUT, runtime.spawn(command(broker))).await???)
+    }
+
+    /// Starts a task that has to end before the run may.
+    pub fn spawn_duty(self: &Rc<Self>, duty: impl Future<Output = ()> + 'static) {
+        let world = Rc::clone(self);
+        world.duties.set(world.duties.get() + 1);
+        tokio::task::spawn_local(async move {
+            duty.await;
+            world.duties.set(world.duties.get() - 1);
+        });
+    }
+}
