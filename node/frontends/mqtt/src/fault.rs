@@ -24,6 +24,11 @@ impl Fault {
         Fault { reason, text: text.to_string() }
     }
 
+    /// The metadata shows that a connection to another node has taken the session.
+    pub fn replaced() -> Self {
+        Fault::new(Reason::SESSION_TAKEN_OVER, "the client has connected to another node")
+    }
+
     /// The reason string as encoded properties, unless it would make a packet larger than `max_packet_size`.
     pub fn properties(&self, max_packet_size: usize) -> Vec<u8> {
         const OVERHEAD: usize = 10;

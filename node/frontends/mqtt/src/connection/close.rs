@@ -97,7 +97,7 @@ impl Connection {
             fenced = fence => fenced.is_ok(),
         };
         if self.is_replaced() {
-            return Err(Fault::new(Reason::SESSION_TAKEN_OVER, "the client has connected to another node"));
+            return Err(Fault::replaced());
         }
         let guard = self.epoch_guard();
         let retaining = mqtt.retain_will(&self.caller.vhost, will, &guard);

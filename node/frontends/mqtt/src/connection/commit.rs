@@ -84,7 +84,7 @@ impl Connection {
         let retained = self.retain(staged.retained).await;
         // Whatever became of the write, a successor may have published newer values while it was awaited.
         if retains && self.is_replaced() {
-            return Err(Fault::new(Reason::SESSION_TAKEN_OVER, "the client has connected to another node"));
+            return Err(Fault::replaced());
         }
         if let Err(error) = retained {
             if is_fenced(&error) {
