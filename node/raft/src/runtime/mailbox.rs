@@ -158,7 +158,7 @@ impl<M: StateMachine> Mailbox<M> {
         if self.shared.behind.load(Ordering::SeqCst) > 0 {
             return Some(mail);
         }
-        let is_request = matches!(mail, Mail::Request(..) | Mail::Requests(..));
+        let is_request = matches!(mail, Mail::Request(..));
         if let Err(mail) = counter.bring(mail) {
             return Some(mail);
         }

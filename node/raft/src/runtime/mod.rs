@@ -358,17 +358,6 @@ impl<M: StateMachine> Host<M> {
         })
     }
 
-    /// As [`send`](Self::send), for several requests at the price of one.
-    pub fn send_many(&self, group: GroupId, requests: Vec<M::Request>) -> Result<(), Vec<M::Request>> {
-        if !self.has_group(group) {
-            return Err(requests);
-        }
-        self.mailbox(group).try_send(Mail::Requests(group, requests)).map_err(|e| match e.into_inner() {
-            Mail::Requests(_, requests) => requests,
-            _ => unreachable!("the mail that was sent comes back"),
-        })
-    }
-
     /// Whether the disk is so far behind that appends should not be [delivered](Self::deliver) for the moment.
     pub fn is_backlogged(&self) -> bool {
         self.inner.backlog.should_pause(Instant::now())

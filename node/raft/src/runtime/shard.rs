@@ -30,12 +30,11 @@ use crate::meter::{Charge, Meter};
 const RESTING_TICKS: u32 = 50;
 /// Bytes waiting for the disk from which it counts as congested.
 const CONGESTED_BYTES: usize = 4 << 20;
-/// The most requests or messages in a mail that is handled in place.
+/// The most messages in a mail that is handled in place.
 const BRIEF_ITEMS: usize = 32;
 
 pub(super) enum Mail<M: StateMachine> {
     Request(GroupId, M::Request),
-    Requests(GroupId, Vec<M::Request>),
     Messages(NodeId, Vec<RaftMessage>, Charge),
     Create(Box<GroupSpec<M>>, oneshot::Sender<Result<(), OpenError>>),
     Remove(GroupId, oneshot::Sender<bool>),
@@ -62,7 +61,6 @@ impl<M: StateMachine> Mail<M> {
     pub fn is_brief(&self) -> bool {
         match self {
             Mail::Request(_, request) => M::is_small(request),
-            Mail::Requests(_, requests) => requests.len() <= BRIEF_ITEMS && requests.iter().all(M::is_small),
             Mail::Messages(_, messages, _) => messages.len() <= BRIEF_ITEMS && !messages.iter().any(may_start_catch_up),
             Mail::Read(..) | Mail::Look => true,
             _ => false,
@@ -296,9 +294,6 @@ impl<M: StateMachine> Core<M> {
         match mail {
             Mail::Request(group, request) => {
                 self.driver.requests(group, [request]);
-            }
-            Mail::Requests(group, requests) => {
-                self.driver.requests(group, requests);
             }
             Mail::Messages(from, messages, charge) => {
                 self.taken_in.push(charge);

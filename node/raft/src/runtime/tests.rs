@@ -340,8 +340,9 @@ async fn a_failed_write_is_reported_once_and_nothing_is_acknowledged_after_it() 
 async fn a_host_recovers_its_groups_from_the_store() {
     let three = three().await;
     let leader = three.leader().await.clone();
-    leader.send_many(GROUP, vec![Bytes::from_static(b"x"); 50]).expect("room");
-    leader.send_many(GROUP, vec![Bytes::from_static(b"x"); 50]).expect("room");
+    for _ in 0..100 {
+        leader.send(GROUP, Bytes::from_static(b"x")).expect("room");
+    }
     while three.applied.iter().any(|a| a.load(Ordering::Acquire) < 100) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -394,10 +395,10 @@ fn measure(three: Three, total: u64, window: u64) {
     let body = Bytes::from_static(b"0123456789ab");
     let from = Instant::now();
     for sent in (0..total).step_by(100) {
-        let mut requests = vec![body.clone(); 100];
-        while let Err(back) = leader.send_many(GROUP, requests) {
-            requests = back;
-            warren_env::blocking::sleep(Duration::from_micros(200));
+        for _ in 0..100 {
+            while leader.send(GROUP, body.clone()).is_err() {
+                warren_env::blocking::sleep(Duration::from_micros(200));
+            }
         }
         while sent + 100 - applied() > window {
             warren_env::blocking::sleep(Duration::from_micros(100));
