@@ -2,7 +2,7 @@
 //! `l` for any integer, a `d` for any other number, an `S` for a text.
 
 use serde_json::{Map, Value};
-use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_proto::table::{FieldTable, FieldValue};
 
 /// The deepest level at which arguments, client properties and parameters may have a value. A table's own fields are at level 1.
 pub const MAX_DEPTH: usize = 32;

@@ -11,7 +11,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::locator;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
 use warren_queues::quorum::{MV3, PriorityMode};

@@ -7,7 +7,7 @@ use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
-use warren_proto::amqp091::FieldTable;
+use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 

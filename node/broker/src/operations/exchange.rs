@@ -6,7 +6,7 @@ use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
 use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
-use warren_proto::amqp091::{FieldTable, FieldValue, TableRef};
+use warren_proto::table::{FieldTable, FieldValue, TableRef};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
 
 use super::arguments::show;

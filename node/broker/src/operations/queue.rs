@@ -14,8 +14,8 @@ use warren_cluster::policy;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Member, Queue, QueueKind, Record, SessionOwner, Stored};
 use warren_metastore::tree::{AbortCode, MetaError};
-use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{
     BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,

@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 
 use futures_util::{StreamExt as _, stream};
 use warren_metastore::records::{Node, Queue, Stored};
-use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
 use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{MemberRole, Membership};

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{Exchange, Node, Queue, QueueKind, Stored, User, Vhost};
-use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::table::FieldTable;
 use warren_queues::quorum::Config;
 
 use super::Metadata;

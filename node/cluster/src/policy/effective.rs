@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use warren_metastore::records::Definition;
-use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic;
 use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
 

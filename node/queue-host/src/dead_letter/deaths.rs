@@ -1,8 +1,9 @@
 //! The story of a message's deaths, kept in its annotations; in the legacy formats, in its headers.
 
 use bytes::Bytes;
-use warren_proto::amqp091::{FieldTable, FieldValue, Properties, ShortStr};
+use warren_proto::amqp091::{Properties, ShortStr};
 use warren_proto::message::{Format, KeysHeader, Message, annotations};
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::quorum::{DeadLetter, DeadReason};
 
 const DEATHS: &str = "x-death";

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use warren_cluster::field_json;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
-use warren_proto::amqp091::{FieldTable, FieldValue};
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 
 use super::{Made, Rejection, Run, name, named_binding, vhost_of};

@@ -13,8 +13,8 @@ use warren_cluster::policy;
 use warren_env::random;
 use warren_env::time::Instant;
 use warren_metastore::records::Queue;
-use warren_proto::amqp091::FieldTable;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::table::FieldTable;
 use warren_queues::classic::{Assigned, Config, Machine};
 
 use super::context::Context;
