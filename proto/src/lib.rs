@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`amqp091`], [`amqp10`], [`mqtt`], [`stream`] | the frames or packets of each client protocol |
 //! | [`message`], [`table`] | stored messages, and the field tables of arguments and headers |
+//! | [`path`] | names in addresses and URIs |
 //! | [`batch`] | the commands in one Raft log entry |
 //! | [`ids`] | the identities of nodes, groups, members and sessions |
 //! | [`peer`], [`test_service`] | the gRPC messages between nodes, and those of the consistency tests |
@@ -18,6 +19,7 @@ pub mod egress;
 pub mod ids;
 pub mod message;
 pub mod mqtt;
+pub mod path;
 pub mod peer;
 pub mod stream;
 pub mod table;

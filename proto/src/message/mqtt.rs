@@ -10,11 +10,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::annotations::RECEIVED_AT;
 use super::head::{Fields, PROTOCOL_AMQP091};
 use super::{Format, MAX_EXPIRATION_MS, Message};
-use crate::amqp10::address::encode_segment;
 use crate::amqp091::{self, PropertiesRef, ShortStr};
 use crate::mqtt::properties::{self, Value, id};
 use crate::mqtt::topic::Translation;
 use crate::mqtt::{Properties, Qos};
+use crate::path::encode_segment;
 use crate::table::{FieldTable, FieldValue};
 
 /// The annotation with the encoded [`MqttAttributes`].

@@ -7,7 +7,7 @@ use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::operations::{BindingSpec, Context};
 use warren_broker::{Broker, BrokerError};
 use warren_metastore::records::{Binding, DestinationKind};
-use warren_proto::amqp10::address::{MAX_NAME, decode_segment, encode_segment};
+use warren_proto::path::{MAX_NAME, decode_segment, encode_segment};
 use warren_proto::table::FieldTable;
 
 use crate::fields::Fields;

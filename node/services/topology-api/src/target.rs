@@ -1,6 +1,6 @@
 //! Request targets, and the names in them.
 
-use warren_proto::amqp10::address::{MAX_NAME, decode_segment};
+use warren_proto::path::{MAX_NAME, decode_segment};
 
 use crate::ApiError;
 

@@ -143,7 +143,7 @@ impl fmt::Display for Uri {
             write!(f, "{}:{}", self.host, self.port)?;
         }
         if self.given.vhost {
-            write!(f, "/{}", warren_proto::amqp10::address::encode_segment(self.vhost.as_bytes()))?;
+            write!(f, "/{}", warren_proto::path::encode_segment(self.vhost.as_bytes()))?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_proto::amqp10::address::encode_segment;
+use warren_proto::path::encode_segment;
 
 use crate::error::{Error, Result};
 use crate::http;
