@@ -15,8 +15,8 @@ impl Session {
         if !self.broker.stats.is_enabled() {
             return;
         }
-        let has_channels = matches!(protocol, Protocol::Amqp091 | Protocol::Amqp10);
-        let recorder = Recorder::new(&self.broker.stats, protocol, vhost, has_channels.then_some(self.me.id));
+        let recorder =
+            Recorder::new(&self.broker.stats, protocol, vhost, protocol.has_channels().then_some(self.me.id));
         self.recorder = Some(Box::new(recorder));
     }
 

@@ -34,6 +34,11 @@ impl Protocol {
         if matches!(self, Self::Mqtt310 | Self::Mqtt311 | Self::Mqtt50) { "mqtt" } else { self.name() }
     }
 
+    /// Whether its sessions are listed and counted one by one, as channels.
+    pub fn has_channels(self) -> bool {
+        matches!(self, Self::Amqp091 | Self::Amqp10)
+    }
+
     /// Its label in metrics.
     pub fn name(self) -> &'static str {
         match self {
