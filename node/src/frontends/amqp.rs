@@ -41,6 +41,7 @@ pub const FRONTEND: Frontend = Frontend {
     listeners: &[PLAIN, SECURE],
     start,
     listings: &[],
+    protocol_terms: &[("AMQP 0-9-1", "{0,9,1}"), ("AMQP 1.0", "{1,0}")],
     metrics: warren_amqp10::metrics,
 };
 

@@ -47,6 +47,8 @@ pub struct Frontend {
     pub start: fn(&Context<'_>) -> Vec<Service>,
     /// Commands that list its connections, which `list_connections` then leaves out.
     pub listings: &'static [ConnectionListing],
+    /// Values of a connection's `protocol` that tables print as Erlang terms, each with its term.
+    pub protocol_terms: &'static [(&'static str, &'static str)],
     /// The metrics that only it has.
     pub metrics: fn(&Broker) -> Vec<MetricFamily>,
 }

@@ -49,6 +49,7 @@ pub const FRONTEND: Frontend = Frontend {
     listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
     start,
     listings: &[LISTING, WEB_LISTING],
+    protocol_terms: &[],
     metrics: warren_mqtt::metrics,
 };
 

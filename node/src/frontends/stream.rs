@@ -44,6 +44,7 @@ pub const FRONTEND: Frontend = Frontend {
     listeners: &[PLAIN, SECURE],
     start,
     listings: &[],
+    protocol_terms: &[],
     metrics: |_| Vec::new(),
 };
 

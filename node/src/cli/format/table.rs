@@ -41,11 +41,8 @@ pub fn cell(column: &str, value: &Value) -> String {
 }
 
 fn protocol(text: &str) -> String {
-    match text {
-        "AMQP 0-9-1" => "{0,9,1}".to_owned(),
-        "AMQP 1.0" => "{1,0}".to_owned(),
-        other => escaped(other),
-    }
+    let known = crate::frontends::rows(|frontend| frontend.protocol_terms).find(|(name, _)| *name == text);
+    known.map_or_else(|| escaped(text), |(_, term)| (*term).to_owned())
 }
 
 /// A field table: a list of pairs.
