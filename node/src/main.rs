@@ -45,7 +45,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use warren_perf::Protocol;
 
 use cli::Tool;
 use exit::Exit;
@@ -66,7 +65,7 @@ enum Command {
     LocalCluster(local_cluster::Options),
     /// Generates load on any broker
     #[command(subcommand)]
-    Perf(Perf),
+    Perf(warren_perf::Command),
     /// Moves definitions and messages from RabbitMQ
     #[command(subcommand)]
     Migrate(Box<warren_migrate::Command>),
@@ -90,24 +89,6 @@ enum Command {
     /// Takes a node out of service for an upgrade
     #[command(disable_help_flag = true)]
     Upgrade(Words),
-}
-
-#[derive(Subcommand)]
-enum Perf {
-    /// Drives a broker over AMQP 0-9-1
-    Amqp091(warren_perf::Options),
-    /// The same over AMQP 1.0, where --prefetch is the link credit
-    Amqp10(warren_perf::Options),
-    /// The same over the stream protocol, with stream:// URIs; --prefetch is the credit in chunks
-    Stream(warren_perf::Options),
-    /// Drives a broker over MQTT
-    Mqtt(warren_perf::mqtt::messages::Options),
-    /// Measures the rate and the memory of MQTT connections
-    MqttConnections(warren_perf::mqtt::connections::Options),
-    /// Measures the memory of idle AMQP 1.0 connections
-    Amqp10Idle(warren_perf::amqp10::idle::Options),
-    /// Declares, binds and deletes queues over AMQP 0-9-1
-    Declarations(warren_perf::declarations::Options),
 }
 
 /// Everything that follows, whatever it looks like: these tools have rules of their own.
@@ -150,13 +131,7 @@ fn run() -> Exit {
         Ok(warren) => match warren.command {
             Command::LocalCluster(options) => local_cluster::run(options),
             Command::Server(options) => server::run(options),
-            Command::Perf(Perf::Amqp091(options)) => print_report(warren_perf::run(Protocol::Amqp091, options)),
-            Command::Perf(Perf::Amqp10(options)) => print_report(warren_perf::run(Protocol::Amqp10, options)),
-            Command::Perf(Perf::Stream(options)) => print_report(warren_perf::run(Protocol::Stream, options)),
-            Command::Perf(Perf::Mqtt(options)) => print_report(warren_perf::mqtt::messages::run(options)),
-            Command::Perf(Perf::MqttConnections(options)) => print_report(warren_perf::mqtt::connections::run(options)),
-            Command::Perf(Perf::Amqp10Idle(options)) => print_report(warren_perf::amqp10::idle::run(options)),
-            Command::Perf(Perf::Declarations(options)) => print_report(warren_perf::declarations::run(options)),
+            Command::Perf(command) => print_report(command.run()),
             Command::Migrate(command) => cli::migrate::run(&command),
             Command::Transfer(command) => cli::migrate::transfer(&command),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),

@@ -5,10 +5,12 @@
 //! In the open loop (`--rate`) a latency counts from the time at which a message was due, not from when it could be
 //! sent, so that a stalled broker does not hide its own stalls.
 //!
-//! Start at [`run`], which drives the producers and consumers that the [`Options`] describe and returns a [`Report`].
+//! Start at [`Command`]. Most of its variants call [`run`], which drives the producers and consumers that the
+//! [`Options`] describe and returns a [`Report`].
 
 pub mod amqp10;
 mod clock;
+mod command;
 mod connection;
 mod consumer;
 pub mod declarations;
@@ -31,6 +33,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use command::Command;
 use connection::Connection;
 use measure::{Run, Snapshot};
 pub use options::Options;

@@ -1,0 +1,37 @@
+//! The command line.
+
+use crate::{Error, Options, Protocol, Report, amqp10, declarations, mqtt};
+
+/// The subcommands of `warren perf`.
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Drives a broker over AMQP 0-9-1
+    Amqp091(Options),
+    /// The same over AMQP 1.0, where --prefetch is the link credit
+    Amqp10(Options),
+    /// The same over the stream protocol, with stream:// URIs; --prefetch is the credit in chunks
+    Stream(Options),
+    /// Drives a broker over MQTT
+    Mqtt(mqtt::messages::Options),
+    /// Measures the rate and the memory of MQTT connections
+    MqttConnections(mqtt::connections::Options),
+    /// Measures the memory of idle AMQP 1.0 connections
+    Amqp10Idle(amqp10::idle::Options),
+    /// Declares, binds and deletes queues over AMQP 0-9-1
+    Declarations(declarations::Options),
+}
+
+impl Command {
+    /// Generates the load. Blocks until the run ends.
+    pub fn run(self) -> Result<Report, Error> {
+        match self {
+            Command::Amqp091(options) => crate::run(Protocol::Amqp091, options),
+            Command::Amqp10(options) => crate::run(Protocol::Amqp10, options),
+            Command::Stream(options) => crate::run(Protocol::Stream, options),
+            Command::Mqtt(options) => mqtt::messages::run(options),
+            Command::MqttConnections(options) => mqtt::connections::run(options),
+            Command::Amqp10Idle(options) => amqp10::idle::run(options),
+            Command::Declarations(options) => declarations::run(options),
+        }
+    }
+}
