@@ -153,8 +153,9 @@ fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, _: &mut Vec<Problem>
     own.ssl.addresses = ssl.finish("stream.listeners.ssl", warnings).unwrap_or_default();
 }
 
-fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
-    let handler = warren_stream::handler(Arc::clone(broker), frontend_settings(settings, shared));
+fn start(context: &Context<'_>) -> Vec<Service> {
+    let &Context { broker, settings, plain, .. } = context;
+    let handler = warren_stream::handler(Arc::clone(broker), frontend_settings(context));
     let endpoints = settings.frontends.stream.endpoints(broker.name());
     let plugins = broker.plugin_changes();
     broker
@@ -179,7 +180,7 @@ impl Settings {
 }
 
 /// The frontend's settings. `shared` has those that all protocols share.
-fn frontend_settings(settings: &NodeSettings, shared: &warren_amqp091::Settings) -> warren_stream::Settings {
+fn frontend_settings(&Context { settings, shared, .. }: &Context<'_>) -> warren_stream::Settings {
     let mechanisms = settings.auth.mechanisms.iter().filter_map(|mechanism| match mechanism {
         settings::Mechanism::Plain => Some(Mechanism::Plain),
         settings::Mechanism::External => Some(Mechanism::External(shared.login_from)),
