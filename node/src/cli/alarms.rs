@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::error::UsageError;
 use super::{Call, format};
 use crate::exit::Exit;
 
@@ -107,7 +108,7 @@ impl Found<'_> {
 }
 
 /// Checks the words of a command that sets a limit, and adds how they are said to people: `threshold`.
-pub fn limit(command: &str, args: &mut Map<String, Value>) -> Result<(), &'static str> {
+pub fn limit(command: &str, args: &mut Map<String, Value>) -> Result<(), UsageError> {
     let (keyword, plain, with_keyword) = match command {
         "set_vm_memory_high_watermark" => ("absolute", "", " bytes"),
         "set_disk_free_limit" => ("mem_relative", " bytes", " times the total RAM"),
@@ -115,10 +116,10 @@ pub fn limit(command: &str, args: &mut Map<String, Value>) -> Result<(), &'stati
     };
     let word = |name: &str| args.get(name).and_then(Value::as_str);
     let threshold = match (word("limit"), word("value")) {
-        (Some(first), None) if first == keyword => return Err("not enough arguments"),
+        (Some(first), None) if first == keyword => return Err(UsageError::NotEnoughArguments),
         (Some(first), Some(value)) if first == keyword => format!("{value}{with_keyword}"),
         (Some(limit), None) => format!("{limit}{plain}"),
-        _ => return Err("too many arguments"),
+        _ => return Err(UsageError::TooManyArguments),
     };
     args.insert("threshold".to_owned(), Value::from(threshold));
     Ok(())

@@ -18,8 +18,6 @@ pub enum UsageError {
     InvalidNumber { option: &'static str, text: String },
     #[error("--timeout: `{text}` is not a number of seconds")]
     InvalidTimeout { text: String },
-    #[error("{reason}")]
-    InvalidLimit { reason: &'static str },
     #[error("Info key(s) {} are not supported", columns.join(", "))]
     UnknownColumns { columns: Vec<String> },
     #[error("not enough arguments: --{option} is required")]

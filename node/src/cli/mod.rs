@@ -150,7 +150,7 @@ impl Call {
             return Err(UsageError::MissingOption { option: missing }.into());
         }
         let rest = bind(command, &words, &mut args)?;
-        alarms::limit(command.name, &mut args).map_err(|reason| UsageError::InvalidLimit { reason })?;
+        alarms::limit(command.name, &mut args)?;
         if command.name == "add_signing_key" {
             let key = signing_key(&mut args).map_err(Refused::Data)?;
             args.insert("key".to_owned(), key);

@@ -46,9 +46,14 @@ impl TargetOptions {
     }
 }
 
-pub fn seconds(text: &str) -> Result<Duration, &'static str> {
+/// The text is no number of seconds, or out of range.
+#[derive(Debug, thiserror::Error)]
+#[error("expected 0.001 to 86400 seconds")]
+pub struct InvalidSeconds;
+
+pub fn seconds(text: &str) -> Result<Duration, InvalidSeconds> {
     let seconds = text.parse().ok().filter(|seconds| (0.001..=86_400.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or("expected 0.001 to 86400 seconds")
+    seconds.map(Duration::from_secs_f64).ok_or(InvalidSeconds)
 }
 
 #[derive(Debug, clap::Args)]

@@ -76,8 +76,13 @@ impl Command {
     }
 }
 
+/// The text lacks `=`, or a name on one side of it.
+#[derive(Debug, thiserror::Error)]
+#[error("expected OLD=NEW")]
+pub struct InvalidMapping;
+
 /// Parses `OLD=NEW`.
-pub fn mapping(text: &str) -> Result<(String, String), &'static str> {
+pub fn mapping(text: &str) -> Result<(String, String), InvalidMapping> {
     let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    names.map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or("expected OLD=NEW")
+    names.map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or(InvalidMapping)
 }

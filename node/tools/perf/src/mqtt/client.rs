@@ -32,12 +32,13 @@ pub struct Target {
     pub json: bool,
 }
 
-pub fn parse_qos(text: &str) -> Result<Qos, &'static str> {
-    text.parse::<u8>()
-        .ok()
-        .filter(|level| *level < 3)
-        .and_then(|level| Qos::from_bits(level).ok())
-        .ok_or("must be 0, 1 or 2")
+/// The text is no QoS level.
+#[derive(Debug, thiserror::Error)]
+#[error("must be 0, 1 or 2")]
+pub struct InvalidQos;
+
+pub fn parse_qos(text: &str) -> Result<Qos, InvalidQos> {
+    text.parse::<u8>().ok().filter(|level| *level < 3).and_then(|level| Qos::from_bits(level).ok()).ok_or(InvalidQos)
 }
 
 pub fn topic(number: u32) -> String {
