@@ -3,6 +3,8 @@
 use warren_broker::BrokerError;
 use warren_client::{Uri, amqp091};
 
+use crate::problem::InvalidDefinition;
+
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +22,11 @@ pub enum Error {
     #[error("the broker does not support {0}")]
     Unsupported(&'static str),
     #[error("invalid definition: {0}")]
-    Definition(String),
+    Definition(InvalidDefinition),
+    #[error("invalid definition: no URI")]
+    NoUri,
+    #[error("invalid definition: an upstream with move needs a URI with a host")]
+    MoveWithoutHost,
     #[error("internal error: the worker panicked")]
     Panicked,
     #[error("malformed AMQP 1.0 message: {0}")]

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use warren_broker::uri_cipher::{UNDECRYPTABLE, is_encrypted};
-use warren_client::{Uri, UriError};
+use warren_broker::uri_cipher::is_encrypted;
+use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, ShortStr};
 
+use crate::problem::{InvalidDefinition, InvalidUri, Problem};
 use crate::pump::AckMode;
 
 const DEFAULT_PREFETCH: u16 = 1000;
@@ -15,21 +16,21 @@ const DEFAULT_RECONNECT_DELAY: Duration = Duration::from_secs(5);
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// A definition, or all that is wrong with it.
-pub type Parsed<T> = Result<T, Vec<String>>;
+pub type Parsed<T> = Result<T, InvalidDefinition>;
 
 pub struct Fields {
     unread: Map<String, Value>,
-    problems: Vec<String>,
+    problems: Vec<Problem>,
 }
 
 impl Fields {
     pub fn new(value: &Value) -> Parsed<Self> {
-        let unread = value.as_object().cloned().ok_or_else(|| vec!["the definition must be an object".to_owned()])?;
+        let unread = value.as_object().cloned().ok_or(Problem::NotAnObject)?;
         Ok(Fields { unread, problems: Vec::new() })
     }
 
-    pub fn problem(&mut self, text: impl Into<String>) {
-        self.problems.push(text.into());
+    pub fn problem(&mut self, problem: Problem) {
+        self.problems.push(problem);
     }
 
     pub fn peek(&self, key: &str) -> Option<&Value> {
@@ -45,14 +46,14 @@ impl Fields {
 
     pub fn require(&mut self, key: &str) {
         if self.peek(key).is_none() {
-            self.problem(format!("Key \"{key}\" not found"));
+            self.problem(Problem::MissingKey { key: key.to_owned() });
         }
     }
 
     pub fn take<T>(&mut self, key: &str, expected: &str, read: impl FnOnce(&Value) -> Option<T>) -> Option<T> {
         let value = read(&self.unread.remove(key)?);
         if value.is_none() {
-            self.problem(format!("{key} should be {expected}"));
+            self.problem(Problem::InvalidValue { key: key.to_owned(), expected: expected.to_owned() });
         }
         value
     }
@@ -100,7 +101,8 @@ impl Fields {
             list.iter().map(|item| item.as_str().map(parse_uri)).collect()
         };
         let parsed = self.take(key, "a URI or a list of URIs", read).unwrap_or_default();
-        parsed.into_iter().filter_map(|uri| uri.map_err(|why| self.problem(format!("{key}: {why}"))).ok()).collect()
+        let invalid = |error| Problem::InvalidUri { key: key.to_owned(), error };
+        parsed.into_iter().filter_map(|uri| uri.map_err(|error| self.problem(invalid(error))).ok()).collect()
     }
 
     /// 0, which means no limit to a broker, is read as the largest count.
@@ -127,20 +129,9 @@ impl Fields {
     }
 
     pub fn finish<T>(mut self, definition: T) -> Parsed<T> {
-        self.problems.extend(self.unread.keys().map(|key| format!("Unrecognised key {key:?}")));
-        if self.problems.is_empty() { Ok(definition) } else { Err(self.problems) }
+        self.problems.extend(self.unread.into_iter().map(|(key, _)| Problem::UnknownKey { key }));
+        if self.problems.is_empty() { Ok(definition) } else { Err(InvalidDefinition { problems: self.problems }) }
     }
-}
-
-/// Why a URI of a definition is refused.
-#[derive(Debug, thiserror::Error)]
-enum InvalidUri {
-    #[error("{UNDECRYPTABLE}")]
-    Undecryptable,
-    #[error("'@', '/', '?' and '#' within a part of a URI must be percent-encoded")]
-    UnescapedDelimiter,
-    #[error(transparent)]
-    Syntax(#[from] UriError),
 }
 
 fn parse_uri(text: &str) -> Result<Uri, InvalidUri> {
@@ -164,7 +155,7 @@ mod tests {
         for (seconds, ms) in [(2.5, 2500), (1e-9, 100), (0.0, 0), (-1.0, 0), (1e300, u128::from(u32::MAX) * 1000)] {
             let mut fields = Fields::new(&serde_json::json!({"reconnect-delay": seconds})).unwrap();
             assert_eq!(fields.reconnect_delay().as_millis(), ms);
-            assert_eq!(fields.finish(()), Ok(()));
+            fields.finish(()).unwrap();
         }
     }
 }

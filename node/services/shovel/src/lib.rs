@@ -18,6 +18,7 @@ mod fields;
 mod job;
 mod lease;
 mod placement;
+mod problem;
 mod pump;
 mod rewrite;
 mod rpc;
@@ -31,6 +32,7 @@ mod worker;
 
 pub use credentials::hide_credentials;
 pub use job::Kind;
+pub use problem::InvalidDefinition;
 pub use rpc::{COMMAND, serve};
 pub use service::Service;
 pub use settings::{Settings, StaticShovelError};

@@ -259,13 +259,13 @@ impl Extension for Service {
         }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
-        let (Ok(problems) | Err(problems)) = match component {
+        let checked = match component {
             SHOVEL => Shovel::parse(value).map(|shovel| {
                 [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris)).concat()
             }),
             UPSTREAM => Upstream::parse(value, vhost).map(|upstream| check(Protocol::Amqp091, &upstream.uris)),
             _ => check_set(value, vhost).map(|uris| check(Protocol::Amqp091, &uris)),
         };
-        problems
+        checked.unwrap_or_else(|invalid| invalid.texts())
     }
 }

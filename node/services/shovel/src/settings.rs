@@ -9,6 +9,7 @@ use warren_proto::amqp091::Method;
 
 use crate::fields::Parsed;
 use crate::job::Kind;
+use crate::problem::InvalidDefinition;
 use crate::shovel::{Shovel, declarations};
 use crate::shutdown::Shutdown;
 use crate::tls::TlsDefaults;
@@ -72,7 +73,7 @@ impl Settings {
     /// What is wrong with the static shovels, once all keys are set.
     pub fn problems(&self) -> Vec<String> {
         let invalid = self.statics.iter().filter_map(|(name, shovel)| Some((name, shovel.parse().err()?)));
-        invalid.map(|(name, problems)| format!("shovel.static.{name}: {}", problems.join("; "))).collect()
+        invalid.map(|(name, error)| format!("shovel.static.{name}: {error}")).collect()
     }
 }
 
@@ -92,11 +93,8 @@ pub enum StaticShovelError {
     #[error("invalid JSON: {0}")]
     InvalidJson(serde_json::Error),
     /// A declaration's fields do not fit its method.
-    #[error("{}", problems.join("; "))]
-    InvalidMethod {
-        /// One for each field.
-        problems: Vec<String>,
-    },
+    #[error(transparent)]
+    InvalidMethod(InvalidDefinition),
 }
 
 /// A static shovel, by the keys of a dynamic one.

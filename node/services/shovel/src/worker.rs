@@ -91,8 +91,8 @@ impl Worker {
     async fn work(&self, job: Arc<Job>, mut stop: oneshot::Receiver<Stop>) {
         let task = match self.parse(&job) {
             Ok(task) => task,
-            Err(problems) => {
-                self.failed(State::Failed, &Error::Definition(problems.join("; ")));
+            Err(invalid) => {
+                self.failed(State::Failed, &Error::Definition(invalid));
                 let _ = stop.await;
                 return;
             }

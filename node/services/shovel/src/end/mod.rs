@@ -118,7 +118,7 @@ pub trait End: Send {
 pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Result<(Box<dyn End>, Uri)> {
     let mut uris = uris.to_vec();
     warren_env::random::rng().shuffle(&mut uris);
-    let mut error = Error::Definition("no URI".into());
+    let mut error = Error::NoUri;
     for mut uri in uris {
         uri.heartbeat.get_or_insert(HEARTBEAT);
         match open(worker, protocol, &uri).await {

@@ -43,7 +43,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let queue =
         worker.broker.metadata().queue_target(&key.vhost, &key.name).ok_or_else(|| no_queue(&key.vhost, &key.name))?;
     let uri = warren_env::random::rng().choice(&upstream.uris).filter(|uri| uri.given.address);
-    let uri = uri.ok_or_else(|| Error::Definition("an upstream with move needs a URI with a host".into()))?;
+    let uri = uri.ok_or(Error::MoveWithoutHost)?;
     let mut uri = worker.settings.amqp091_tls.apply(uri);
     uri.heartbeat.get_or_insert(HEARTBEAT);
     let (tag, pool) = (upstream.tag(&key.upstream), pool_of(&uri));

@@ -12,6 +12,7 @@ use warren_proto::amqp091::FieldTable;
 
 use super::INTERNAL_PURPOSE;
 use crate::fields::{Fields, Parsed};
+use crate::problem::{InvalidDefinition, Problem};
 use crate::pump::AckMode;
 
 /// The key of an upstream whose queue links keep messages as they are.
@@ -94,18 +95,19 @@ pub fn asks_to_move(value: &Value) -> bool {
 
 /// Checks an upstream set, and returns the URIs in it.
 pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Uri>> {
-    let elements = value.as_array().ok_or_else(|| vec!["an upstream set must be a list".to_owned()])?;
+    let elements = value.as_array().ok_or(Problem::NotAList)?;
     let (mut uris, mut problems) = (Vec::new(), Vec::new());
     for (number, element) in (1..).zip(elements) {
+        let in_element = |problem| Problem::InElement { number, problem: Box::new(problem) };
         if !element["upstream"].is_string() {
-            problems.push(format!("element {number}: Key \"upstream\" not found"));
+            problems.push(in_element(Problem::MissingKey { key: "upstream".to_owned() }));
         }
         match Upstream::parse(&overridden(&json!({"uri": "amqp://"}), element), vhost) {
             Ok(upstream) => uris.extend(upstream.uris),
-            Err(found) => problems.extend(found.iter().map(|problem| format!("element {number}: {problem}"))),
+            Err(found) => problems.extend(found.problems.into_iter().map(in_element)),
         }
     }
-    if problems.is_empty() { Ok(uris) } else { Err(problems) }
+    if problems.is_empty() { Ok(uris) } else { Err(InvalidDefinition { problems }) }
 }
 
 /// The upstreams and sets of a virtual host.

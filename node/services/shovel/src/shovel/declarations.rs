@@ -14,7 +14,7 @@ use crate::settings::StaticShovelError;
 pub fn parse(text: &str) -> std::result::Result<Method, StaticShovelError> {
     if text.starts_with('{') {
         let object = serde_json::from_str(text).map_err(StaticShovelError::InvalidJson)?;
-        return method(&object).map_err(|problems| StaticShovelError::InvalidMethod { problems });
+        return method(&object).map_err(StaticShovelError::InvalidMethod);
     }
     Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
         ["queue", name] => QueueDeclare { queue: short(name), ..Default::default() }.into(),

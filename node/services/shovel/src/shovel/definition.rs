@@ -9,6 +9,7 @@ use warren_proto::amqp091::{FieldTable, Method};
 
 use crate::end::Protocol;
 use crate::fields::{Fields, Parsed};
+use crate::problem::Problem;
 use crate::pump::AckMode;
 use crate::rewrite::{SectionChanges, set_basic_property, set_property};
 
@@ -89,7 +90,7 @@ impl Side {
             (queue_or_exchange(fields, prefix), fields.table(&key("queue-args")))
         };
         if matches!(terminus.resolved(), Terminus::Address(_)) && uris.iter().any(|uri| protocol.is_local(uri)) {
-            fields.problem(format!("{prefix}-address must begin with /queues/ or /exchanges/ if the URI has no host"));
+            fields.problem(Problem::InvalidLocalAddress { prefix: prefix.to_owned() });
         }
         Side {
             protocol,
@@ -106,12 +107,12 @@ fn queue_or_exchange(fields: &mut Fields, prefix: &str) -> Terminus {
     let [queue, name, key] = ["queue", "exchange", "exchange-key"].map(|key| fields.name(&format!("{prefix}-{key}")));
     let Some(queue) = queue else { return Terminus::Exchange { name, key } };
     if name.is_some() {
-        fields.problem(format!("Cannot specify '{prefix}-exchange' and '{prefix}-queue'"));
+        fields.problem(Problem::ExchangeWithQueue { prefix: prefix.to_owned() });
     } else if key.is_some_and(|key| !key.is_empty()) {
-        fields.problem(format!("Cannot specify '{prefix}-exchange-key' and '{prefix}-queue'"));
+        fields.problem(Problem::ExchangeKeyWithQueue { prefix: prefix.to_owned() });
     }
     if queue.is_empty() {
-        fields.problem(format!("{prefix}-queue must not be empty"));
+        fields.problem(Problem::EmptyQueue { prefix: prefix.to_owned() });
     }
     Terminus::Queue(queue)
 }
@@ -163,7 +164,7 @@ impl Shovel {
             },
         };
         if no_ack && matches!(shovel.delete_after, DeleteAfter::Count(_)) {
-            fields.problem("Cannot specify 'no-ack' and numerical 'src-delete-after'");
+            fields.problem(Problem::CountWithoutAcks);
         }
         shovel.check_source(&mut fields);
         shovel.check_properties(&mut fields);
@@ -172,34 +173,34 @@ impl Shovel {
 
     fn check_source(&self, fields: &mut Fields) {
         if matches!(self.source.terminus, Terminus::Exchange { name: None, .. }) {
-            fields.problem("Must specify 'src-exchange' or 'src-queue'");
+            fields.problem(Problem::NoSource);
         }
         if self.source.protocol != Protocol::Amqp10 {
             return;
         }
         if self.delete_after == DeleteAfter::QueueLength {
-            fields.problem("src-delete-after cannot be queue-length for an amqp10 source");
+            fields.problem(Problem::QueueLengthUnsupported);
         }
         for (name, _) in
             self.consumer_arguments.iter().filter(|(name, _)| !["x-priority", "x-stream-offset"].contains(name))
         {
-            fields.problem(format!("src-consumer-args: an amqp10 source does not take {name:?}"));
+            fields.problem(Problem::UnsupportedConsumerArgument { name: name.to_owned() });
         }
     }
 
     fn check_properties(&self, fields: &mut Fields) {
         for (name, value) in self.basic_properties.iter() {
             if set_basic_property(&mut Default::default(), name, value).is_none() {
-                fields.problem(format!("dest-publish-properties: {name:?} is unknown or has an invalid value"));
+                fields.problem(Problem::InvalidPublishProperty { name: name.to_owned() });
             }
         }
         for (name, value) in self.sections.properties.iter() {
             if set_property(&mut Default::default(), name, value).is_none() {
-                fields.problem(format!("dest-properties: {name:?} is unknown or not a string"));
+                fields.problem(Problem::InvalidProperty { name: name.to_owned() });
             }
         }
         for (name, _) in self.sections.annotations.iter().filter(|(name, _)| !name.starts_with("x-")) {
-            fields.problem(format!("dest-message-annotations: {name:?} must begin with x-"));
+            fields.problem(Problem::InvalidAnnotation { name: name.to_owned() });
         }
     }
 }

@@ -1,0 +1,76 @@
+//! What is wrong with a definition. The texts quote no values, which may hold passwords.
+
+use warren_broker::uri_cipher::UNDECRYPTABLE;
+use warren_client::UriError;
+
+/// All that is wrong with a definition, in the order in which it was found.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.texts().join("; "))]
+pub struct InvalidDefinition {
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl InvalidDefinition {
+    /// One text for each problem.
+    pub(crate) fn texts(&self) -> Vec<String> {
+        self.problems.iter().map(Problem::to_string).collect()
+    }
+}
+
+impl From<Problem> for InvalidDefinition {
+    fn from(problem: Problem) -> Self {
+        InvalidDefinition { problems: vec![problem] }
+    }
+}
+
+/// One broken rule. A `prefix` is `src` or `dest`.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    #[error("the definition must be an object")]
+    NotAnObject,
+    #[error("an upstream set must be a list")]
+    NotAList,
+    #[error("element {number}: {problem}")]
+    InElement { number: usize, problem: Box<Problem> },
+    #[error("Key \"{key}\" not found")]
+    MissingKey { key: String },
+    #[error("Unrecognised key {key:?}")]
+    UnknownKey { key: String },
+    #[error("{key} should be {expected}")]
+    InvalidValue { key: String, expected: String },
+    #[error("{key}: {error}")]
+    InvalidUri { key: String, error: InvalidUri },
+    #[error("{prefix}-address must begin with /queues/ or /exchanges/ if the URI has no host")]
+    InvalidLocalAddress { prefix: String },
+    #[error("Cannot specify '{prefix}-exchange' and '{prefix}-queue'")]
+    ExchangeWithQueue { prefix: String },
+    #[error("Cannot specify '{prefix}-exchange-key' and '{prefix}-queue'")]
+    ExchangeKeyWithQueue { prefix: String },
+    #[error("{prefix}-queue must not be empty")]
+    EmptyQueue { prefix: String },
+    #[error("Cannot specify 'no-ack' and numerical 'src-delete-after'")]
+    CountWithoutAcks,
+    #[error("Must specify 'src-exchange' or 'src-queue'")]
+    NoSource,
+    #[error("src-delete-after cannot be queue-length for an amqp10 source")]
+    QueueLengthUnsupported,
+    #[error("src-consumer-args: an amqp10 source does not take {name:?}")]
+    UnsupportedConsumerArgument { name: String },
+    #[error("dest-publish-properties: {name:?} is unknown or has an invalid value")]
+    InvalidPublishProperty { name: String },
+    #[error("dest-properties: {name:?} is unknown or not a string")]
+    InvalidProperty { name: String },
+    #[error("dest-message-annotations: {name:?} must begin with x-")]
+    InvalidAnnotation { name: String },
+}
+
+/// Why a URI of a definition is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidUri {
+    #[error("{UNDECRYPTABLE}")]
+    Undecryptable,
+    #[error("'@', '/', '?' and '#' within a part of a URI must be percent-encoded")]
+    UnescapedDelimiter,
+    #[error(transparent)]
+    Syntax(#[from] UriError),
+}
