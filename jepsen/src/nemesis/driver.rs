@@ -80,10 +80,10 @@ impl Driver {
     pub async fn heal(&mut self) -> Result<(), Broken> {
         heal::heal(&self.field).await?;
         match self.effects.iter().find_map(|(planned, effect)| match effect {
-            Effect::Broken(why) => Some(format!("{}: {why}", planned.id)),
+            Effect::Broken(why) => Some(Broken::Nemesis { action: planned.id.clone(), reason: why.clone() }),
             Effect::Effective | Effect::Without(_) | Effect::Left(_) => None,
         }) {
-            Some(why) => Err(Broken(why)),
+            Some(broken) => Err(broken),
             None => Ok(()),
         }
     }

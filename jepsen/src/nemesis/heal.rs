@@ -19,29 +19,25 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
     let began = Instant::now();
     let deadline = began + Duration::from_secs(field.context.options.recovery_limit);
-    let probed = field.clear_links().await.map_err(|error| broken(&error))?;
+    let probed = field.clear_links().await.map_err(Broken::Heal)?;
     if let Some(wrong) = probed.wrong {
-        return Err(Broken(format!("the network is not as it was before the faults: {wrong}")));
+        return Err(Broken::NetworkNotHealed { wrong });
     }
     for node in &field.context.cluster.nodes {
-        mend(node).await.map_err(|error| broken(&error))?;
+        mend(node).await.map_err(Broken::Heal)?;
     }
     let unfinished = member::finish(field, deadline).await;
     for index in field.context.cluster.members() {
-        field.node(index).start().map_err(|error| broken(&error))?;
+        field.node(index).start().map_err(Broken::Heal)?;
     }
-    let missing = wait_for_all(field, deadline).await.map_err(|error| broken(&error))?;
+    let missing = wait_for_all(field, deadline).await.map_err(Broken::Heal)?;
     let line = json!({
         "action": "heal", "probes": probed.matrix, "took_ms": began.elapsed().as_millis() as u64,
         "not_ready": missing, "unfinished": unfinished, "time": field.context.recorder.now(),
     });
-    field.journal.write(&line).map_err(|error| broken(&error))?;
+    field.journal.write(&line).map_err(Broken::Heal)?;
     field.context.note("healed", json!({"not_ready": missing, "unfinished": unfinished}));
     Ok(())
-}
-
-fn broken(error: &io::Error) -> Broken {
-    Broken(format!("the faults cannot be lifted: {error}"))
 }
 
 /// Lifts what a fault that was broken off may have left: the process goes on, the disk works, the clock is right.

@@ -70,7 +70,7 @@ impl From<io::Error> for Failure {
 
 impl From<workload::Broken> for Failure {
     fn from(broken: workload::Broken) -> Self {
-        Failure::Harness(broken.0)
+        Failure::Harness(broken.to_string())
     }
 }
 

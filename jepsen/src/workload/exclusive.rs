@@ -190,9 +190,9 @@ impl Exclusive {
 
 /// Subscribes and leaves, since an auto-delete queue stays until it has had a consumer. The queue need not exist.
 async fn consume_once(context: &Context, name: &str) -> Result<(), Broken> {
-    let node = *context.cluster.members().first().ok_or_else(|| Broken("the cluster has no member".to_owned()))?;
+    let node = *context.cluster.members().first().ok_or(Broken::NoMember)?;
     let connected = session::connect(context, node).await;
-    let (connection, channel) = connected.map_err(|failure| Broken(format!("node {node}: {}", failure.why)))?;
+    let (connection, channel) = connected.map_err(|failure| Broken::Connect { node, reason: failure.why })?;
     let consume = channel.basic_consume(name.into(), "owner".into(), Default::default(), FieldTable::default());
     let _consumer = timeout(LIMIT, consume).await;
     let _ = timeout(LIMIT, connection.close(200, "done".into())).await;
@@ -204,7 +204,7 @@ async fn listed(context: &Context) -> Result<Vec<(NodeIndex, BTreeSet<String>)>,
     let mut all = Vec::new();
     for node in context.cluster.members() {
         let rows = context.cluster.node(node).rows("ctl", &["list_queues", "name"], LIST_LIMIT).await;
-        let rows = rows.map_err(|error| Broken(format!("the queues of node {node}: {error}")))?;
+        let rows = rows.map_err(|error| Broken::ListQueues { node, error })?;
         let names = rows.iter().filter_map(|row| row["name"].as_str()).filter(|name| name.starts_with(PREFIX));
         all.push((node, names.map(str::to_owned).collect()));
     }

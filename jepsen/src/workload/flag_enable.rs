@@ -104,7 +104,7 @@ impl Workload for FlagEnable {
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
-            let broken = |error: std::io::Error| Broken(format!("flag-enable cannot be set up: {error}"));
+            let broken = |error: std::io::Error| Broken::SetUp { workload: "flag-enable", reason: error.to_string() };
             for node in &context.cluster.nodes {
                 define(node).map_err(broken)?;
             }
@@ -118,9 +118,9 @@ impl Workload for FlagEnable {
             }
             for node in &members {
                 node.wait_ready(START_LIMIT).await.map_err(broken)?;
-                let states = states(node).await.map_err(|failure| Broken(failure.why))?;
+                let states = states(node).await.map_err(|failure| Broken::Command { reason: failure.why })?;
                 if in_state(&states, "disabled").len() != FLAGS as usize {
-                    return Err(Broken(format!("{} does not have the flags disabled: {states:?}", node.name())));
+                    return Err(Broken::FlagsNotDisabled { node: node.name().to_owned(), states });
                 }
             }
             Ok(())
@@ -158,7 +158,10 @@ impl Workload for FlagEnable {
                 let mut all: Vec<(NodeIndex, States)> = Vec::new();
                 for node in context.cluster.members() {
                     let states = states(context.cluster.node(node)).await;
-                    all.push((node, states.map_err(|failure| Broken(format!("the last list: {}", failure.why)))?));
+                    all.push((
+                        node,
+                        states.map_err(|failure| Broken::FinalRead { what: "list", reason: failure.why })?,
+                    ));
                 }
                 let calm = |states: &States| in_state(states, "state_changing").is_empty();
                 let agree = all.iter().all(|(_, states)| *states == all[0].1 && calm(states));

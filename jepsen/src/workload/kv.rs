@@ -100,12 +100,12 @@ pub(super) async fn check_service(context: &Arc<Context>) -> Result<(), Broken> 
         match get(context, node, "set-up").await {
             Ok(_) => return Ok(()),
             Err(status) if status.code() == Code::Unimplemented => {
-                return Err(Broken("the nodes have no test service: their program must be built with `tested`".into()));
+                return Err(Broken::NoTestService);
             }
             Err(status) => last = status.to_string(),
         }
     }
-    Err(Broken(format!("no node's test service answers: {last}")))
+    Err(Broken::TestServiceUnreachable { reason: last })
 }
 
 async fn get(context: &Arc<Context>, node: NodeIndex, key: &str) -> Result<Option<u64>, Status> {

@@ -237,7 +237,7 @@ impl Workload for Members {
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
-            let broken = |why: String| Broken(format!("members cannot be set up: {why}"));
+            let broken = |reason: String| Broken::SetUp { workload: "members", reason };
             let node = context.cluster.node(0);
             let (_connection, channel) = session::connect(context, 0).await.map_err(|failure| broken(failure.why))?;
             let mut arguments = texts(&[("x-queue-type", "quorum")]);
@@ -281,13 +281,14 @@ impl Workload for Members {
         Box::pin(async move {
             let mut caller = Caller::new(context, self.name(), 0);
             let restarted = self.restart_removed(&mut caller).await;
-            restarted.map_err(|failure| Broken(format!("a node whose member was removed: {}", failure.why)))?;
+            restarted.map_err(|failure| Broken::Restart { reason: failure.why })?;
             let deadline = Instant::now() + SETTLE_LIMIT;
             let all = loop {
                 let mut all = Vec::new();
                 for node in context.cluster.members() {
                     let compared = self.compared(context.cluster.node(node)).await;
-                    let compared = compared.map_err(|failure| Broken(format!("the last members: {}", failure.why)))?;
+                    let compared =
+                        compared.map_err(|failure| Broken::FinalRead { what: "members", reason: failure.why })?;
                     all.extend(compared.map(|compared| (node, compared)));
                 }
                 if all.iter().all(|(_, (_, found, wanted))| found == wanted) || Instant::now() > deadline {

@@ -104,7 +104,7 @@ async fn read_all(client: &mut KvClient, parts: &[MicroOp]) -> Result<(), Broken
             return Ok(());
         }
     }
-    Err(Broken("no node of the healed cluster reads the lists".into()))
+    Err(Broken::ListsUnreadable)
 }
 
 #[cfg(test)]

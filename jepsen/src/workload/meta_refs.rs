@@ -227,7 +227,9 @@ impl Workload for MetaRefs {
             for node in context.cluster.members() {
                 let mut caller = Caller::new(context, self.name(), 0);
                 caller.node = node;
-                export(&mut caller).await.map_err(|failure| Broken(format!("the last export: {}", failure.why)))?;
+                export(&mut caller)
+                    .await
+                    .map_err(|failure| Broken::FinalRead { what: "export", reason: failure.why })?;
             }
             Ok(())
         })

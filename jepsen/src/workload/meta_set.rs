@@ -172,15 +172,16 @@ impl Workload for MetaSet {
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
-            let why = |why: String| Broken(format!("meta-set cannot be set up: {why}"));
+            let broken = |reason: String| Broken::SetUp { workload: "meta-set", reason };
             let node = context.cluster.members().first().copied().unwrap_or_default();
-            let (_connection, channel) = session::connect(context, node).await.map_err(|failure| why(failure.why))?;
+            let (_connection, channel) =
+                session::connect(context, node).await.map_err(|failure| broken(failure.why))?;
             let (exchange, queue) = (ExchangeDeclareOptions { durable: true, ..Default::default() }, TARGET);
             let source = channel.exchange_declare(SOURCE.into(), ExchangeKind::Direct, exchange, FieldTable::default());
-            source.await.map_err(|error| why(error.to_string()))?;
+            source.await.map_err(|error| broken(error.to_string()))?;
             let arguments = texts(&[("x-queue-type", "quorum")]);
             let target = channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
-            target.await.map_err(|error| why(error.to_string()))?;
+            target.await.map_err(|error| broken(error.to_string()))?;
             Ok(())
         })
     }

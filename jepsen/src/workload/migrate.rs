@@ -91,8 +91,8 @@ impl Workload for Migrate {
             };
             match preload.await {
                 Ok(state) if state["store"] == "legacy" => Ok(()),
-                Ok(state) => Err(Broken(format!("the cluster is not on the legacy store: {state}"))),
-                Err(failure) => Err(Broken(format!("failed to preload the legacy store: {}", failure.why))),
+                Ok(state) => Err(Broken::NotOnLegacyStore { state }),
+                Err(failure) => Err(Broken::Preload { reason: failure.why }),
             }
         })
     }

@@ -1,6 +1,7 @@
 //! What clients do during a run.
 
 mod amqp10;
+mod broken;
 mod caller;
 mod classic;
 mod command;
@@ -38,6 +39,7 @@ use futures_util::future::BoxFuture;
 use crate::context::Context;
 use crate::options::{Options, OptionsError, Reads};
 
+pub use broken::Broken;
 pub use error::OperationError;
 pub use exclusive::Exclusive;
 pub use flag_enable::FlagEnable;
@@ -47,18 +49,6 @@ pub use meta_refs::MetaRefs;
 pub use meta_set::MetaSet;
 pub use register::Register;
 pub use unique_create::UniqueCreate;
-
-/// Why a run cannot go on: a fault of the harness or of its host, not of what is tested.
-#[derive(Debug)]
-pub struct Broken(pub String);
-
-impl std::fmt::Display for Broken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Broken {}
 
 /// The group of the metadata, as nodes call it.
 pub const METADATA: &str = "metadata";

@@ -52,7 +52,7 @@ impl Workload for Mqtt {
                 let subscribe =
                     Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&self.filter, QoS::ExactlyOnce) });
                 let reply = async { open(context, 0, &self.client_id(slot)).await?.call(subscribe).await };
-                reply.await.map_err(|error| Broken(format!("cannot subscribe over MQTT: {error}")))?;
+                reply.await.map_err(Broken::Subscribe)?;
             }
             Ok(())
         })

@@ -55,7 +55,7 @@ pub async fn declare(context: &Context, workload: &str, queues: &[FieldTable]) -
     loop {
         match declare_once(context, workload, queues).await {
             Ok(()) => return Ok(()),
-            Err(error) if Instant::now() > deadline => return Err(Broken(format!("queues are not declared: {error}"))),
+            Err(error) if Instant::now() > deadline => return Err(Broken::Declare(error)),
             Err(_) => sleep(RETRY).await,
         }
     }

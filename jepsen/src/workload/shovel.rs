@@ -86,7 +86,7 @@ impl Workload for Shovel {
             let arguments = ["set_parameter", "shovel", NAME, &definition.to_string()];
             command(context.cluster.node(0), "ctl", &arguments, COMMAND_TIMEOUT)
                 .await
-                .map_err(|failure| Broken(failure.why))
+                .map_err(|failure| Broken::Command { reason: failure.why })
         })
     }
 
