@@ -8,9 +8,22 @@ use serde_json::{Map, Value};
 const MAX_BYTES: usize = 192 << 20;
 
 /// Why a document cannot be used at all; nothing of it was applied.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Fault(pub String);
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant's text says what it is")]
+pub enum Fault {
+    #[error("the definitions are longer than {} MiB", MAX_BYTES >> 20)]
+    TooLong,
+    #[error("the definitions are empty")]
+    Empty,
+    #[error("the definitions cannot be read: they are not a JSON object")]
+    NotAnObject,
+    #[error("the definitions cannot be read: {0}")]
+    InvalidJson(serde_json::Error),
+    #[error("the definitions are those of a single virtual host, and cannot be imported for the whole cluster")]
+    SingleVhost,
+    #[error("{what} '{name}' has no virtual host: definitions of a cluster name one with each object")]
+    MissingVhost { what: &'static str, name: String },
+}
 
 /// A definitions document.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -145,21 +158,19 @@ impl Document {
     pub fn parse(text: &[u8]) -> Result<Self, Fault> {
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         if text.len() > MAX_BYTES {
-            return Err(Fault(format!("the definitions are longer than {} MiB", MAX_BYTES >> 20)));
+            return Err(Fault::TooLong);
         }
         if text.iter().all(u8::is_ascii_whitespace) {
-            return Err(Fault("the definitions are empty".to_owned()));
+            return Err(Fault::Empty);
         }
         // An array would be taken for the fields of the document in their order.
         if !text.trim_ascii_start().starts_with(b"{") {
-            let why = match serde_json::from_slice::<serde::de::IgnoredAny>(text) {
-                Ok(_) => "they are not a JSON object".to_owned(),
-                Err(error) => error.to_string(),
-            };
-            return Err(Fault(format!("the definitions cannot be read: {why}")));
+            return Err(match serde_json::from_slice::<serde::de::IgnoredAny>(text) {
+                Ok(_) => Fault::NotAnObject,
+                Err(error) => Fault::InvalidJson(error),
+            });
         }
-        let document: Document =
-            serde_json::from_slice(text).map_err(|error| Fault(format!("the definitions cannot be read: {error}")))?;
+        let document: Document = serde_json::from_slice(text).map_err(Fault::InvalidJson)?;
         document.check()?;
         Ok(document)
     }
@@ -167,16 +178,9 @@ impl Document {
     /// What can be said of a document without knowing the cluster.
     fn check(&self) -> Result<(), Fault> {
         if self.rabbitmq_definition_format.as_deref() == Some("single_virtual_host") {
-            return Err(Fault(
-                "the definitions are those of a single virtual host, and cannot be imported for the whole cluster"
-                    .to_owned(),
-            ));
+            return Err(Fault::SingleVhost);
         }
-        let lacks = |what: &str, name: &str| {
-            Err(Fault(format!(
-                "{what} '{name}' has no virtual host: definitions of a cluster name one with each object"
-            )))
-        };
+        let lacks = |what, name: &str| Err(Fault::MissingVhost { what, name: name.to_owned() });
         if let Some(queue) = self.queues.iter().find(|queue| queue.vhost.is_none()) {
             return lacks("queue", &queue.name);
         }
@@ -261,7 +265,7 @@ mod tests {
             ),
         ] {
             let fault = Document::parse(text.as_bytes()).unwrap_err();
-            assert!(fault.0.contains(why), "{text}: {fault}");
+            assert!(fault.to_string().contains(why), "{text}: {fault}");
         }
     }
 
