@@ -65,8 +65,9 @@ dist: release ## a tarball and a Debian package with the stripped binary, in dis
 	@cluster-tests/setup.sh dist
 	@node/packaging/dist.sh $(CARGO_TARGET_DIR)/release/warren dist
 
-run: release ## three nodes on loopback, until Ctrl-C
-	@$(CARGO_TARGET_DIR)/release/warren local-cluster
+run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
+	$(CARGO) build --locked --profile quick -p warren
+	@$(CARGO_TARGET_DIR)/quick/warren local-cluster
 
 QUEUES ?= 20000
 BINDINGS ?= 100000
