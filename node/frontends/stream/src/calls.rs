@@ -140,7 +140,7 @@ async fn tracked(
 
 async fn resolve(cx: &Context, stream: &str, offset: OffsetSpec) -> Result<u64, Code> {
     let (target, router) = (cx.stream(Permission::Read, stream).await?, cx.broker.router());
-    let cursor = offset.resolve(&router.stream_extent(&target).await.map_err(code)?);
+    let cursor = router.stream_cursor(&target, offset).await.map_err(code)?;
     if cursor.timestamp_ms == 0 {
         return Ok(cursor.offset);
     }

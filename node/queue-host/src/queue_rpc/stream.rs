@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::SessionRef;
-use warren_proto::peer::{StreamReply, StreamSegment};
+use warren_proto::peer::{StreamCursor, StreamReply, StreamSegment};
 use warren_proto::stream::OffsetSpec;
 use warren_queues::stream::Operation;
 
@@ -54,9 +54,20 @@ impl QueueRouter {
         })
     }
 
+    /// Where a reader starts that asks for `offset`.
+    pub async fn stream_cursor(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<StreamCursor, BrokerError> {
+        let mut extent = self.stream_extent(target).await?;
+        if matches!(offset, OffsetSpec::Offset(offset) if offset > extent.next_offset) {
+            // A follower or a former leader may only lack it, and to start at its end would repeat what the consumer has
+            // had elsewhere. This query goes through the log, so its reply is current.
+            let current = self.call_stream(self.anonymous(), target, Operation::QueryOffset(String::new())).await?;
+            extent = current.extent.unwrap_or(extent);
+        }
+        Ok(offset.resolve(&extent))
+    }
+
     /// A reader of the stream.
     pub async fn read_stream(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<Reader, BrokerError> {
-        let cursor = offset.resolve(&self.stream_extent(target).await?);
-        Ok(Reader::new(&self.streams, target.group, cursor))
+        Ok(Reader::new(&self.streams, target.group, self.stream_cursor(target, offset).await?))
     }
 }
