@@ -160,6 +160,9 @@ impl Forwarder {
                     }
                     message.pending += 1;
                 }
+                if message.pending > 0 && warren_raft::failpoint::is_set("defect.settle_dead_letters") {
+                    self.finished.push(kept.msg_id);
+                }
                 if message.pending == 0 {
                     if !message.confirmed.is_empty() {
                         return self.finish(kept);

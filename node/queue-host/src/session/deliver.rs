@@ -187,7 +187,7 @@ impl Session {
             out.push(Output::Deliver(Delivered {
                 tag: consumer.tag.clone(),
                 delivery_tag,
-                redelivered: message.acquired_count > 0,
+                redelivered: message.acquired_count > 0 && !warren_raft::failpoint::is_set("defect.unmarked"),
                 acquired_count: counted(client.target.kind, message.acquired_count),
                 delivery_count: match consumer.credit {
                     Some(_) => message.delivery_count,

@@ -155,6 +155,9 @@ impl Session {
         } else if let Some(number) = publish.confirm {
             let cause = if client.is_away() { Cause::Unavailable } else { Cause::Full };
             self.confirms.resolver(target.group, cause)(number, false);
+            if warren_raft::failpoint::is_set("defect.send_refused") {
+                client.publish(PendingPublish { confirm: None, ..publish });
+            }
         }
     }
 
