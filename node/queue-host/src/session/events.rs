@@ -62,8 +62,12 @@ impl Session {
                     .clients
                     .get_mut(&group)
                     .is_some_and(|client| client.refused(hint, leader, busy, first_seq, now));
-                if moved && let Some(hint) = hint {
+                if moved && warren_raft::failpoint::is_set("defect.former_leader") {
+                    self.resend(group, hint, now);
+                } else if moved && let Some(hint) = hint {
                     self.change_leader(group, hint, now);
+                } else {
+                    self.asked_in_vain(group, leader);
                 }
             }
             QueueEvent::ActivityChanged { tag } => {

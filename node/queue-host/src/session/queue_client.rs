@@ -35,6 +35,9 @@ const CHEAP_RESEND_BYTES: usize = 16 << 10;
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pending publishes and commands are sent again when nothing was heard for this long.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
+/// The same where that is cheap, or the leader is in doubt. A new leader announces itself only to the sessions that the
+/// queue knows, so a first request that its predecessor lost is noticed by nothing else.
+const EARLY_RESEND_AFTER: Duration = Duration::from_secs(1);
 /// Pause before asking for a leader again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -122,6 +125,8 @@ pub struct QueueClient {
     attempts: u32,
     waiting_since: Option<Instant>,
     heard: Instant,
+    /// When a silence last led to an early resend.
+    resent_early: Option<Instant>,
     retry_at: Option<Instant>,
     /// Rotates over members while nobody knows the leader.
     next_member: usize,
@@ -166,6 +171,7 @@ impl QueueClient {
             attempts: 0,
             waiting_since: None,
             heard: now,
+            resent_early: None,
             retry_at: None,
             next_member: 0,
             away: false,
@@ -653,6 +659,21 @@ impl QueueClient {
         }
         now.duration_since(self.heard)
             >= RESEND_AFTER + Duration::from_secs((self.pending_bytes / BYTES_PER_SECOND) as u64)
+    }
+
+    /// Whether to send everything again before [`tick`](Self::tick) would. A leader that is only slow gets few such copies,
+    /// and only small ones.
+    pub(super) fn resends_early(&mut self, now: Instant, doubts_leader: impl FnOnce(&Self) -> bool) -> bool {
+        if self.waiting_since.is_none() || self.is_idle() || now.duration_since(self.heard) < EARLY_RESEND_AFTER {
+            return false;
+        }
+        let is_cheap = self.pending_bytes <= CHEAP_RESEND_BYTES
+            && self.resent_early.is_none_or(|at| now.duration_since(at) >= RESEND_AFTER);
+        let is_due = is_cheap || doubts_leader(self);
+        if is_due {
+            self.resent_early = Some(now);
+        }
+        is_due
     }
 
     /// Where to send when no leader is known.

@@ -41,6 +41,14 @@ impl Session {
         }
     }
 
+    /// A node has refused a request. If consumers asked it for missed deliveries, the next tick asks again.
+    pub(super) fn asked_in_vain(&mut self, group: GroupId, node: NodeId) {
+        let consumers = self.consumers.iter_mut().filter(|(_, consumer)| consumer.group == group);
+        for resync in consumers.filter_map(|(_, consumer)| consumer.resync.as_mut()) {
+            resync.node.take_if(|asked| *asked == node);
+        }
+    }
+
     /// A node is reachable again.
     pub fn node_up(&mut self, node: NodeId) {
         let now = Instant::now();
@@ -95,13 +103,18 @@ impl Session {
         let mut again = Vec::new();
         for (group, client) in &mut self.clients {
             let confirms = &mut self.confirms;
+            let is_up = |node: &NodeId| self.broker.queue_transport().is_up(*node);
+            let likely_leader = |client: &QueueClient| {
+                self.broker.known_leader(&client.target).filter(is_up).or(client.leader().filter(is_up))
+            };
             if client.tick(now, &mut confirms.resolver(*group, Cause::Unavailable)) {
-                again.push(*group);
+                again.push((*group, client.leader().filter(is_up)));
+            } else if client.resends_early(now, |client| likely_leader(client) != client.leader()) {
+                again.push((*group, likely_leader(client)));
             }
         }
-        for group in again {
-            let leader = self.clients.get(&group).and_then(QueueClient::leader);
-            self.resend(group, leader.filter(|l| self.broker.queue_transport().is_up(*l)), now);
+        for (group, leader) in again {
+            self.resend(group, leader, now);
         }
         self.send();
     }

@@ -252,9 +252,7 @@ pub fn refuse(
                 correlations.push(*correlation)
             }
             // Its consumer takes no deliveries until a leader has replied.
-            QueueItem::Redeliver { .. } => {
-                misdirected = !busy && !warren_raft::failpoint::is_set("defect.former_leader")
-            }
+            QueueItem::Redeliver { .. } => misdirected = !warren_raft::failpoint::is_set("defect.former_leader"),
             // Said again with the queue's next ping.
             QueueItem::Ended => {}
         }
