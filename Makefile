@@ -15,7 +15,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -88,12 +88,17 @@ test-full: setup-clients setup-browser setup-jepsen build ## every test with new
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
-	$(CARGO) clippy --locked --workspace --bin warren --test command_line -- -D warnings
+	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
 	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
 
 fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 	@cluster-tests/fuzz/run.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'
+
+SIMULATE = $(CARGO_TARGET_DIR)/debug/warren-broker-sim
+
+simulate: build ## simulate whole clusters under new seeds for ten minutes (MINUTES), or replay one with its trace (SEED)
+	@$(SIMULATE) $(if $(SEED),run $(SEED) --trace,sweep --minutes $(or $(MINUTES),10))
 
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren

@@ -19,4 +19,4 @@ WARREN_TEST_SEED=$seed cargo test --locked --workspace --features warren/tested 
 make release
 WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget::
 # The binary as it is shipped, without the test features.
-cargo test --locked --workspace --test command_line --test one_node
+cargo test --locked --workspace --exclude warren-broker-sim --test command_line --test one_node

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use lapin::options::{BasicAckOptions, BasicGetOptions, BasicQosOptions, QueueDeclareOptions};
+use lapin::options::{BasicGetOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, Connection};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
@@ -185,41 +184,6 @@ fn at_least_once_loses_no_dead_letter_when_the_target_is_down_and_the_leader_die
     wait_for("the source to be empty", SOON, || (kept(&cluster, 1)? == 0).then_some(()));
 }
 
-/// A consumer whose node is cut off for longer than the queue waits loses what it holds; that does not count as a failure.
-#[test]
-fn a_consumer_that_is_cut_off_keeps_its_messages_for_as_long_as_the_queue_says() {
-    let cluster = Cluster::start(3);
-    runtime().block_on(async {
-        let (_c0, near) = channel(&cluster[0]).await;
-        declare(&near, "cut-off", &[("x-consumer-disconnected-timeout", AMQPValue::LongInt(2_000))]).await;
-        let confirmed = amqp::publish(&near, "cut-off", b"held", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
-        let (_c2, far) = channel(&cluster[2]).await;
-        far.basic_qos(1, BasicQosOptions::default()).await.unwrap();
-        let held = far.basic_get("cut-off".into(), BasicGetOptions::default()).await.unwrap().expect("a message");
-        cluster[2].suspend();
-        let mut again = None;
-        for _ in 0..600 {
-            again = near.basic_get("cut-off".into(), BasicGetOptions::default()).await.unwrap();
-            if again.is_some() {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        cluster[2].resume();
-        let again = again.expect("it comes back");
-        assert!(again.redelivered);
-        let headers = again.properties.headers().clone().unwrap_or_default();
-        assert_eq!(headers.inner().get("x-acquired-count"), Some(&AMQPValue::LongLongInt(1)));
-        assert_eq!(headers.inner().get("x-delivery-count"), None);
-        // What the other says of it now means nothing.
-        let _ = held.acker.ack(BasicAckOptions::default()).await;
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        again.acker.reject(lapin::options::BasicRejectOptions { requeue: true }).await.unwrap();
-        wait_for_ready(&near, "cut-off", 1).await;
-    });
-}
-
 async fn wait_for_ready(channel: &Channel, queue: &str, count: u32) {
     for _ in 0..600 {
         if amqp::ready(channel, queue).await.unwrap() == count {
@@ -274,38 +238,6 @@ fn kept_dead_letters_follow_the_policy_and_go_with_a_purge() {
 fn amqplib_programs_use_them_as_well() {
     let cluster = Cluster::start(3);
     Program::node("quorum_queue.js").arg("--ports", cluster.ports()).pass();
-}
-
-/// One that is cut off for less than that keeps them, and may settle them.
-#[test]
-fn a_consumer_that_is_cut_off_for_a_while_keeps_its_messages_and_settles_them() {
-    let cluster = Cluster::start(3);
-    let counts = |node: usize| {
-        let rows = cluster[node].ctl_rows(&["list_queues", "messages_ready", "messages_unacknowledged"])?;
-        let row = rows.first()?;
-        Some((row["messages_ready"].as_u64()?, row["messages_unacknowledged"].as_u64()?))
-    };
-    runtime().block_on(async {
-        let (_c0, near) = channel(&cluster[0]).await;
-        declare(&near, "kept", &[]).await;
-        let (_c2, far) = channel(&cluster[2]).await;
-        let options = lapin::options::BasicConsumeOptions::default();
-        let mut consumer = far.basic_consume("kept".into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        let publish = || amqp::publish(&near, "kept", b"held", amqp::REPLY_TIMEOUT);
-        assert_eq!(publish().await.unwrap(), Some(true));
-        let held = consumer.next().await.expect("a delivery").unwrap();
-        cluster[2].suspend();
-        // Longer than it takes to be given up, and shorter than the queue waits.
-        tokio::time::sleep(Duration::from_secs(8)).await;
-        assert_eq!(publish().await.unwrap(), Some(true));
-        assert_eq!(counts(0), Some((1, 1)), "it keeps what it holds, and gets no more");
-        cluster[2].resume();
-        let next = tokio::time::timeout(SOON, consumer.next()).await.expect("it is served again").unwrap().unwrap();
-        assert!(!next.redelivered && !held.redelivered);
-        held.acker.ack(BasicAckOptions::default()).await.unwrap();
-        next.acker.ack(BasicAckOptions::default()).await.unwrap();
-        wait_for("both to be done with", SOON, || (counts(1)? == (0, 0)).then_some(()));
-    });
 }
 
 #[test]

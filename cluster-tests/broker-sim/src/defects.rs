@@ -20,6 +20,18 @@ pub enum Defect {
     ReturnLost,
     /// A quorum queue enqueues a publish again when it is resent
     Duplicates,
+    /// A quorum queue puts what is requeued among the messages that were never delivered
+    ReturnToLane,
+    /// A quorum queue has a second active consumer
+    TwoActive,
+    /// A consumer that should make way for a higher priority is still served
+    QuiescingServed,
+    /// A redelivery does not say that it is one
+    Unmarked,
+    /// A publish is refused, and sent to its queue all the same
+    SendRefused,
+    /// At-least-once dead letters are settled as soon as they are sent
+    SettleDeadLetters,
 }
 
 impl Defect {
@@ -34,6 +46,12 @@ impl Defect {
             Defect::DropLastCopy => set("defect.drop_last_copy"),
             Defect::ReturnLost => std::mem::forget(break_rule(Rule::ReturnLost)),
             Defect::Duplicates => std::mem::forget(break_rule(Rule::Duplicates)),
+            Defect::ReturnToLane => std::mem::forget(break_rule(Rule::ReturnToLane)),
+            Defect::TwoActive => std::mem::forget(break_rule(Rule::TwoActive)),
+            Defect::QuiescingServed => std::mem::forget(break_rule(Rule::QuiescingServed)),
+            Defect::Unmarked => set("defect.unmarked"),
+            Defect::SendRefused => set("defect.send_refused"),
+            Defect::SettleDeadLetters => set("defect.settle_dead_letters"),
         }
     }
 }

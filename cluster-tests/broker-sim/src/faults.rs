@@ -62,6 +62,14 @@ impl Fault {
     }
 }
 
+/// A fault to inject. Those of links and partitions choose their other nodes at random.
+#[derive(Debug, Clone, Copy)]
+pub struct Order {
+    pub fault: Fault,
+    pub node: usize,
+    pub lasts_ms: u64,
+}
+
 /// What lasts until it is repaired.
 #[derive(Debug, PartialEq, Eq)]
 enum Effect {
@@ -118,9 +126,14 @@ impl Faults {
         if self.next_at.is_some_and(|at| at <= now()) {
             self.next_at = Some(now() + self.rng.u64(..world.plan.fault_interval_ms));
             if self.active.len() < world.plan.overlap {
-                self.inject(world);
-                has_changed = true;
+                let (fault, node) = (pick(&mut self.rng, &world.plan.faults), self.rng.usize(..world.plan.nodes));
+                let most = pick(&mut self.rng, &[500, 3_000, 3_000, 12_000]);
+                world.order.set(Some(Order { fault, node, lasts_ms: self.rng.u64(most / 10..most) }));
             }
+        }
+        if let Some(order) = world.order.take() {
+            self.inject(world, order);
+            has_changed = true;
         }
         let statuses = world.nodes.iter().map(|node| node.borrow().status());
         if has_changed || !statuses.eq(world.health.borrow().condition().statuses.iter().copied()) {
@@ -128,9 +141,8 @@ impl Faults {
         }
     }
 
-    fn inject(&mut self, world: &World) {
+    fn inject(&mut self, world: &World, Order { fault, node: a, lasts_ms }: Order) {
         let (rng, nodes) = (&mut self.rng, world.plan.nodes);
-        let (fault, a) = (pick(rng, &world.plan.faults), rng.usize(..nodes));
         let b = (a + rng.usize(1..nodes)) % nodes;
         let all_links =
             (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))).filter(|(from, to)| from != to);
@@ -183,10 +195,8 @@ impl Faults {
         };
         self.count += 1;
         if let Some(effect) = effect {
-            let most = pick(&mut self.rng, &[500, 3_000, 3_000, 12_000]);
-            let lasts = self.rng.u64(most / 10..most);
-            note!("for {lasts} ms: {effect:?}");
-            self.active.push((effect, now() + lasts));
+            note!("for {lasts_ms} ms: {effect:?}");
+            self.active.push((effect, now() + lasts_ms));
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Promises {
     pub marks_redeliveries: bool,
     /// First deliveries to one consumer are in the order of one channel's publishes.
     pub keeps_order: bool,
+    /// Its messages have several priorities, and order holds within each.
+    pub has_priorities: bool,
     /// A message that was refused is in no queue.
     pub refusal_is_final: bool,
     /// What its clients need in order to make progress. `None`: only the end of the run is judged.
@@ -56,8 +58,8 @@ struct Entries {
     messages: Vec<Message>,
     /// When each confirm came.
     confirm_times: Vec<u64>,
-    /// The newest first delivery, by publisher and consumer.
-    newest: BTreeMap<(u64, u64), u64>,
+    /// The newest first delivery, by publisher, consumer and priority.
+    newest: BTreeMap<(u64, u64, Option<u8>), u64>,
     /// From when to when the queue may have been deleted.
     deletions: Vec<(u64, u64)>,
 }
@@ -101,6 +103,10 @@ impl Ledger {
         (id, body(id, length))
     }
 
+    pub fn priority(&self, id: u64) -> Option<u8> {
+        self.promises.has_priorities.then_some((id % 3 * 4) as u8)
+    }
+
     pub fn sent_at(&self, id: u64) -> u64 {
         self.entries.borrow().messages[id as usize].sent_at
     }
@@ -141,7 +147,7 @@ impl Ledger {
         if self.promises.marks_redeliveries && message.first_deliveries > 1 {
             violation!("{name}#{id} came for the first time again");
         }
-        let previous = entries.newest.insert((message.publisher, consumer), id);
+        let previous = entries.newest.insert((message.publisher, consumer, self.priority(id)), id);
         if let Some(previous) = previous.filter(|previous| self.promises.keeps_order && *previous > id) {
             violation!("{name}#{id} came after #{previous} of the same publisher");
         }

@@ -14,6 +14,7 @@ mod node;
 mod plan;
 mod process;
 mod run;
+mod scripts;
 mod sweep;
 mod system;
 mod trace;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use clap::{Args, Parser};
 
 use defects::Defect;
+use scripts::Script;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -57,6 +59,9 @@ struct Run {
     /// Breaks the broker on purpose
     #[arg(long)]
     defect: Option<Defect>,
+    /// Runs a fixed story on three nodes, in place of random workloads and faults
+    #[arg(long)]
+    script: Option<Script>,
 }
 
 impl Run {
@@ -66,7 +71,7 @@ impl Run {
         if let Some(defect) = self.defect {
             defect.inject();
         }
-        let stats = std::panic::catch_unwind(|| run::run(self.seed)).unwrap_or_default();
+        let stats = std::panic::catch_unwind(|| run::run(self.seed, self.script)).unwrap_or_default();
         let (hash, violation) = trace::summary();
         let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let (seed, seconds, run::Stats { faults, confirmed, excused }) = (self.seed, system::now() / 1000, stats);

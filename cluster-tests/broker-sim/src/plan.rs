@@ -57,6 +57,20 @@ fn some_of<T: Copy>(rng: &mut Rng, all: &[T], count: usize) -> Vec<T> {
 }
 
 impl Plan {
+    /// Three nodes with the default timers, on which nothing happens by itself.
+    pub fn quiet(rng: &mut Rng) -> Self {
+        let (faults, workloads) = Default::default();
+        Plan {
+            nodes: 3,
+            step_ms: 10,
+            faults,
+            workloads,
+            upgrade: None,
+            consumer_disconnected_timeout_ms: 60_000,
+            ..Plan::draw(rng)
+        }
+    }
+
     pub fn draw(rng: &mut Rng) -> Self {
         let upgrade = match rng.u8(..10) {
             0 => Some(Upgrade::Khepri),

@@ -10,6 +10,7 @@ use crate::faults::Faults;
 use crate::node::{HOSTS, Status};
 use crate::plan::Plan;
 use crate::process::Process;
+use crate::scripts::Script;
 use crate::system::{self, now};
 use crate::trace::{self, note, violation};
 use crate::workloads::{self, Workload};
@@ -39,15 +40,15 @@ struct Run {
     tasks: LocalSet,
 }
 
-pub fn run(seed: u64) -> Stats {
+pub fn run(seed: u64, script: Option<Script>) -> Stats {
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan::draw(&mut rng);
+    let plan = if script.is_some() { Plan::quiet(&mut rng) } else { Plan::draw(&mut rng) };
     note!("{plan:?}");
     let world = Rc::new(World::new(plan, rng.fork()));
     let clients = Process::new("client", rng.u64(..), 0);
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
     let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
-    run.phases();
+    run.phases(script);
     let mut stats = Stats { faults: run.faults.count, ..Stats::default() };
     for ledger in run.world.ledgers.borrow().iter() {
         stats.confirmed += ledger.confirms_between(0, u64::MAX);
@@ -60,10 +61,24 @@ pub fn run(seed: u64) -> Stats {
 
 impl Run {
     /// `None` once an invariant is broken.
-    fn phases(&mut self) -> Option<()> {
-        let world = Rc::clone(&self.world);
+    fn phases(&mut self, script: Option<Script>) -> Option<()> {
         self.wait(BOOT_TIMEOUT_MS, unready_node)?;
         self.pass(1_000)?;
+        match script {
+            Some(script) => {
+                let story = self.tasks.spawn_local(script.run(Rc::clone(&self.world)));
+                self.wait(DRAIN_TIMEOUT_MS, |_| (!story.is_finished()).then(|| "the script has not ended".into()))?;
+            }
+            None => self.run_workloads()?,
+        }
+        note!("all clients leave");
+        let tasks = std::mem::take(&mut self.tasks);
+        self.clients.run(async { drop(tasks) });
+        self.wait(RELEASE_TIMEOUT_MS, held_memory)
+    }
+
+    fn run_workloads(&mut self) -> Option<()> {
+        let world = Rc::clone(&self.world);
         let set_up = self.tasks.spawn_local(workloads::start(Rc::clone(&world)));
         self.wait(BOOT_TIMEOUT_MS, |_| (!set_up.is_finished()).then(|| "the workloads are not set up".into()))?;
 
@@ -81,12 +96,7 @@ impl Run {
         let duties = |world: &World| (world.duties.get() > 0).then(|| "a client still waits for a reply".into());
         self.wait(DRAIN_TIMEOUT_MS, |world| lost_messages(world).or_else(|| duties(world)))?;
         // Copies that must not exist may come last.
-        self.pass(1_000)?;
-
-        note!("all clients leave");
-        let tasks = std::mem::take(&mut self.tasks);
-        self.clients.run(async { drop(tasks) });
-        self.wait(RELEASE_TIMEOUT_MS, held_memory)
+        self.pass(1_000)
     }
 
     fn pass(&mut self, ms: u64) -> Option<()> {

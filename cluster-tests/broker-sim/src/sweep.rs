@@ -5,9 +5,11 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, ValueEnum};
+use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::defects::Defect;
+use crate::plan::Plan;
 
 #[derive(Args)]
 pub struct Sweep {
@@ -26,6 +28,9 @@ pub struct Sweep {
     /// Stops after so many seeds have failed
     #[arg(long, default_value_t = 20)]
     max_failures: u64,
+    /// Skips the seeds whose plan does not name all of these, such as Pause,Quorum
+    #[arg(long, value_delimiter = ',')]
+    with: Vec<String>,
     /// Runs each seed twice, and fails it if the traces differ
     #[arg(long)]
     twice: bool,
@@ -37,6 +42,7 @@ pub struct Sweep {
 #[derive(Default)]
 struct Totals {
     begun: u64,
+    skipped: u64,
     failed: u64,
     simulated_s: u64,
     faults: u64,
@@ -65,16 +71,21 @@ impl Sweep {
                 scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.judge(seed, &totals)));
             }
         });
-        let Totals { begun, failed, simulated_s, faults, confirmed, excused } = totals.into_inner();
+        let Totals { begun, skipped, failed, simulated_s, faults, confirmed, excused } = totals.into_inner();
         let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
         println!(
-            "{begun} seeds from {first}, {failed} failed: {simulated_s} simulated seconds ({pace:.0} for each processor \
+            "{begun} seeds from {first}, {skipped} skipped, {failed} failed: {simulated_s} simulated seconds ({pace:.0} for each processor \
              second), {faults} faults, {confirmed} confirmed messages, {excused} of them lost as the manual allows"
         );
         if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     fn judge(&self, seed: u64, totals: &Mutex<Totals>) {
+        let plan = format!("{:?}", Plan::draw(&mut Rng::with_seed(seed)));
+        if !self.with.iter().all(|wanted| plan.contains(wanted)) {
+            totals.lock().skipped += 1;
+            return;
+        }
         let outcome = |seed| self.run_seed(seed).unwrap_or_else(|error| format!("seed={seed} FAILED: {error}"));
         let mut line = outcome(seed);
         if let Some(second) = self.twice.then(|| outcome(seed)).filter(|second| *second != line) {

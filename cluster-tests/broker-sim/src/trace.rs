@@ -64,8 +64,10 @@ pub fn record(text: fmt::Arguments<'_>) {
 }
 
 pub fn fail(text: String) {
-    note!("VIOLATION: {text}");
-    TRACE.with_borrow_mut(|trace| _ = trace.violation.get_or_insert(text));
+    if !has_failed() {
+        note!("VIOLATION: {text}");
+        TRACE.with_borrow_mut(|trace| trace.violation = Some(text));
+    }
 }
 
 pub fn has_failed() -> bool {

@@ -12,10 +12,11 @@ use fastrand::Rng;
 use warren_broker::Broker;
 use warren_net::tcp::simulation::Network;
 
+use crate::faults::Order;
 use crate::health::{Health, Needs};
 use crate::ledger::Ledger;
 use crate::node::{HOSTS, Node};
-use crate::plan::{self, Plan};
+use crate::plan::{self, Plan, Upgrade};
 use crate::system::now;
 use crate::trace::{note, violation};
 
@@ -48,6 +49,8 @@ pub struct World {
     pub health: RefCell<Health>,
     pub phase: Cell<Phase>,
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
+    /// The fault that a script wants next.
+    pub order: Cell<Option<Order>>,
     /// All feature flags are enabled.
     pub is_upgraded: Cell<bool>,
     /// Tasks that must end before the run may.
@@ -66,6 +69,7 @@ impl World {
             health: RefCell::default(),
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
+            order: Cell::new(None),
             duties: Cell::new(0),
             rng: RefCell::new(rng),
             last_id: Cell::new(0),
@@ -105,7 +109,9 @@ impl World {
 
     /// Since when a client of `node` has had what it needs.
     pub fn stable_since(&self, node: usize, needs: Needs) -> Option<u64> {
-        self.health.borrow().stable_since(node, needs)
+        // The legacy store holds writes back for some seconds while a node is silent.
+        let is_legacy = self.plan.upgrade == Some(Upgrade::Khepri) && !self.is_upgraded.get();
+        self.health.borrow().stable_since(node, if is_legacy { Needs::AllNodes } else { needs })
     }
 
     /// Whether what a client of `node` began at `began` has had all the time that it may take.

@@ -4,9 +4,12 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use warren_metastore::records::QueueKind;
+
 use super::Queue;
 pub use super::receiver::Settlement;
 use super::receiver::{Mode, Receiver};
+use super::single_active::Seats;
 use crate::health::Needs;
 use crate::ledger::Ledger;
 use crate::node::HOSTS;
@@ -25,15 +28,18 @@ struct Consumer {
     ledger: Rc<Ledger>,
     settlement: Settlement,
     needs: Option<Needs>,
+    /// Set if the queue has a single active consumer.
+    seats: Option<Rc<Seats>>,
 }
 
 /// Starts from one to three consumers, which end each message with `settlement`.
 pub fn spawn(world: &Rc<World>, queue: &Queue, ledger: &Rc<Ledger>, settlement: Settlement) {
+    let seats = queue.has("x-single-active-consumer").then(Rc::<Seats>::default);
     for _ in 0..world.pick(&[1, 2, 2, 3]) {
         let (world, queue, ledger) = (Rc::clone(world), queue.clone(), Rc::clone(ledger));
         // Messages take their time to come to a queue behind the one that confirms them.
         let needs = ledger.promises.needs.filter(|_| ledger.name == queue.name);
-        tokio::task::spawn_local(Consumer { world, queue, ledger, settlement, needs }.run());
+        tokio::task::spawn_local(Consumer { world, queue, ledger, settlement, needs, seats: seats.clone() }.run());
     }
 }
 
@@ -45,13 +51,14 @@ impl Consumer {
             if let Err(error) = self.session(node, me).await {
                 world.report_failure(&format!("consumer c{me} of {}", self.queue.name), node, self.needs, &*error);
             }
+            self.seats.iter().for_each(|seats| seats.leave(me));
             // Now and then a backlog forms.
             world.sleep(if world.one_in(8) { 0..6_000 } else { 20..300 }).await;
         }
     }
 
     async fn session(&self, node: usize, me: u64) -> Attempt {
-        let Consumer { world, queue, ledger, needs, .. } = self;
+        let Consumer { world, queue, ledger, needs, seats, .. } = self;
         let is_draining = world.phase.get() == Phase::Drain;
         let mode = world.pick(&[Mode::Consume, Mode::Consume, Mode::Consume, Mode::Consume, Mode::Amqp10, Mode::Get]);
         let (mode, prefetch, hold_ms) = if is_draining {
@@ -59,14 +66,22 @@ impl Consumer {
         } else {
             (mode, world.pick(&[1, 10, 50]), world.pick(&[1, 1, 50, 600]))
         };
-        note!("c{me} takes from {} at {} with {mode:?}, prefetch {prefetch}", queue.name, HOSTS[node]);
+        let mode = if seats.is_some() { Mode::Consume } else { mode };
+        // The active consumer of a classic queue makes way for nobody.
+        let priority = if seats.is_some() && queue.kind == QueueKind::Quorum { world.pick(&[0, 0, 1, 2]) } else { 0 };
+        note!(
+            "c{me} takes from {} at {} with {mode:?}, prefetch {prefetch}, priority {priority}",
+            queue.name,
+            HOSTS[node]
+        );
         let open = async {
             if queue.is_declared_by_clients {
                 queue.declare_at(node).await?;
             }
-            Receiver::open(node, &queue.name, mode, prefetch).await
+            Receiver::open(node, &queue.name, mode, prefetch, priority).await
         };
         let mut receiver = world.expect("connecting a consumer", node, *needs, open).await?;
+        seats.iter().for_each(|seats| seats.subscribe(me, priority));
         let leaves_at = if is_draining { u64::MAX } else { now() + world.number(2_000..40_000) };
         // Each with the time when it is settled.
         let mut held: VecDeque<(u64, u64, u64)> = VecDeque::new();
@@ -77,12 +92,13 @@ impl Consumer {
                 let settlement = if world.one_in(15) { Settlement::Requeue } else { self.settlement };
                 note!("{}#{id} {settlement:?} by c{me}", ledger.name);
                 receiver.settle(tag, settlement);
+                seats.iter().for_each(|seats| seats.settle(me));
                 if settlement == Settlement::Ack {
                     ledger.consume(id);
                 }
                 idle_since = now();
             }
-            if held.is_empty() && mode != Mode::Get {
+            if held.is_empty() && mode != Mode::Get && seats.is_none() {
                 self.check_progress(node, me, idle_since);
             }
             let wait = held.front().map_or(TICK, |(due, ..)| Duration::from_millis(due - now()).min(TICK));
@@ -94,6 +110,7 @@ impl Consumer {
             for delivery in deliveries {
                 let Some(id) = ledger.identify(&delivery.body) else { continue };
                 ledger.deliver(id, me, delivery.redelivered);
+                seats.iter().for_each(|seats| seats.deliver(world, me, node));
                 held.push_back((now() + world.number(0..hold_ms), delivery.tag, id));
             }
         }

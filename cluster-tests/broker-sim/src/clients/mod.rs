@@ -5,6 +5,7 @@ pub mod mqtt;
 pub mod publisher;
 mod receiver;
 mod sender;
+mod single_active;
 
 use std::time::Duration;
 
@@ -42,12 +43,20 @@ pub struct Queue {
     arguments: FieldTable,
     /// Its clients declare it whenever they connect.
     pub is_declared_by_clients: bool,
+    /// It refuses publishes while it is full.
+    pub is_bounded: bool,
 }
 
 impl Queue {
     /// `members` counts for the replicated kinds.
     pub fn new(name: &str, kind: QueueKind, members: usize) -> Self {
-        let queue = Queue { name: name.into(), kind, arguments: FieldTable::new(), is_declared_by_clients: false };
+        let queue = Queue {
+            name: name.into(),
+            kind,
+            arguments: FieldTable::new(),
+            is_declared_by_clients: false,
+            is_bounded: false,
+        };
         match kind {
             QueueKind::Quorum => queue
                 .with("x-queue-type", "quorum")
@@ -61,6 +70,10 @@ impl Queue {
     pub fn with(mut self, argument: &str, value: impl Into<FieldValue>) -> Self {
         self.arguments.set(argument, value);
         self
+    }
+
+    pub fn has(&self, argument: &str) -> bool {
+        self.arguments.get(argument).is_some()
     }
 
     pub async fn declare(&self, client: &mut Client) -> Attempt {

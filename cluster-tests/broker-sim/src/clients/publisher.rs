@@ -72,6 +72,8 @@ impl Publisher {
         let Publisher { world, queue, ledger, .. } = self;
         let needs = ledger.promises.needs;
         let mode = world.pick(&[Mode::Confirms, Mode::Confirms, Mode::Confirms, Mode::Amqp10, Mode::Transactions]);
+        // A commit that a full queue refuses closes its channel.
+        let mode = if queue.is_bounded && mode == Mode::Transactions { Mode::Confirms } else { mode };
         note!("c{me} publishes to {} at {} with {mode:?}", queue.name, HOSTS[node]);
         let open = async {
             if queue.is_declared_by_clients {
@@ -90,7 +92,7 @@ impl Publisher {
                 for length in (0..world.number(1..5)).map(|_| self.length()) {
                     if !is_leaving && sender.pending().len() < self.window && sender.can_send(length) {
                         let (id, body) = ledger.send(me, length);
-                        sender.send(id, &body);
+                        sender.send(id, &body, ledger.priority(id));
                     }
                 }
                 next_at = now() + world.number(1..self.interval_ms);
@@ -109,7 +111,8 @@ impl Publisher {
             };
             for (id, outcome) in outcomes {
                 ledger.resolve(id, outcome);
-                let is_unexplained = needs.is_some_and(|needs| world.was_calm(node, needs, ledger.sent_at(id)));
+                let is_unexplained = needs.is_some_and(|needs| world.was_calm(node, needs, ledger.sent_at(id)))
+                    && !(queue.is_bounded && outcome == Outcome::Refused);
                 if is_unexplained && outcome != Outcome::Confirmed && mode != Mode::Transactions {
                     violation!("{}#{id} is {outcome:?}, though {} is stable", ledger.name, HOSTS[node]);
                 }

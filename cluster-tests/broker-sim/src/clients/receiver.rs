@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use warren_client::{amqp10, amqp091};
 use warren_proto::amqp10::{Accepted, DeliveryId, Rejected, Released, Role, Sections};
-use warren_proto::amqp091::{BasicAck, BasicConsume, BasicGet, BasicNack, BasicQos, Method};
+use warren_proto::amqp091::{BasicAck, BasicConsume, BasicGet, BasicNack, BasicQos, FieldTable, Method};
 
 use super::{connect, short, uri};
 use crate::node::AMQP_PORT;
@@ -40,13 +40,14 @@ pub enum Receiver {
 }
 
 impl Receiver {
-    pub async fn open(node: usize, queue: &str, mode: Mode, prefetch: u16) -> Attempt<Self> {
+    pub async fn open(node: usize, queue: &str, mode: Mode, prefetch: u16, priority: i64) -> Attempt<Self> {
         Ok(match mode {
             Mode::Get => Receiver::Get(connect(node).await?, queue.into()),
             Mode::Consume => {
                 let mut client = connect(node).await?;
                 client.call(BasicQos { prefetch_count: prefetch, ..Default::default() }).await?;
-                client.call(BasicConsume { queue: short(queue), ..Default::default() }).await?;
+                let arguments = FieldTable::new().with("x-priority", priority);
+                client.call(BasicConsume { queue: short(queue), arguments, ..Default::default() }).await?;
                 Receiver::Consume(client)
             }
             Mode::Amqp10 => {

@@ -36,8 +36,12 @@ pub struct Sender {
 
 /// Publishes a persistent message, which is returned if it has no route.
 pub fn publish(client: &mut amqp091::Client, exchange: &str, key: &str, body: &Bytes) {
+    publish_with(client, exchange, key, body, None);
+}
+
+fn publish_with(client: &mut amqp091::Client, exchange: &str, key: &str, body: &Bytes, priority: Option<u8>) {
     let publish = RawPublish { exchange, routing_key: key.as_bytes(), mandatory: true, immediate: false };
-    client.publish(publish, |out| Properties::persistent().encode(out), body);
+    client.publish(publish, |out| Properties { priority, ..Properties::persistent() }.encode(out), body);
 }
 
 impl Sender {
@@ -71,14 +75,16 @@ impl Sender {
         }
     }
 
-    pub fn send(&mut self, id: u64, body: &Bytes) {
+    pub fn send(&mut self, id: u64, body: &Bytes, priority: Option<u8>) {
         self.pending.insert(self.published, id);
         self.published += 1;
         match &mut self.wire {
-            Wire::Confirms(client) | Wire::Transactions(client) => publish(client, "", &self.queue, body),
+            Wire::Confirms(client) | Wire::Transactions(client) => {
+                publish_with(client, "", &self.queue, body, priority)
+            }
             Wire::Amqp10(client) => {
                 let mut message = BytesMut::new();
-                Header { durable: Some(true), ..Header::default() }.encode(&mut message);
+                Header { durable: Some(true), priority, ..Header::default() }.encode(&mut message);
                 Sections::begin_data(&mut message, body.len());
                 message.extend_from_slice(body);
                 client.send(0, &message);

@@ -23,6 +23,7 @@ async fn subscribe(world: &Rc<World>, topic: &str, qos: Qos) -> Rc<Ledger> {
         losses: Loss::of_queue(world.plan.mqtt_queue_type, None, &world.plan),
         marks_redeliveries: qos == Qos::Two,
         keeps_order: false,
+        has_priorities: false,
         refusal_is_final: false,
         needs: Some(NEEDS),
     };

@@ -125,6 +125,7 @@ pub async fn enable_flag(world: Rc<World>, flag: &'static str) {
     }
     note!("{flag} is enabled");
     world.is_upgraded.set(true);
+    world.health.borrow_mut().disturb();
     while world.is_publishing() {
         world.sleep(200..300).await;
     }

@@ -27,7 +27,14 @@ fn open_ledger(world: &World, name: &str, first: &Queue, losses: Vec<Loss>) -> R
     Ledger::open(
         world,
         name,
-        Promises { losses, marks_redeliveries: false, keeps_order: false, refusal_is_final: false, needs },
+        Promises {
+            losses,
+            marks_redeliveries: false,
+            keeps_order: false,
+            has_priorities: false,
+            refusal_is_final: false,
+            needs,
+        },
     )
 }
 

@@ -20,11 +20,26 @@ pub async fn start(world: &Rc<World>, name: &str, kind: QueueKind) {
     let members = world.pick(&[3, world.plan.nodes]);
     let mut queue = Queue::new(name, kind, members);
     queue.is_declared_by_clients = world.one_in(4) || world.plan.faults.contains(&Fault::DiskLoss);
+    if world.one_in(4) {
+        queue = queue.with("x-single-active-consumer", true);
+    } else if world.one_in(4) {
+        // Enough for each consumer to get some.
+        queue = queue.with("x-max-length", 30_i64).with("x-overflow", "reject-publish");
+        queue.is_bounded = true;
+    }
+    let has_priorities = world.one_in(4);
+    if has_priorities && kind == QueueKind::Classic {
+        queue = queue.with("x-max-priority", 9_i64);
+    }
+    if kind == QueueKind::Quorum && world.one_in(4) {
+        queue = queue.with("x-delayed-retry-type", "all").with("x-delayed-retry-min", 300_i64);
+    }
     let home = queue.set_up(world).await;
     let promises = Promises {
         losses: Loss::of_queue(kind, Some(home), &world.plan),
         marks_redeliveries: true,
         keeps_order: true,
+        has_priorities,
         refusal_is_final: kind == QueueKind::Quorum,
         needs: Some(super::needs(world, kind, members)),
     };
@@ -42,8 +57,14 @@ pub async fn start_redeclared(world: &Rc<World>, name: &str) {
     losses.push(Loss::Deletion);
     losses.extend((kind == QueueKind::Classic).then_some(Loss::CutOff));
     // A publish that the old queue delivered and never confirmed is routed again.
-    let promises =
-        Promises { losses, marks_redeliveries: false, keeps_order: false, refusal_is_final: false, needs: None };
+    let promises = Promises {
+        losses,
+        marks_redeliveries: false,
+        keeps_order: false,
+        has_priorities: false,
+        refusal_is_final: false,
+        needs: None,
+    };
     let ledger = Ledger::open(world, name, promises);
     publisher::spawn(world, &queue, &ledger);
     consumer::spawn(world, &queue, &ledger, Settlement::Ack);

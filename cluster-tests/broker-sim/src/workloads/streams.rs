@@ -28,8 +28,14 @@ pub async fn start(world: &Rc<World>, name: &str) {
     let queue = Queue::new(name, QueueKind::Stream, members).with("x-stream-max-segment-size-bytes", segment_bytes);
     queue.set_up(world).await;
     let needs = Some(super::needs(world, QueueKind::Stream, members));
-    let promises =
-        Promises { losses: Vec::new(), marks_redeliveries: true, keeps_order: true, refusal_is_final: true, needs };
+    let promises = Promises {
+        losses: Vec::new(),
+        marks_redeliveries: true,
+        keeps_order: true,
+        has_priorities: false,
+        refusal_is_final: true,
+        needs,
+    };
     let ledger = Ledger::open(world, name, promises);
     publisher::spawn(world, &queue, &ledger);
     let stream = Rc::new(Stream { world: Rc::clone(world), ledger, log: RefCell::default() });

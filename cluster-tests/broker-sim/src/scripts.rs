@@ -1,0 +1,171 @@
+//! Fixed stories, for timers and for races that must hit one moment. In virtual time they can use the default timeouts, and
+//! check both sides of a deadline.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use tokio::time::sleep;
+use warren_client::Uri;
+use warren_client::amqp091::{Client, Event};
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::{
+    BasicAck, BasicConsume, BasicDeliver, BasicGet, BasicQos, BasicReject, ConfirmSelect, Content, FieldTable, Method,
+    PropertiesRef, QueueDeclare,
+};
+
+use crate::clients::{Queue, publisher, short, uri};
+use crate::faults::{Fault, Order};
+use crate::node::AMQP_PORT;
+use crate::system::now;
+use crate::trace::violation;
+use crate::world::{Attempt, World};
+
+const QUEUE: &str = "held";
+/// The node whose consumer is cut off.
+const FAR: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Script {
+    /// A consumer whose node is away for less than a minute keeps its messages, and may settle them
+    ConsumerAwayBriefly,
+    /// After a minute it loses them, which is no failed delivery, and its acknowledgement means nothing
+    ConsumerAwayForLong,
+    /// A channel's first publish goes to a leader that has just stopped, and is soon confirmed by the next one
+    FirstPublishLost,
+    /// A stream's consumer starts at its offset on a former leader that does not have that offset yet
+    OffsetAtFormerLeader,
+}
+
+impl Script {
+    pub async fn run(self, world: Rc<World>) {
+        let result = match self {
+            Script::ConsumerAwayBriefly => consumer_away_briefly(&world).await,
+            Script::ConsumerAwayForLong => consumer_away_for_long(&world).await,
+            Script::FirstPublishLost => first_publish_lost(&world).await,
+            Script::OffsetAtFormerLeader => offset_at_former_leader(&world).await,
+        };
+        if let Err(error) = result {
+            violation!("{self:?}: {error}");
+        }
+    }
+}
+
+/// A connection without heartbeats, which outlasts a pause of its node.
+async fn connect(node: usize) -> Attempt<Client> {
+    Ok(Client::open(&Uri { heartbeat: None, ..uri(node, AMQP_PORT, "guest") }, "scripted").await?)
+}
+
+async fn delivery(client: &mut Client) -> Attempt<Content<BasicDeliver>> {
+    loop {
+        match client.events().pop_front() {
+            Some(Event::Delivery(content)) => return Ok(content),
+            Some(other) => return Err(format!("{other:?} in place of a delivery").into()),
+            None => client.exchange().await?,
+        }
+    }
+}
+
+async fn ready(client: &mut Client) -> Attempt<u32> {
+    client.flush()?;
+    sleep(Duration::from_secs(1)).await;
+    match client.call(QueueDeclare { queue: short(QUEUE), passive: true, ..Default::default() }).await? {
+        Method::QueueDeclareOk(declared) => Ok(declared.message_count),
+        other => Err(format!("{other:?} in reply to a declare").into()),
+    }
+}
+
+async fn get(client: &mut Client) -> Attempt<Content<BasicDeliver>> {
+    match client.call(BasicGet { queue: short(QUEUE), ..Default::default() }).await? {
+        Method::BasicGetOk(_) => delivery(client).await,
+        _ => Err("the queue is empty".into()),
+    }
+}
+
+/// Returns a client of the queue's leader, and one of another node. The queue has one message.
+async fn set_up() -> Attempt<(Client, Client)> {
+    let mut near = connect(0).await?;
+    Queue::new(QUEUE, QueueKind::Quorum, 3).declare(&mut near).await?;
+    publisher::publish(&mut near, "", QUEUE, &Bytes::from("first"));
+    assert_eq!(ready(&mut near).await?, 1);
+    Ok((near, connect(FAR).await?))
+}
+
+async fn consumer_away_briefly(world: &World) -> Attempt {
+    let (mut near, mut far) = set_up().await?;
+    far.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+    let first = delivery(&mut far).await?;
+    world.order.set(Some(Order { fault: Fault::Pause, node: FAR, lasts_ms: 55_000 }));
+    sleep(Duration::from_secs(50)).await;
+    publisher::publish(&mut near, "", QUEUE, &Bytes::from("second"));
+    assert_eq!(ready(&mut near).await?, 1, "it keeps what it holds, and gets no more");
+
+    let second = delivery(&mut far).await?;
+    assert_eq!((&second.body[..], second.method.redelivered), (&b"second"[..], false));
+    for held in [first, second] {
+        far.send(BasicAck { delivery_tag: held.method.delivery_tag, multiple: false });
+    }
+    far.close().await;
+    assert_eq!(ready(&mut near).await?, 0, "both were settled, so the close requeues nothing");
+    Ok(())
+}
+
+async fn consumer_away_for_long(world: &World) -> Attempt {
+    let (mut near, mut far) = set_up().await?;
+    let held = get(&mut far).await?;
+    world.order.set(Some(Order { fault: Fault::Pause, node: FAR, lasts_ms: 70_000 }));
+    let paused_at = now();
+    while ready(&mut near).await? == 0 {}
+    assert!((60_000..65_000).contains(&(now() - paused_at)), "requeued after {} ms", now() - paused_at);
+
+    let again = get(&mut near).await?;
+    let headers = PropertiesRef::parse(&again.properties).ok().and_then(|properties| properties.headers());
+    let count = |name| headers.and_then(|headers| headers.get(name)?.as_int());
+    assert_eq!((again.method.redelivered, count("x-acquired-count"), count("x-delivery-count")), (true, Some(1), None));
+
+    far.send(BasicAck { delivery_tag: held.method.delivery_tag, multiple: false });
+    assert_eq!(ready(&mut far).await?, 0);
+    near.send(BasicReject { delivery_tag: again.method.delivery_tag, requeue: true });
+    assert_eq!(ready(&mut near).await?, 1, "the late acknowledgement removed nothing");
+    Ok(())
+}
+
+async fn publish_confirmed(client: &mut Client, body: &[u8]) -> Attempt {
+    publisher::publish(client, "", QUEUE, &Bytes::copy_from_slice(body));
+    while client.events().is_empty() {
+        client.exchange().await?;
+    }
+    match client.events().pop_front() {
+        Some(Event::Confirm { accepted: true, .. }) => Ok(()),
+        other => Err(format!("{other:?} in place of a confirm").into()),
+    }
+}
+
+async fn first_publish_lost(world: &World) -> Attempt {
+    let (_near, mut far) = set_up().await?;
+    far.call(ConfirmSelect::default()).await?;
+    world.order.set(Some(Order { fault: Fault::Pause, node: 0, lasts_ms: 10_000 }));
+    let paused_at = now();
+    publish_confirmed(&mut far, b"second").await?;
+    assert!(now() - paused_at < 3_000, "confirmed after {} ms", now() - paused_at);
+    assert_eq!(ready(&mut far).await?, 2);
+    Ok(())
+}
+
+async fn offset_at_former_leader(world: &World) -> Attempt {
+    let (mut near, mut far) = (connect(0).await?, connect(FAR).await?);
+    Queue::new(QUEUE, QueueKind::Stream, 3).declare(&mut near).await?;
+    near.call(BasicQos { prefetch_count: 10, ..Default::default() }).await?;
+    far.call(ConfirmSelect::default()).await?;
+    publish_confirmed(&mut far, &[0]).await?;
+    // Cut off, the former leader cannot catch up before it is asked.
+    world.order.set(Some(Order { fault: Fault::Isolate, node: 0, lasts_ms: 10_000 }));
+    for offset in 1..5 {
+        publish_confirmed(&mut far, &[offset]).await?;
+    }
+    let arguments = FieldTable::new().with("x-stream-offset", 3_i64);
+    near.call(BasicConsume { queue: short(QUEUE), arguments, ..Default::default() }).await?;
+    assert_eq!(delivery(&mut near).await?.body[..], [3]);
+    Ok(())
+}
