@@ -63,3 +63,4 @@ mod versions;
 mod visibility;
 mod voters;
 mod web_ui;
+mod zones;

@@ -30,7 +30,7 @@ CLASSIC_ONLY = {
     "x-queue-master-locator": "client-local",
 }
 REFUSED_QUORUM = CLASSIC_ONLY | {
-    "x-member-placement-tag": "a",
+    "x-member-placement-tag": "",
     "x-expires": 0,
     "x-message-ttl": -1,
     "x-dead-letter-exchange": 5,

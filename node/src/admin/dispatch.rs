@@ -253,7 +253,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "reset_offset" => streams::reset_offset(broker, request).await,
 
         // Replicas.
-        "quorum_status" => rows(groups::quorum_status(broker, &*queue()?, timeout).await?),
+        "quorum_status" => queues::quorum_status(broker, &*queue()?, timeout).await,
         "add_member" | "add_replica" => {
             reply(members::add(broker, OPERATOR, &*queue()?, arg("member")?, queues::role(request)?).await)
         }

@@ -171,6 +171,7 @@ fn limits(settings: &Settings) -> Row {
         ("management.rates_mode", json!(settings.statistics.rates_mode.name())),
         ("track_auth_attempt_source", json!(settings.auth.track_sources)),
         ("node_tags", json!(settings.cluster.node_tags)),
+        ("quorum_queue.member_placement_tag", json!(settings.queues.member_placement_tag)),
         (
             "metadata_store.fail_fast_after",
             settings.metadata.fail_fast_after.map_or(json!("off"), |t| json!(millis(t))),

@@ -32,6 +32,9 @@ use warren_raft::transport::{CallHandler, IncomingCall, Replies};
 
 use state::NodeState;
 
+/// The column of `quorum_status` that only queues which are spread over zones have.
+pub const ZONE_COLUMN: &str = "AZ";
+
 /// Every caller has the admin socket or the cluster secret.
 const OPERATOR: &Actor = &Actor::Operator;
 /// Longest wait for one queue or node during a listing.

@@ -1,6 +1,7 @@
 //! Commands for queues and their replicas.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
@@ -11,10 +12,12 @@ use warren_management::messages::{self, Rendering};
 use warren_management::queues::{self, Detail, Filter, QueueCounts, Selector};
 use warren_management::wire::Request;
 use warren_management::{Progress, Result, groups, rebalance};
+use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
+use warren_proto::ids::NodeId;
 
 use super::response::{Outcome, Response, listing, rows, rows_with_document, value};
-use super::{OPERATOR, context, invalid, item_timeout, operation_timeout, unavailable};
+use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_timeout, unavailable};
 
 /// Bytes of a payload that `peek` shows.
 const PEEK_BYTES: usize = 64;
@@ -29,6 +32,19 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
         queues::find_leaders(broker, &request.vhost, &mut found.items, item_timeout(request)).await;
     }
     listing(found, "queues")
+}
+
+/// The members of a queue, with their zones if it is spread over any.
+pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Outcome {
+    let zones = broker.replicas().zones(queue);
+    let members = groups::quorum_status(broker, queue, timeout).await?.into_iter().map(|member| {
+        let mut row = json!(member);
+        if let Some(zone) = zones.of(NodeId::of_name(&member.node)) {
+            row[ZONE_COLUMN] = zone.into();
+        }
+        row
+    });
+    rows(members)
 }
 
 pub async fn purge(broker: &Broker, request: &Request) -> Outcome {

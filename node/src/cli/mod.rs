@@ -32,6 +32,7 @@ use serde_json::{Map, Value, json};
 use warren_management::wire::{DOCUMENT, LINE, PLAN_FEATURE_FLAG, PROGRESS, Request};
 use warren_management::{Code, Error};
 
+use crate::admin::ZONE_COLUMN;
 use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 use crate::output::print;
@@ -319,6 +320,9 @@ impl Call {
             }
             Kind::Grid(columns) => {
                 let mut columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
+                if reply.rows.iter().any(|row| row.contains_key(ZONE_COLUMN)) {
+                    columns.insert(columns.len().min(1), ZONE_COLUMN.to_owned());
+                }
                 if formatter.is_for_programs() {
                     // Programs get what has no room in the grid, too.
                     let more = reply.rows.iter().flat_map(|row| row.keys()).filter(|key| !key.contains(' '));

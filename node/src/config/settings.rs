@@ -312,6 +312,8 @@ pub struct Queues {
     pub default_type: QueueType,
     /// Members of a new quorum queue.
     pub initial_cluster_size: u64,
+    /// The node tag over whose values the replicas of queues and streams are spread.
+    pub member_placement_tag: Option<String>,
     /// Commands that a queue client sends ahead of their confirmation.
     pub commands_soft_limit: u64,
     /// How long a quorum queue's consumer may hold a message, where neither it nor the queue says so.
@@ -543,6 +545,7 @@ impl Default for Settings {
             queues: Queues {
                 default_type: QueueType::Classic,
                 initial_cluster_size: 3,
+                member_placement_tag: None,
                 consumer_timeout: Duration::from_secs(30 * 60),
                 consumer_disconnected_timeout: Duration::from_secs(60),
                 dead_letter_prefetch: 32,

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use warren_metastore::records::ExchangeKind;
 
 /// Keys of policies that are kept without effect.
-pub(super) const KEPT_POLICY_KEYS: &[&str] = &["member-placement-tag", "routing-key", "shards-per-node"];
+pub(super) const KEPT_POLICY_KEYS: &[&str] = &["routing-key", "shards-per-node"];
 
 /// Takes the keys of mirrored queues, which no version has any more, out of a policy's definition.
 pub(super) fn take_mirroring(definition: &mut Map<String, Value>) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! The arguments of queues.
 //!
-//! An argument whose meaning Warren does not have yet is refused, never ignored: a queue that quietly lacks its limit or
+//! An argument that some node would not act on is refused, never ignored: a queue that quietly lacks its limit or
 //! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning, because
 //! programs and exported definitions contain it.
 
@@ -16,6 +16,8 @@ use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
 use warren_queues::quorum::{MV3, PriorityMode};
 
+use super::zones;
+
 /// How a queue type takes an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Support {
@@ -25,15 +27,13 @@ enum Support {
     Flagged,
     /// It is accepted and does nothing, as in RabbitMQ.
     Ignored,
-    /// The type has it, Warren does not yet.
-    NotYet,
     /// It belongs to other queue types.
     No,
 }
 
 /// Name, for classic, for quorum queues. Arguments that are not here are stored and mean nothing.
 const ARGUMENTS: &[(&str, Support, Support)] = {
-    use Support::{Flagged, Ignored, No, NotYet, Yes};
+    use Support::{Flagged, Ignored, No, Yes};
     &[
         ("x-queue-type", Yes, Yes),
         ("x-expires", Flagged, Yes),
@@ -54,7 +54,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-quorum-target-group-size", No, Yes),
         ("x-delivery-limit", No, Yes),
         ("x-priority-mode", No, Yes),
-        ("x-member-placement-tag", No, NotYet),
+        (zones::ARGUMENT, No, Yes),
         ("x-delayed-retry-type", No, Yes),
         ("x-delayed-retry-min", No, Yes),
         ("x-delayed-retry-max", No, Yes),
@@ -78,6 +78,7 @@ const STREAM_ARGUMENTS: &[&str] = &[
     "x-stream-max-segment-size-bytes",
     "x-stream-filter-size-bytes",
     "x-initial-cluster-size",
+    zones::ARGUMENT,
 ];
 
 /// Arguments that RabbitMQ accepts for every queue type, and does not compare when a queue is declared again.
@@ -141,9 +142,6 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
             Some(Support::No) if UNCOMPARED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged) if UNVALIDATED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
-            Some(Support::NotYet) => {
-                return Err(invalid(name, queue, "not available in this version of Warren"));
-            }
             Some(Support::No) => {
                 return Err(Precondition::ArgumentOfOtherType {
                     argument: name.to_string(),
@@ -163,14 +161,12 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
         flags.require_warren_0_3("an 'x-delivery-limit' that is not an integer")?;
     }
+    if arguments.get(zones::ARGUMENT).is_some() && Capabilities::of(kind).replicated {
+        flags.require_warren_0_3(&format!("arg '{}'", zones::ARGUMENT))?;
+    }
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
     Ok(flagged
         .try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))?)
-}
-
-/// Arguments whose meaning Warren does not have yet for the type.
-pub(crate) fn not_yet(kind: QueueKind, arguments: &FieldTable) -> Vec<&str> {
-    arguments.iter().map(|(name, _)| name).filter(|name| support(kind, name) == Some(Support::NotYet)).collect()
 }
 
 /// The longest time that a message or queue may be given, in ms: ten years.
@@ -203,6 +199,10 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
         "x-quorum-initial-group-size" | "x-quorum-target-group-size" => match value.as_int() {
             Some(n) if n < 1 => wrong(&format!("{{value_non_positive,{n}}}")),
             _ => integer(name, value, queue, 1..=i64::MAX),
+        },
+        zones::ARGUMENT => match text(name, value, queue)? {
+            "" => wrong("expected the name of a node tag"),
+            _ => Ok(()),
         },
         "x-dead-letter-exchange" => text(name, value, queue).map(drop),
         "x-dead-letter-routing-key" => {
@@ -345,7 +345,6 @@ pub(super) fn equivalent(
     }
     wanted.iter().try_for_each(|(name, value)| match support(kind, name) {
         Some(Support::Ignored) => check_value(name, value, wanted, queue),
-        Some(Support::NotYet) => Err(invalid(name, queue, "not available in this version of Warren")),
         Some(Support::Yes | Support::Flagged | Support::No) | None => Ok(()),
     })
 }
@@ -408,11 +407,13 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_that_has_no_effect_yet_is_refused() {
-        assert!(
-            error(QueueKind::Quorum, &FieldTable::new().with("x-member-placement-tag", FieldValue::text("a")))
-                .contains("not available")
-        );
+    fn only_replicated_queues_take_a_placement_tag() {
+        let tag = |name: &str| FieldTable::new().with(zones::ARGUMENT, FieldValue::text(name));
+        for kind in [QueueKind::Quorum, QueueKind::Stream] {
+            assert_eq!(check(kind, &tag("az"), QUEUE), Ok(()));
+            assert!(error(kind, &tag("")).ends_with("expected the name of a node tag"));
+        }
+        assert!(error(QueueKind::Classic, &tag("az")).ends_with("of queue type rabbit_classic_queue"));
     }
 
     #[test]

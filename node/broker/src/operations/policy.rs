@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use serde_json::{Map, Value};
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::{Feature, FeatureDenied, FeatureFlags};
+use warren_cluster::feature_flags::{Feature, FeatureDenied, FeatureFlags, FlagRequired};
 use warren_cluster::field_json;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_cluster::policy::{Kind, problems, term};
@@ -15,7 +15,7 @@ use warren_metastore::records::{
 use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::rules::{ATTEMPTS, MAX_NAME};
-use super::{Actor, Denied};
+use super::{Actor, Denied, zones};
 use crate::config::NodeConfig;
 use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::uri_cipher::UriCipher;
@@ -109,6 +109,7 @@ impl Parameters {
         let policy = checked(kind, spec)?;
         self.must_exist(&policy.vhost)?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+        self.check_flagged_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         let vhost = policy.vhost.clone();
         let write = match kind {
             Kind::Policy => policy.set(),
@@ -125,6 +126,14 @@ impl Parameters {
     pub(crate) fn check_deprecated_keys(&self, policy: &Policy) -> Result<(), FeatureDenied> {
         match policy.definition.get("queue-master-locator") {
             Some(_) => self.flags.permits(Feature::QueueMasterLocator),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails for keys that a node might ignore because it is not upgraded yet.
+    pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
+        match policy.definition.get(zones::POLICY_KEY) {
+            Some(_) => self.flags.require_warren_0_3(&format!("the policy key '{}'", zones::POLICY_KEY)),
             None => Ok(()),
         }
     }

@@ -25,6 +25,7 @@ use warren_queues::quorum::{Config, SUPPORTED};
 
 use super::arguments::{self, Named};
 use super::exchange::bare;
+use super::zones::Zones;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::node::{LeaderLocator, QUEUE_TIMEOUT};
@@ -300,10 +301,14 @@ impl Topology {
     ) -> Queue {
         let members = match kind {
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
-            QueueKind::Quorum => self.place(home, arguments::initial_group_size(&spec.arguments)),
-            QueueKind::Stream => {
+            QueueKind::Quorum | QueueKind::Stream => {
                 let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-                self.place(home, Some(policy::initial_cluster_size(&spec.arguments, &policies)))
+                let size = if kind == QueueKind::Stream {
+                    Some(policy::initial_cluster_size(&spec.arguments, &policies))
+                } else {
+                    arguments::initial_group_size(&spec.arguments)
+                };
+                self.place(home, size, &self.replicas.zones_by(&spec.arguments, &policies))
             }
         };
         Queue {
@@ -353,8 +358,9 @@ impl Topology {
     }
 
     /// Chooses the nodes of a new quorum queue: this one and its first leader's, then running ones, then others, and those
-    /// in maintenance last; among those the ones with the fewest members, or any where there are many queues.
-    fn place(&self, home: NodeId, size: Option<usize>) -> Vec<Member> {
+    /// in maintenance last; among those the ones with the fewest members, or any where there are many queues. The spread
+    /// over zones comes before all of that, except for the leader's node.
+    fn place(&self, home: NodeId, size: Option<usize>, zones: &Zones) -> Vec<Member> {
         let size = size.unwrap_or(self.config.quorum_size as usize).max(1);
         let mut nodes = self.metadata.nodes();
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
@@ -365,9 +371,12 @@ impl Topology {
             let load = loads.get(&n.id).copied().unwrap_or_default();
             (n.id != home, away.contains(&n.id), n.id != self.me, !self.queue_transport.is_up(n.id), load)
         });
-        nodes
-            .iter()
-            .take(size)
+        let preferred: Vec<NodeId> = nodes.iter().map(|n| n.id).collect();
+        let available = |id: NodeId| self.queue_transport.is_up(id) && !away.contains(&id);
+        zones
+            .choose(&preferred, size, available)
+            .into_iter()
+            .filter_map(|id| nodes.iter().find(|n| n.id == id))
             .map(|n| Member {
                 uid: MemberUid(warren_env::random::id()),
                 node: n.id,

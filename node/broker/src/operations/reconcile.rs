@@ -215,8 +215,8 @@ impl Replicas {
         self.remove_member(&target, uid).await
     }
 
-    /// The running node that a queue with too few members is to have its next one on: the one with the fewest. A queue
-    /// with an odd number of members gets one more only where there is a node for a second.
+    /// The running node that a queue with too few members is to have its next one on: in the zone where the queue has the
+    /// fewest, the node with the fewest. A queue with an odd number of members gets one more only where there is a node for a second.
     fn node_to_grow_to(
         &self,
         queue: &Queue,
@@ -248,7 +248,10 @@ impl Replicas {
         if size % 2 == 1 && free.len() < 2 {
             return None;
         }
-        free.into_iter().min_by_key(|n| loads.get(&n.id).copied().unwrap_or_default()).cloned()
+        let zones = self.zones_by(&arguments, &policies);
+        let members: Vec<NodeId> = queue.members.iter().map(|m| m.node).collect();
+        let load = |id: NodeId| (zones.occupancy(id, &members), loads.get(&id).copied().unwrap_or_default());
+        free.into_iter().min_by_key(|n| load(n.id)).cloned()
     }
 
     /// How many members of quorum queues each node has.

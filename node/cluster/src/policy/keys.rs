@@ -41,6 +41,8 @@ enum Values {
     Integer,
     /// A text.
     Text,
+    /// A text that is not empty.
+    Name,
     /// A regular expression.
     Pattern,
     /// One of these texts.
@@ -67,7 +69,7 @@ const fn key_of(name: &'static str, values: Values, valid: &'static str, operato
 
 const KEYS: &[Key] = {
     use Merge::{DeliveryLimit, Least, Most, Operators};
-    use Values::{Age, Between, From, Integer, Locator, OneOf, Text};
+    use Values::{Age, Between, From, Integer, Locator, Name, OneOf, Text};
     const OVERFLOWS: Values = OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]);
     const RETRIES: Values = OneOf(&["disabled", "all", "failed", "returned"]);
     &[
@@ -91,6 +93,7 @@ const KEYS: &[Key] = {
         key_of("max-in-memory-length", From(0), "a valid maximum memory in bytes", Some(Least)),
         key_of("max-length", From(0), "a valid maximum length", Some(Least)),
         key_of("max-length-bytes", From(0), "a valid maximum length in bytes", Some(Least)),
+        key_of("member-placement-tag", Name, "a valid member placement tag", Some(Operators)),
         key_of("message-ttl", From(0), "a valid message TTL", Some(Least)),
         key_of("overflow", OVERFLOWS, "a valid overflow value", Some(Operators)),
         key_of("queue-leader-locator", Locator, "a valid queue leader locator value", None),
@@ -103,9 +106,6 @@ const KEYS: &[Key] = {
     ]
 };
 
-/// Keys that RabbitMQ has and Warren does not yet.
-const NOT_YET: &[&str] = &["member-placement-tag"];
-
 pub(super) fn key(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
@@ -117,6 +117,7 @@ impl Values {
             Values::Between(least, most) => value.as_i64().is_some_and(|n| (least..=most).contains(&n)),
             Values::Integer => value.as_i64().is_some(),
             Values::Text => value.is_string(),
+            Values::Name => value.as_str().is_some_and(|text| !text.is_empty()),
             Values::Pattern => value.as_str().is_some_and(|text| ResourcePattern::fault(text).is_none()),
             Values::OneOf(words) => value.as_str().is_some_and(|text| words.contains(&text)),
             Values::Locator => value.as_str().is_some_and(|text| locator(text).is_some()),
@@ -146,9 +147,6 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
         match key(name).filter(|key| kind == Kind::Policy || key.operator.is_some()) {
             Some(key) if key.values.hold(value) => {}
             Some(key) => problems.push(format!("{} is not {}", term(value), key.valid)),
-            None if NOT_YET.contains(&name.as_str()) => {
-                problems.push(format!("{name} is not available in this version of Warren"));
-            }
             None => drop(unknown.insert(name.clone(), value.clone())),
         }
     }
@@ -217,6 +215,7 @@ mod tests {
             ("max-in-memory-length", json!(0), json!(-1)),
             ("max-length", json!(0), json!(-1)),
             ("max-length-bytes", json!(0), json!(true)),
+            ("member-placement-tag", json!("az"), json!("")),
             ("message-ttl", json!(0), json!("1s")),
             ("overflow", json!("reject-publish-dlx"), json!("drop-tail")),
             ("queue-leader-locator", json!("min-masters"), json!("here")),
@@ -230,7 +229,7 @@ mod tests {
             assert_eq!(problems(Kind::Policy, &json!({key: right})), Vec::<String>::new(), "{key}");
             assert_eq!(problems(Kind::Policy, &json!({key: wrong})).len(), 1, "{key}");
         }
-        assert_eq!(KEYS.len(), 29, "every key is in the list above");
+        assert_eq!(KEYS.len(), 30, "every key is in the list above");
     }
 
     #[test]
@@ -246,7 +245,6 @@ mod tests {
         assert_eq!(told(json!([1, "a"])), "definition must be a dictionary: [1,<<\"a\">>]");
         assert!(told(json!({"delayed-retry-min": 10, "delayed-retry-max": 5})).contains("delayed-retry-max (5)"));
         assert_eq!(told(json!({"delayed-retry-min": 5, "delayed-retry-max": 5})), "");
-        assert!(told(json!({"member-placement-tag": "ssd"})).contains("not available"));
     }
 
     #[test]

@@ -95,20 +95,21 @@ impl<'a> Bulk<'a> {
         Ok(outcomes.await)
     }
 
-    /// Adds replicas on running nodes until each queue has `count`, or as many as there are running nodes.
+    /// Adds replicas on running nodes until each queue has `count`, or as many as there are running nodes. Zones with the
+    /// fewest replicas of a queue come first.
     pub async fn grow_to_count(mut self, count: usize, strategy: Strategy, role: Part) -> Vec<QueueOutcome> {
         let running = peers::running(self.broker);
         let count = count.min(running.len());
         self.queues.retain(|queue| queue.members().len() < count && strategy.includes(queue));
         self.run(|broker, queue| {
-            let candidates: Vec<NodeId> = running.iter().copied().filter(|node| !has_member(&queue, *node)).collect();
+            let candidates = running.clone();
             async move {
-                for node in peers::names(&broker, &candidates) {
+                let zones = broker.replicas().zones(&queue);
+                for _ in 0..count {
                     let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-                    if now.members().len() >= count {
-                        break;
-                    }
-                    broker.replicas().add_member(&now, &node, role).await?;
+                    let members: Vec<NodeId> = now.members().iter().map(|member| member.node).collect();
+                    let Some(node) = zones.next(&members, &candidates).filter(|_| members.len() < count) else { break };
+                    broker.replicas().add_member(&now, &peers::name(&broker, node), role).await?;
                 }
                 Ok(())
             }

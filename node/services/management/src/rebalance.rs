@@ -1,4 +1,4 @@
-//! Spreading the leaders of quorum queues evenly over the nodes.
+//! Spreading the leaders of quorum queues evenly over the nodes, and their replicas over zones.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use crate::{Actor, Code, Error, Progress, Result, peers};
 
 /// Leadership transfers in flight: each pauses its queue briefly.
 const CONCURRENT_TRANSFERS: usize = 8;
+
+/// Queues whose replicas move at once: each move copies a whole queue.
+const CONCURRENT_MOVES: usize = 4;
 
 /// Held during a rebalance. It runs on the metadata leader, so there is one at a time in the cluster.
 static REBALANCING: Mutex<()> = Mutex::const_new(());
@@ -61,6 +64,7 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let targets = selector.select(broker);
     let (mut nodes, drained) = (peers::running(broker), broker.maintenance().nodes_in_maintenance());
     nodes.retain(|node| !drained.contains(node));
+    spread_replicas(broker, &targets, &nodes, progress).await;
     let members: Vec<_> = targets.iter().map(|target| queues::hosts(target)).collect();
     let moves = moves(&members, &leaders(broker, &targets).await, &nodes, targets.len().div_ceil(nodes.len().max(1)));
     concurrently(CONCURRENT_TRANSFERS, moves, progress, |(at, to)| {
@@ -77,6 +81,19 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
         *counts.entry(peers::name(broker, leader)).or_default() += 1;
     }
     Ok(counts.into_iter().map(|(node, leaders)| LeaderCount { node, leaders }).collect())
+}
+
+async fn spread_replicas(broker: &Arc<Broker>, targets: &[Arc<QueueTarget>], nodes: &[NodeId], progress: &Progress) {
+    let nodes: Arc<[NodeId]> = nodes.into();
+    concurrently(CONCURRENT_MOVES, targets.iter().cloned(), progress, |queue| {
+        let (broker, nodes) = (Arc::clone(broker), Arc::clone(&nodes));
+        async move {
+            if let Err(error) = broker.replicas().spread(&queue, &nodes).await {
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to spread replicas over zones");
+            }
+        }
+    })
+    .await;
 }
 
 /// The node and log length of each queue's leader, or of the member that was just elected.

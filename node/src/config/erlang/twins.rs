@@ -63,6 +63,7 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
             ("permit_deprecated_features", "deprecated_features.permit"),
             ("quorum_cluster_size", "quorum_queue.initial_cluster_size"),
             ("quorum_commands_soft_limit", "quorum_queue.commands_soft_limit"),
+            ("quorum_queue_member_placement_tag", "quorum_queue.member_placement_tag"),
             (
                 "quorum_membership_reconciliation_auto_remove",
                 "quorum_queue.continuous_membership_reconciliation.auto_remove",

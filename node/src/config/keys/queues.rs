@@ -21,6 +21,10 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("quorum_queue.initial_cluster_size", |d, _, v| {
         set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99))
     }),
+    ("quorum_queue.member_placement_tag", |d, _, v| {
+        let tag = if v.is_empty() { Err(ValueError::malformed(v, "the name of a node tag")) } else { Ok(v) };
+        set(&mut d.settings.queues.member_placement_tag, tag.map(|tag| Some(tag.to_owned())))
+    }),
     ("quorum_queue.commands_soft_limit", |d, _, v| {
         set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))
     }),

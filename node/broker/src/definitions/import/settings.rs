@@ -120,8 +120,16 @@ impl Run<'_> {
         };
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
         self.broker.parameters.check_deprecated_keys(&policy)?;
+        self.note_flagged_keys(&what, &policy);
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
         Ok(Some((policy.set(), bytes)))
+    }
+
+    /// Older nodes store such keys too, so the policy is kept whole.
+    fn note_flagged_keys(&self, what: &str, policy: &records::Policy) {
+        if let Err(why) = self.broker.parameters.check_flagged_keys(policy) {
+            self.notice(format!("{what} is imported, but not every node may act on it: {why}"));
+        }
     }
 
     /// Takes what concerns mirrored queues out of a policy's definition. False if nothing is left.
@@ -156,6 +164,7 @@ impl Run<'_> {
                 let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
                 let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
                 self.broker.parameters.check_deprecated_keys(&policy)?;
+                self.note_flagged_keys(&what, &policy);
                 Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
             POLICY => Err(Rejection::PolicyAsParameter),

@@ -105,11 +105,6 @@ impl Run<'_> {
         if arguments::needs_type_argument(kind) && spec.arguments.get("x-queue-type").is_none() {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
-        let idle = arguments::not_yet(kind, &spec.arguments);
-        if !idle.is_empty() {
-            let idle = idle.join(", ");
-            return left_out(format!("{} queues do not have {idle} in this version", kind.name()));
-        }
         if let Err(error) = arguments::check_flags(kind, &spec.arguments, &self.broker.flags) {
             return left_out(error.to_string());
         }
