@@ -71,10 +71,9 @@ pub fn protocol_listener(state: &NodeState, request: &Request) -> Outcome {
 }
 
 /// `has_reached_target_cluster_size`: whether the cluster has the nodes that the configuration hints at.
-pub fn has_reached_target_cluster_size(state: &NodeState, broker: &Broker) -> Outcome {
-    let target = state.configuration.settings.cluster.target_size_hint;
-    let nodes = broker.metadata().nodes().len() as u64;
-    let reached = nodes >= target;
+pub fn has_reached_target_cluster_size(broker: &Broker) -> Outcome {
+    let size = health::ClusterSize::of(broker);
+    let (nodes, target, reached) = (size.members, size.target, size.is_reached());
     let text = match reached {
         true => format!("The cluster has reached its target size: it has {nodes} of {target} nodes"),
         false => format!("The cluster has not reached its target size yet: it has {nodes} of {target} nodes"),

@@ -118,7 +118,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "check_metadata_leader" => checks::metadata_leader(broker),
         "check_for_quorum_queues_without_an_elected_leader" => checks::leaders(broker, request).await,
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync" => checks::initial_sync(broker),
-        "has_reached_target_cluster_size" => checks::has_reached_target_cluster_size(state, broker),
+        "has_reached_target_cluster_size" => checks::has_reached_target_cluster_size(broker),
 
         // Users and permissions.
         "list_users" => rows(management::access::users(broker)?),

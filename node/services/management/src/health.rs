@@ -131,6 +131,31 @@ pub fn metadata_has_data(broker: &Broker) -> bool {
     broker.metadata().projections().load().vhosts().next().is_some()
 }
 
+/// The size of the cluster, and the size that it is meant to have.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterSize {
+    /// Nodes that have joined.
+    pub members: usize,
+    /// Those of them that are running.
+    pub online: usize,
+    /// `cluster_formation.target_cluster_size_hint`.
+    pub target: usize,
+}
+
+impl ClusterSize {
+    /// As this node sees it.
+    pub fn of(broker: &Broker) -> Self {
+        let nodes = broker.metadata().nodes();
+        let online = nodes.iter().filter(|node| node.id == broker.me() || broker.queue_transport().is_up(node.id));
+        ClusterSize { members: nodes.len(), online: online.count(), target: broker.config().target_cluster_size }
+    }
+
+    /// Members that are down count: this is a startup probe, and a node must be able to restart while another is away.
+    pub fn is_reached(self) -> bool {
+        self.members >= self.target
+    }
+}
+
 /// Whether the node listens on a port.
 pub fn has_port_listener(process: &dyn Process, port: u16) -> bool {
     process.listeners().iter().any(|listener| listener.port == port)

@@ -52,7 +52,7 @@ pub fn routes() -> Vec<Route> {
         local("GET /health/checks/is-in-service", Anyone, "The node has booted and is not drained", in_service),
         local("GET /health/checks/below-node-connection-limit", Anyone, "The node takes more connections", below_limit),
         local("GET /health/checks/ready-to-serve-clients", Anyone, "A new client would be served", ready_for_clients),
-        local("GET /health/checks/reached-target-cluster-size", Anyone, "Enough nodes are online", cluster_size),
+        local("GET /health/checks/reached-target-cluster-size", Anyone, "Enough nodes have joined", cluster_size),
         local("GET /aliveness-test/{vhost}", Management, "The virtual host is served", vhosts),
         local("GET /healthchecks/node", Management, "Older name of local-alarms", local_alarms),
         Route::new(
@@ -158,15 +158,9 @@ fn ready_for_clients(call: &Call) -> Result {
 }
 
 fn cluster_size(call: &Call) -> Result {
-    let (broker, target) = (&call.broker, call.broker.config().target_cluster_size);
-    let online = broker
-        .metadata()
-        .nodes()
-        .iter()
-        .filter(|node| node.id == broker.me() || broker.queue_transport().is_up(node.id))
-        .count();
-    let details = json!({"online": online, "target": target});
-    if online >= target { pass(details) } else { fail("the cluster is below its target size", details) }
+    let size = health::ClusterSize::of(&call.broker);
+    let details = json!({"members": size.members, "online": size.online, "target": size.target});
+    if size.is_reached() { pass(details) } else { fail("the cluster is below its target size", details) }
 }
 
 fn timeout(call: &Call) -> Result<Duration> {
