@@ -135,6 +135,10 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         topology::write_traffic(&mut page, &selection, &broker);
         streams::write_lag(&mut page, &selection, &broker);
         raft::write(&mut page, &selection, &broker, &databases, &members);
+        if selection.registry != Registry::Detailed {
+            page.prefix = "";
+            node::write_links(&mut page, &broker);
+        }
         page.text
     };
     warren_env::blocking::spawn(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))

@@ -145,6 +145,18 @@ pub fn write_totals(page: &mut Page, broker: &Broker, queues_led: usize) {
     page.single("unreachable_cluster_peers_count", "Nodes that this one cannot reach.", unreachable.count() as u64);
 }
 
+/// The links to the other nodes, under Erlang's name and with its values. The page must have no prefix.
+pub fn write_links(page: &mut Page, broker: &Broker) {
+    const PENDING: u64 = 1;
+    const UP: u64 = 3;
+    let nodes = broker.metadata().nodes();
+    let links = nodes
+        .iter()
+        .filter(|node| node.id != broker.me())
+        .map(|node| (labels(&[("peer", &node.name)]), if broker.transport().is_up(node.id) { UP } else { PENDING }));
+    page.metric("erlang_vm_dist_node_state", "The link to a peer: 3 if it is up, 1 while it is being dialled.", links);
+}
+
 pub fn write_memory(page: &mut Page, memory: &MemoryBreakdown) {
     for (category, bytes) in &memory.categories {
         let name = MEMORY_NAMES.iter().find(|(known, _)| known == category).map_or(category, |(_, name)| name);

@@ -148,6 +148,7 @@ fn alarms(page: &mut Page, broker: &Broker) {
     ] {
         page.family(name, help, one(u64::from(short.contains(resource))));
     }
+    page.family("rabbitmq_alarms_file_descriptor_limit", "Always 0: file descriptors raise no alarm.", one(0));
     for (name, help, bytes) in [
         ("rabbitmq_resident_memory_limit_bytes", "Memory above which the alarm is set.", Some(stats.memory_limit)),
         ("rabbitmq_disk_space_available_bytes", "Free disk space.", stats.disk_free),
