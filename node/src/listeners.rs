@@ -128,6 +128,12 @@ impl ClientListeners {
         let mut open = self.open.lock();
         for (Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
             tracing::info!(%address, "listening for {purpose}");
+            // Testcontainers waits for RabbitMQ's words, with the address in place.
+            match *protocol {
+                "amqp" => tracing::info!("started TCP listener on {address}"),
+                "amqp/ssl" => tracing::info!("started TLS (SSL) listener on {address}"),
+                _ => {}
+            }
             let listening = Listening { tls: options.tls.clone(), ..Listening::new(address, protocol, purpose) };
             open.push((listening, listener.serve(handler.clone())));
         }

@@ -436,6 +436,8 @@ impl Server {
         state.set_ready(true);
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
+        // Testcontainers and many scripts wait for these words.
+        tracing::info!("Server startup complete; {} plugins started.", broker.plugins().names().len());
         let mut maintenance = Box::pin(warren_management::maintenance::follow(&**state));
         let transition = loop {
             tokio::select! {

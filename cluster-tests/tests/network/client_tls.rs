@@ -125,6 +125,7 @@ fn certificates_are_reloaded_and_health_checks_follow() {
     let cluster = start(&pki, &format!("ssl_options.cacertfile = {}\n", pki.path("bundle.pem")));
     let (node, port) = (&cluster[0], cluster[0].amqp_port());
     await_log(node, "listening for AMQP");
+    await_log(node, &format!("started TLS (SSL) listener on 127.0.0.1:{port}"));
     assert_exit(&pki.s_client(port, ""), 1, "certificate has expired");
     assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "has expired");
     assert_exit(&node.ctl(&["check_certificate_expiration"]), 69, "CN=expired");
