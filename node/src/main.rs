@@ -23,6 +23,7 @@ mod boot_definitions;
 mod cli;
 mod config;
 mod data_dir;
+mod detach;
 mod encoding;
 mod exit;
 mod first_boot;
@@ -121,6 +122,9 @@ fn run() -> Exit {
     }
     if program == "rabbitmq-server" {
         arguments.insert(1, "server".into());
+    }
+    if arguments.get(1).is_some_and(|word| word == "server") {
+        detach::accept_erlang_flag(&mut arguments);
     }
     // These tools read their own arguments, which saves them the setting up of a parser for everything.
     let tool = arguments.get(1).and_then(|word| word.to_str()).and_then(Tool::from_subcommand);

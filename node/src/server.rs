@@ -36,6 +36,7 @@ use crate::config::environment::{self, Environment};
 use crate::config::settings::{Mechanism, QueueType, Settings};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{self, DataDir, DataDirError};
+use crate::detach;
 use crate::exit::Exit;
 use crate::first_boot;
 use crate::listeners::{ClientListeners, ListenError, any_address};
@@ -61,6 +62,12 @@ pub struct Options {
     /// Recreates a lost feature_flags.json from these comma-separated flags
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     recreate_feature_flags: Option<Vec<String>>,
+    /// Runs in the background and logs to a file; also written -detached
+    #[arg(long)]
+    detached: bool,
+    /// Marks the process that `--detached` started.
+    #[arg(long, hide = true)]
+    background: bool,
     #[cfg(feature = "unsafe-test")]
     #[command(flatten)]
     faults: Switches,
@@ -111,7 +118,7 @@ pub fn run(options: Options) -> Exit {
         long_names: options.longnames,
         recreate_flags: options.recreate_feature_flags,
     };
-    let configuration = match config::load(&overrides, &Environment::new(&environment::process)) {
+    let mut configuration = match config::load(&overrides, &Environment::new(&environment::process)) {
         Ok(configuration) => configuration,
         Err(problems) => {
             for problem in &problems {
@@ -120,7 +127,14 @@ pub fn run(options: Options) -> Exit {
             return Exit::Config;
         }
     };
+    if options.detached || options.background {
+        detach::log_to_file(&mut configuration.settings.log);
+    }
+    if options.background {
+        detach::leave_session();
+    }
     match Server::prepare(configuration, faults) {
+        Ok(server) if options.detached => server.detach(),
         Ok(server) => server.run(),
         Err(Refused { why, exit }) => {
             complain!("Error: {why}");
@@ -242,6 +256,18 @@ impl Server {
         faults.warn();
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
         Ok(Server { configuration, data, secret, log_file, faults })
+    }
+
+    /// Leaves the node to a process in the background. What stops a start early has been reported to the caller by now.
+    fn detach(self) -> Exit {
+        self.data.close();
+        match detach::spawn() {
+            Ok(()) => Exit::Ok,
+            Err(error) => {
+                complain!("Error: failed to start the node in the background: {error}");
+                Exit::Software
+            }
+        }
     }
 
     fn run(self) -> Exit {
