@@ -48,6 +48,7 @@ mod old_message;
 mod online_migration;
 mod perf;
 mod policies;
+mod probes;
 mod quorum_queues;
 mod rabbitmq;
 mod real_disks;

@@ -279,7 +279,7 @@ fn verbs_that_begin_so_are_listed_for_shells() {
     assert_eq!(ran.stdout, "list_user_limits\nlist_user_permissions\nlist_user_topic_permissions\nlist_users\n");
     assert!(warren(&["ctl", "autocomplete"]).stdout.contains("import_definitions\n"));
     assert_eq!(warren(&["ctl", "autocomplete", "--", "--formatt"]).stdout, "--formatter\n");
-    assert!(!warren(&["ctl", "autocomplete"]).stdout.contains("eval"));
+    assert!(!warren(&["ctl", "autocomplete"]).stdout.contains("eval_file"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod connectivity;
 mod definitions;
 mod document;
 mod error;
+mod eval;
 mod force_boot;
 mod format;
 mod limits;

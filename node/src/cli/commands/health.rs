@@ -212,4 +212,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .within(60)
     .about("Fails if a deprecated feature is in use"),
+    command("eval", &["expression*"], "", Kind::Own(Own::Eval))
+        .within(60)
+        .about("Answers the fixed Erlang expressions of common probes; any other exits with status 64"),
 ];

@@ -102,6 +102,8 @@ pub enum Own {
     Secret(Secret),
     /// Reads or changes the enabled plugins.
     Plugins,
+    /// Answers the Erlang expressions of common probes.
+    Eval,
     /// Usage.
     Help,
 }

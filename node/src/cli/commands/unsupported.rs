@@ -39,7 +39,6 @@ pub const COMMANDS: &[Command] = &[
             "force_reset is not supported with Raft-based metadata. A node that can leave its cluster is reset; one whose cluster is lost is recovered with force_standalone_boot, or starts with an empty data directory.",
         ),
     ),
-    command("eval", &["words*"], "", Kind::NotOffered),
     command("eval_file", &["words*"], "", Kind::NotOffered),
     command("exec", &["words*"], "", Kind::NotOffered),
     command("remote_shell", &["words*"], "", Kind::NotOffered),

@@ -1,0 +1,120 @@
+//! What Testcontainers, the cluster operator and start scripts wait for. The image itself is tested in `../containers`.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, getsid, kill_process};
+use warren_cluster_tests::{Claim, Node, Setup, Stop, wait_for};
+
+const LIMIT: Duration = Duration::from_secs(60);
+const REACHED_SIZE: &str = "rabbit_nodes:reached_target_cluster_size().";
+/// The health check that many Compose files have.
+const IS_HEALTHY: &str = "
+    { true, rabbit_app_booted_and_running } = { rabbit:is_booted(node()), rabbit_app_booted_and_running },
+    { [], no_alarms } = { rabbit:alarms(), no_alarms },
+    [] /= rabbit_networking:active_listeners(),
+    rabbitmq_node_is_healthy.";
+/// What the cluster operator's alert rules read from `/metrics`, beside the links.
+const ALERT_SERIES: &str = "
+    alarms_file_descriptor_limit alarms_free_disk_space_watermark alarms_memory_used_watermark build_info
+    channel_messages_unroutable_dropped_total channel_messages_unroutable_returned_total connections
+    connections_closed_total connections_opened_total disk_space_available_bytes disk_space_available_limit_bytes
+    identity_info process_max_fds process_max_tcp_sockets process_open_fds process_open_tcp_sockets";
+
+/// The whole response to a request without credentials.
+fn get(port: u16, path: &str) -> String {
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    socket.set_read_timeout(Some(LIMIT)).unwrap();
+    write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn eval(node: &Node, expression: &str) -> String {
+    node.ctl_ok(&["eval", expression]).trim_end().to_owned()
+}
+
+#[test]
+fn a_member_that_is_down_fails_no_startup_probe_and_shows_in_the_metrics() {
+    let metrics = Claim::new();
+    let setup = Setup::new().http().line("cluster_formation.target_cluster_size_hint = 3");
+    let mut cluster = setup.lay_out_with_one_to_come(2);
+    let listener = format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}\n", metrics.amqp(0));
+    cluster[0].configure(|text| text + &listener);
+    cluster.start_first(2);
+    let http = cluster.http_port(0);
+    let size_check = || get(http, "/api/health/checks/reached-target-cluster-size");
+    let await_link = |state: u8| {
+        let sample = format!("\nerlang_vm_dist_node_state{{peer=\"w3@localhost\"}} {state}\n");
+        wait_for(&sample, LIMIT, || get(metrics.amqp(0), "/metrics").contains(&sample).then_some(()));
+    };
+    assert!(size_check().contains(" 503 "));
+    assert_eq!(eval(&cluster[0], REACHED_SIZE), "false");
+
+    cluster.restart(2);
+    await_link(3);
+    cluster[2].stop(Stop::Kill);
+    await_link(1);
+    assert!(size_check().contains(" 200 "));
+    assert_eq!(eval(&cluster[0], REACHED_SIZE), "true");
+
+    let page = get(metrics.amqp(0), "/metrics");
+    assert_eq!(page.matches("\nerlang_vm_dist_node_state{").count(), 2, "{page}");
+    for name in ALERT_SERIES.split_whitespace() {
+        let has_sample = [' ', '{'].iter().any(|next| page.contains(&format!("\nrabbitmq_{name}{next}")));
+        assert!(has_sample, "no rabbitmq_{name} in {page}");
+    }
+}
+
+#[test]
+fn a_node_has_the_log_lines_and_the_answers_that_tools_wait_for() {
+    let cluster = Setup::new().start(1);
+    let node = &cluster[0];
+    wait_for("the last line of a start", LIMIT, || node.log().contains("Server startup complete;").then_some(()));
+    assert!(node.log().contains(&format!("started TCP listener on 127.0.0.1:{}\n", node.amqp_port())));
+
+    assert_eq!(eval(node, "node()."), "w1@localhost");
+    assert_eq!(eval(node, "rabbit:is_running()."), "true");
+    assert_eq!(eval(node, IS_HEALTHY), "rabbitmq_node_is_healthy");
+    assert_eq!(node.ctl(&["eval", "rabbit:stop()."]).status.code(), Some(64));
+    node.ctl_ok(&["set_vm_memory_high_watermark", "0"]);
+    let failed =
+        wait_for("a failed check", LIMIT, || Some(node.ctl(&["eval", IS_HEALTHY])).filter(|ran| !ran.status.success()));
+    assert!(failed.status.code() == Some(69) && String::from_utf8_lossy(&failed.stderr).contains("[memory]"));
+    node.ctl_ok(&["stop_app"]);
+    assert_eq!(eval(node, "rabbit:is_booted(node())."), "false");
+}
+
+/// Kills a node that is no child of the test.
+struct Detached(Pid);
+
+impl Drop for Detached {
+    fn drop(&mut self) {
+        let _ = kill_process(self.0, Signal::KILL);
+    }
+}
+
+#[test]
+fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
+    let cluster = Setup::new().lay_out(1);
+    let node = &cluster[0];
+    // Reading its output to the end shows that the node holds neither pipe.
+    let start = || node.server_command().arg("-detached").output().unwrap();
+    assert!(start().status.success());
+    let pid = wait_for("the pid file", LIMIT, || {
+        Pid::from_raw(fs::read_to_string(node.data_dir().join("w1@localhost.pid")).ok()?.trim().parse().ok()?)
+    });
+    let _process = Detached(pid);
+    node.ctl_ok(&["await_startup"]);
+    assert_eq!(getsid(Some(pid)).unwrap(), pid);
+    assert!(fs::read_to_string(node.data_dir().join("log/w1@localhost.log")).unwrap().contains("started TCP listener"));
+
+    let second = start();
+    assert!(second.status.code() == Some(78) && String::from_utf8_lossy(&second.stderr).contains("in use"));
+    node.ctl_ok(&["stop_app"]);
+    node.ctl_ok(&["start_app"]);
+    node.ctl_ok(&["shutdown"]);
+}
