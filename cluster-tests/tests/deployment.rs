@@ -189,6 +189,8 @@ fn plugins_open_and_close_their_listeners() {
     expect(plugins(node, "set rabbitmq_stream"), 0, "");
     expect(plugins(node, "enable rabbitmq_amqp1_0"), 0, "enabled:\n  rabbitmq_amqp1_0");
     assert!(is_open());
+    expect(plugins(node, "enable rabbitmq_top"), 0, "Note: plugin rabbitmq_top only concerns Erlang");
+    expect(plugins(node, "disable rabbitmq_top"), 0, "Plugin configuration unchanged");
 }
 
 #[test]

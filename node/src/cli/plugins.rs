@@ -12,7 +12,7 @@ use warren_metastore::projections::ResourcePattern;
 use super::target::{Failure, NodeReply};
 use super::{Call, usage};
 use crate::config::environment::{self, Environment};
-use crate::config::plugins::{PluginSource, PluginStatus};
+use crate::config::plugins::{PluginSource, PluginStatus, erlang_only_note};
 use crate::exit::Exit;
 
 /// A failure has been reported already.
@@ -156,7 +156,8 @@ async fn change(call: &Call, status: &PluginStatus) -> Outcome {
 fn new_list(call: &Call, status: &PluginStatus) -> Outcome<BTreeSet<String>> {
     let (named, disables) = (arguments(call)?, call.command.name == "disable");
     let mut list = if call.command.name == "set" { BTreeSet::new() } else { explicit(call, status)? };
-    let is_known = |name: &str| Plugins::ALL.contains(name) || disables && list.contains(name);
+    let is_known =
+        |name: &str| Plugins::ALL.contains(name) || erlang_only_note(name).is_some() || disables && list.contains(name);
     if let Some(name) = named.iter().find(|name| !is_known(name)) {
         // Exit status 70, as from rabbitmq-plugins.
         return Err(fail(call, Code::Internal, format!("plugins_not_found: Warren has no plugin {name}")));
@@ -164,6 +165,7 @@ fn new_list(call: &Call, status: &PluginStatus) -> Outcome<BTreeSet<String>> {
     if disables {
         list.retain(|kept| !named.iter().any(|name| name == kept || Plugins::resolve([kept]).contains(name)));
     } else {
+        named.iter().copied().filter_map(erlang_only_note).for_each(|note| complain!("Note: {note}"));
         list.extend(named.into_iter().map(str::to_owned));
     }
     Ok(list)

@@ -11,6 +11,14 @@ use super::{Files, Origin, Problem};
 /// Enabled on a node that has no list.
 const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Federation];
 
+/// Plugins that inspect Erlang's runtime or are libraries for other plugins. Without them no client misses anything.
+const ERLANG_ONLY: &[&str] = &["amqp10_client", "amqp_client", "cowboy", "cowlib", "rabbitmq_top"];
+
+/// Why a plugin may be enabled although Warren does not have it, if so.
+pub fn erlang_only_note(name: &str) -> Option<String> {
+    ERLANG_ONLY.contains(&name).then(|| format!("plugin {name} only concerns Erlang and has no effect in Warren"))
+}
+
 /// Plugins with the first part of their configuration keys, in the order of their warnings.
 fn prefixes() -> impl Iterator<Item = (&'static str, &'static str)> {
     let named = |(prefix, plugin): (&'static str, Plugin)| (prefix, plugin.name());
@@ -113,7 +121,8 @@ impl PluginSource {
         for name in names.iter().filter(|name| !Plugins::ALL.contains(name)) {
             // Enabling the trust store is enough to make RabbitMQ demand client certificates.
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
-            list.push(self.problem(format!("plugin {name} is not available in Warren")));
+            let text = erlang_only_note(name).unwrap_or_else(|| format!("plugin {name} is not available in Warren"));
+            list.push(self.problem(text));
         }
         let agrees = |list: &Path| read_file(list).is_ok_and(|listed| listed == names);
         for list in self.hidden.iter().filter(|list| self.variable.is_none() && !agrees(list)) {
