@@ -1,8 +1,10 @@
 //! What a newcomer does first: `warren local-cluster`, and the example that it prints.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,6 +28,7 @@ impl Script {
             .env("WARREN_RUN_PEER_PORTS", list(&ports[3..]))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .spawn()
             .expect("the script can be run");
         let out = BufReader::new(child.stdout.take().expect("its output is piped"));
@@ -99,4 +102,54 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
         let goodbye = script.end();
         assert!(goodbye.contains("Stopped"), "{goodbye}");
     }
+}
+
+/// Runs a command in `directory` as a second shell would, without any of Warren's variables.
+#[track_caller]
+fn expect_in(directory: &Path, words: &str, status: i32, text: &str) {
+    let mut command = Command::new(warren_binary());
+    let Output { status: found, stdout, stderr } =
+        command.args(words.split(' ')).current_dir(directory).env_clear().output().unwrap();
+    let printed = String::from_utf8([stdout, stderr].concat()).unwrap();
+    assert!(found.code() == Some(status) && printed.contains(text), "{words}: {found}: {printed}");
+}
+
+#[test]
+fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
+    let home = tempfile::tempdir().unwrap();
+    let (run, claim) = (home.path().join("run"), Claim::new());
+    let ports: Vec<u16> = (0..3).map(|node| claim.amqp(node)).chain((0..3).map(|node| claim.peer(node))).collect();
+    let expect = |words, status, text| expect_in(home.path(), words, status, text);
+    expect("local-cluster --start w1", 69, "no cluster is running");
+    let mut script = Script::start(&run, &ports);
+    script.greeting();
+    expect("ctl ping", 0, "w1@localhost");
+    expect("ctl ping -n w3", 0, "w3@localhost");
+    expect_in(&run, "ctl ping -n w3@localhost", 69, "--data-dir");
+    expect("local-cluster --start w1", 69, "w1 is already running");
+    expect("local-cluster --start w4", 69, "w1 to w3");
+
+    let pid = fs::read_to_string(run.join("data/w1@localhost.pid")).unwrap();
+    kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    let mut line = String::new();
+    while !line.contains("w1 has exited") {
+        assert!(script.out.read_line(&mut line).unwrap() > 0, "the script ended early: {line}");
+    }
+    expect("ctl ping -n w1", 69, "the node is not running");
+    expect("ctl ping", 0, "w2@localhost");
+
+    let taken = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
+    expect("local-cluster --start w1", 69, "cannot listen");
+    drop(taken);
+    expect("local-cluster --start w1", 0, "");
+    expect("ctl check_running -n w1", 0, "");
+    script.end();
+    expect("ctl ping -n w1", 69, "the node is not running");
+
+    fs::write(run.join("w3.enabled_plugins"), "no list").unwrap();
+    let mut script = Script::start(&run, &ports);
+    let mut errors = String::new();
+    script.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
+    assert!(errors.contains("w3 failed to start") && errors.contains("expected a list"), "{errors}");
+    assert_eq!(script.child.wait().unwrap().code(), Some(69));
 }

@@ -1,6 +1,8 @@
 //! Which node a command is for and how it is reached: its admin socket in the data directory, else its peer port with the
 //! cluster's secret.
 
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use crate::config::environment::{self, Environment};
 use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
 use crate::data_dir;
+use crate::local_cluster::Directory;
 
 /// Rows of one reply at most.
 const MAX_ROWS: usize = 10_000_000;
@@ -60,12 +63,14 @@ impl Target {
     /// The node that options and environment name.
     pub fn new(globals: &Globals, environment: &Environment<'_>) -> Result<Self, InputError> {
         let long = globals.long_names || environment.flag("USE_LONGNAME");
-        let name =
-            globals.node.clone().or_else(|| environment.value("NODENAME")).unwrap_or_else(|| "rabbit".to_owned());
-        let node = NodeName::parse(&name, &environment::host_name(long))
+        let name = globals.node.clone().or_else(|| environment.value("NODENAME"));
+        let node = NodeName::parse(name.as_deref().unwrap_or("rabbit"), &environment::host_name(long))
             .map_err(|error| InputError::InvalidNodeName(error.into()))?;
         let overrides = Overrides { data_dir: globals.data_dir.clone(), ..Overrides::default() };
         let data_dir = config::data_dir(&overrides, environment);
+        let is_directed = globals.address.is_some() || data_dir::node_dir(&data_dir, &node).exists();
+        let local = if is_directed { None } else { local_cluster_node(name.as_deref(), &data_dir) };
+        let (node, data_dir) = local.unwrap_or((node, data_dir));
         let secret = match (&globals.secret, &globals.secret_file) {
             (Some(secret), _) => Some(secret.clone()),
             (None, Some(file)) => {
@@ -85,12 +90,33 @@ impl Target {
             return (CallTarget::Address(address.clone()), secret);
         }
         let socket = data_dir::admin_socket(&self.data_dir, &self.node);
-        if Path::new(&socket).exists() {
+        // The nodes of a local cluster share a host, so the usual peer port is another node's.
+        let is_of_local_cluster = || Directory::of_data(&self.data_dir).and_then(|run| run.node(self.node.as_str()));
+        if Path::new(&socket).exists() || is_of_local_cluster().is_some() {
             return (CallTarget::Unix(socket), secret);
         }
         let host = self.node.host();
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         (CallTarget::Address(format!("{host}:{PEER_PORT}")), secret)
+    }
+
+    /// Adds to the reason for a failed connection what the data directory says about the node.
+    fn explain(&self, why: &str) -> String {
+        if self.address.is_some() {
+            return why.to_owned();
+        }
+        let socket = UnixStream::connect(data_dir::admin_socket(&self.data_dir, &self.node));
+        let is_closed =
+            socket.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused));
+        match (is_closed, data_dir::node_dir(&self.data_dir, &self.node).exists()) {
+            (true, true) => format!("the node is not running ({why})"),
+            (true, false) => format!(
+                "{why}\nThere is no such node in {}. --node and --data-dir select another, as in: \
+                 --node w1@localhost --data-dir run/data",
+                self.data_dir.display()
+            ),
+            (false, _) => why.to_owned(),
+        }
     }
 
     /// Whether the node runs on this machine.
@@ -123,13 +149,16 @@ impl Target {
                 "no admin socket in {} and no secret to connect over the network with",
                 data_dir::node_dir(&self.data_dir, &self.node).display()
             );
-            return Err(Failure::Unreachable(why));
+            return Err(Failure::Unreachable(self.explain(&why)));
         }
         let payload = serde_json::to_vec(request).unwrap_or_default();
         let mut replies =
             client_call(way, secret.as_bytes(), self.tls.clone(), &format!("{AREA}{command}"), payload, timeout)
                 .await
-                .map_err(Failure::from)?;
+                .map_err(|error| match error {
+                    CallError::Unreachable(why) => Failure::Unreachable(self.explain(&why)),
+                    error => error.into(),
+                })?;
         let mut response = NodeReply::default();
         while let Some(reply) = replies.next().await {
             match reply {
@@ -151,6 +180,15 @@ impl Target {
         }
         Ok(response)
     }
+}
+
+/// The named node, or else a running one, of the local cluster that has this data directory. If that is only the default,
+/// the local cluster in the working directory is taken.
+fn local_cluster_node(name: Option<&str>, data_dir: &Path) -> Option<(NodeName, PathBuf)> {
+    let is_default = data_dir == Path::new(config::DEFAULT_DATA_DIR);
+    let directory = if is_default { Directory::nearby() } else { Directory::of_data(data_dir) }?;
+    let node = name.map_or_else(|| directory.running_node(), |name| directory.node(name))?;
+    Some((node, directory.data()))
 }
 
 /// The certificates for the peer port, if any `WARREN_CTL_TLS_*` variable is set.

@@ -175,6 +175,9 @@ fn locate(problem: &mut Problem, assignments: &[syntax::Assignment]) {
     }
 }
 
+/// The data directory unless an option or a variable names one.
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/warren";
+
 /// The directory that holds the directories of nodes.
 pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf {
     overrides
@@ -182,7 +185,7 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
         .clone()
         .or_else(|| environment.value("DATA_DIR").map(PathBuf::from))
         .or_else(|| environment.value("MNESIA_BASE").map(PathBuf::from))
-        .unwrap_or_else(|| "/var/lib/warren".into())
+        .unwrap_or_else(|| DEFAULT_DATA_DIR.into())
 }
 
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {

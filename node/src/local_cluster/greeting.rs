@@ -6,10 +6,10 @@ use std::path::Path;
 use comfy_table::Table;
 
 use super::layout::local_listeners;
-use super::{Layout, Node};
+use super::{Directory, Layout, Node};
 
 /// Prints the addresses and what to try.
-pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
+pub fn print(nodes: &[&Node], directory: &Directory, program: &Path) {
     let Some(first) = nodes.first() else { return };
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
@@ -26,7 +26,12 @@ pub fn print(nodes: &[Node], directory: &Path, program: &Path) {
         row.extend(layout.frontend_ports().map(|(listener, port)| if_open(port, format!(":{port}{}", listener.path))));
         table.add_row(row);
     }
-    let (port, data, program) = (first.layout.amqp, quoted(&directory.join("data")), quoted(program));
+    let port = first.layout.amqp;
+    let ctl = if is_default(directory) {
+        format!("{} ctl", quoted(program))
+    } else {
+        format!("WARREN_DATA_DIR={} {} ctl -n w1@localhost", quoted(&directory.data()), quoted(program))
+    };
     say!(
         "
 Warren is running. Clients connect to any node, as user guest with password guest:
@@ -41,12 +46,24 @@ Try it from Python (pip install pika):
     channel.confirm_delivery(); channel.basic_publish('', 'hello', 'Hello, Warren!')
     print(next(channel.consume('hello', auto_ack=True))[2])
 
-Look at it:      WARREN_DATA_DIR={data} {program} ctl -n w1@localhost cluster_status"
+Look at it:      {ctl} cluster_status"
     );
     if let [_, second, _, ..] = nodes {
-        say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.process.id());
+        say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.pid());
+        say!("Bring it back:   {}", start_command(program, directory, "w2"));
     }
-    say!("Logs and data:   {}\nStop:            Ctrl-C\n", directory.display());
+    say!("Logs and data:   {}\nStop:            Ctrl-C\n", directory.path().display());
+}
+
+/// The command that starts a node again.
+pub fn start_command(program: &Path, directory: &Directory, name: &str) -> String {
+    let option = if is_default(directory) { String::new() } else { format!(" --dir {}", quoted(directory.path())) };
+    format!("{} local-cluster{option} --start {name}", quoted(program))
+}
+
+/// Whether another shell in this working directory finds the cluster, without this one's variables.
+fn is_default(directory: &Directory) -> bool {
+    std::path::absolute("run").is_ok_and(|default| default == directory.path())
 }
 
 /// A plugin may have been disabled in an earlier run.

@@ -8,6 +8,7 @@ use crate::config::settings::{AMQP_PORT, PEER_PORT};
 use crate::frontends::{self, LocalListener};
 
 /// One node's name and ports, all on 127.0.0.1.
+#[derive(Clone)]
 pub struct Layout {
     /// The part of its name before `@localhost`.
     pub name: String,

@@ -1,30 +1,27 @@
 //! `warren local-cluster`: nodes on loopback as child processes, until Ctrl-C.
 
+mod control;
+mod directory;
 mod greeting;
 mod layout;
+mod node;
+mod supervisor;
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
 
-use crate::config::environment;
 use crate::exit::Exit;
+pub use directory::Directory;
 use layout::Layout;
+use node::Node;
+use supervisor::Supervisor;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_NODES: i64 = 7;
 /// Longer than a node's own `shutdown.timeout`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
-/// Lines of a failed node's log that are shown.
-const LOG_TAIL: usize = 20;
 
 /// Runs a cluster on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -32,11 +29,14 @@ const LOG_TAIL: usize = 20;
                         WARREN_RUN_CONFIG holds further lines for the nodes' configuration.")]
 pub struct Options {
     /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=MAX_NODES))]
     nodes: u16,
     /// Keeps the nodes' data and logs [default: $WARREN_RUN_DIR, else ./run]
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Starts a node of the running cluster again, such as w2
+    #[arg(long, value_name = "NODE", conflicts_with = "nodes")]
+    start: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,18 +52,35 @@ enum Error {
     LargerCluster(PathBuf),
     #[error("cannot start a node in {}: {}", .0.display(), .1)]
     Spawn(PathBuf, io::Error),
-    #[error("a node failed to start; its log is {}", .0.display())]
-    Start(PathBuf),
+    #[error("{name} failed to start; its log, {}, ends with:\n{tail}", .log.display())]
+    Start { name: String, log: PathBuf, tail: String },
+    #[error("a cluster is already running in {}: --dir chooses another directory", .0.display())]
+    InUse(PathBuf),
+    #[error("no cluster is running in {}: --dir names its directory", .0.display())]
+    NotRunning(PathBuf),
+    #[error("the cluster has no node `{0}`: its nodes are w1 to w{1}")]
+    NoSuchNode(String, usize),
+    #[error("{0} is already running")]
+    AlreadyRunning(String),
+    /// One of the others, as the running cluster worded it.
+    #[error("{0}")]
+    Refused(String),
     #[error("no node is left")]
     AllExited,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Runs until a signal arrives or no node is left.
+/// Runs until a signal arrives or no node is left; with `--start`, until that node is ready.
 pub fn run(options: Options) -> Exit {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(Error::Io).and_then(|runtime| runtime.block_on(run_until_signal(options))) {
+    let outcome = Directory::new(options.dir).map_err(Error::Io).and_then(|directory| match &options.start {
+        Some(name) => control::request_start(&directory, name),
+        None => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(run_until_signal(options.nodes, directory))
+        }
+    });
+    match outcome {
         Ok(()) => Exit::Ok,
         Err(error) => {
             complain!("Error: {error}");
@@ -72,125 +89,28 @@ pub fn run(options: Options) -> Exit {
     }
 }
 
-async fn run_until_signal(options: Options) -> Result<(), Error> {
-    let directory = options.dir.or_else(|| environment::process("WARREN_RUN_DIR").map(PathBuf::from));
-    let directory = std::path::absolute(directory.unwrap_or_else(|| "run".into()))?;
-    if directory.join(format!("data/w{}@localhost", options.nodes + 1)).exists() {
-        return Err(Error::LargerCluster(directory));
+async fn run_until_signal(count: u16, directory: Directory) -> Result<(), Error> {
+    if directory.data().join(format!("w{}@localhost", count + 1)).exists() {
+        return Err(Error::LargerCluster(directory.path().to_owned()));
     }
-    let layouts = Layout::choose(options.nodes)?;
+    let layouts = Layout::choose(count)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut nodes = Vec::new();
+    let mut supervisor = Supervisor::new(directory.clone())?;
     let result = tokio::select! {
-        result = supervise(layouts, &directory, &mut nodes) => result,
+        result = supervisor.run(layouts) => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = hangup.recv() => Ok(()),
     };
-    if !nodes.is_empty() {
+    if supervisor.has_nodes() {
         say!("Stopping the nodes ...");
         tokio::select! {
-            _ = tokio::time::timeout(STOP_TIMEOUT, stop(nodes)) => {}
+            _ = tokio::time::timeout(STOP_TIMEOUT, supervisor.stop()) => {}
             _ = interrupt.recv() => {}
         }
-        say!("Stopped. Their data stays in {}.", directory.display());
+        say!("Stopped. Their data stays in {}.", directory.path().display());
     }
     result
-}
-
-async fn supervise(layouts: Vec<Layout>, directory: &Path, nodes: &mut Vec<Node>) -> Result<(), Error> {
-    let program = std::env::current_exe()?;
-    let configurations: Vec<String> = layouts.iter().map(|layout| layout.configuration(&layouts)).collect();
-    for (layout, configuration) in layouts.into_iter().zip(configurations) {
-        let node = Node::spawn(&program, directory, layout, &configuration);
-        nodes.push(node.map_err(|error| Error::Spawn(directory.to_owned(), error))?);
-    }
-    wait_ready(nodes).await?;
-    greeting::print(nodes, directory, &program);
-    while !nodes.is_empty() {
-        sleep(POLL_INTERVAL).await;
-        for node in nodes.extract_if(.., |node| !node.is_running()) {
-            say!("{} has exited; its log is {}. The next start brings it back.", node.layout.name, node.log.display());
-        }
-    }
-    Err(Error::AllExited)
-}
-
-async fn wait_ready(nodes: &mut [Node]) -> Result<(), Error> {
-    let deadline = Instant::now() + START_TIMEOUT;
-    while let Some(booting) = nodes.iter().position(|node| !node.is_ready()) {
-        let exited = nodes.iter_mut().position(|node| !node.is_running());
-        if let Some(failed) = exited.or((Instant::now() > deadline).then_some(booting)) {
-            let log = fs::read_to_string(&nodes[failed].log).unwrap_or_default();
-            log.lines().skip(log.lines().count().saturating_sub(LOG_TAIL)).for_each(|line| complain!("{line}"));
-            return Err(Error::Start(nodes[failed].log.clone()));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-async fn stop(mut nodes: Vec<Node>) {
-    nodes.retain_mut(Node::is_running);
-    for node in &nodes {
-        let _ = kill_process(Pid::from_child(&node.process), Signal::TERM);
-    }
-    while nodes.iter_mut().any(Node::is_running) {
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// A node's process, which is killed when this is dropped.
-struct Node {
-    layout: Layout,
-    process: Child,
-    log: PathBuf,
-}
-
-impl Node {
-    fn spawn(program: &Path, directory: &Path, layout: Layout, configuration: &str) -> io::Result<Node> {
-        let name = &layout.name;
-        let (file, log) = (directory.join(format!("{name}.conf")), directory.join(format!("log/{name}.log")));
-        fs::create_dir_all(directory.join("log"))?;
-        fs::write(&file, configuration)?;
-        let output = File::options().create(true).append(true).open(&log)?;
-        // The caller's variables are meant for other nodes, as is the secret in the home directory.
-        let is_foreign = |name: &str| name.starts_with("WARREN_") || name.starts_with("RABBITMQ_") || name == "HOME";
-        let process = Command::new(program)
-            .args(["server", "--node", &format!("{name}@localhost"), "--config"])
-            .arg(file)
-            .arg("--data-dir")
-            .arg(directory.join("data"))
-            .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| !is_foreign(&name.to_string_lossy())))
-            .env("WARREN_ENABLED_PLUGINS_FILE", directory.join(format!("{name}.enabled_plugins")))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            // Ctrl-C must not reach it too: a second signal cuts its shutdown short.
-            .process_group(0)
-            .spawn()?;
-        Ok(Node { layout, process, log })
-    }
-
-    fn is_running(&mut self) -> bool {
-        matches!(self.process.try_wait(), Ok(None))
-    }
-
-    /// A node replies on its AMQP port once all its listeners are bound. Closing the connection is a reply too.
-    fn is_ready(&self) -> bool {
-        let Ok(mut socket) = TcpStream::connect((Ipv4Addr::LOCALHOST, self.layout.amqp)) else { return false };
-        let sent =
-            socket.set_read_timeout(Some(Duration::from_secs(1))).and_then(|()| socket.write_all(b"AMQP\0\0\x09\x01"));
-        !sent.and_then(|()| socket.read_exact(&mut [0])).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }

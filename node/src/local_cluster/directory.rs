@@ -1,0 +1,66 @@
+//! The directory of a local cluster, and how other commands find its nodes.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use super::MAX_NODES;
+use crate::config::environment;
+use crate::config::settings::NodeName;
+use crate::data_dir;
+
+/// Holds the nodes' configuration, logs and data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Directory(PathBuf);
+
+impl Directory {
+    /// The given one, else `$WARREN_RUN_DIR`, else `./run`.
+    pub fn new(given: Option<PathBuf>) -> io::Result<Self> {
+        let path = given.or_else(|| environment::process("WARREN_RUN_DIR").map(PathBuf::from));
+        std::path::absolute(path.unwrap_or_else(|| "run".into())).map(Directory)
+    }
+
+    /// The default one, if it holds a cluster of this user. Commands carry passwords, so they must not go to a socket that
+    /// somebody else left in a shared working directory.
+    pub fn nearby() -> Option<Self> {
+        let directory = Directory::new(None).ok()?;
+        let is_own = directory.data().metadata().ok()?.uid() == rustix::process::geteuid().as_raw();
+        (is_own && directory.configuration("w1").exists()).then_some(directory)
+    }
+
+    /// The one whose nodes have this data directory.
+    pub fn of_data(data_dir: &Path) -> Option<Self> {
+        let directory = Directory(data_dir.parent()?.to_owned());
+        (directory.data() == data_dir && directory.configuration("w1").exists()).then_some(directory)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The data directory that all nodes share.
+    pub fn data(&self) -> PathBuf {
+        self.0.join("data")
+    }
+
+    /// The node that `w2` or `w2@localhost` names, if it was ever started here.
+    pub fn node(&self, name: &str) -> Option<NodeName> {
+        let node = NodeName::parse(name, "localhost").ok()?;
+        self.configuration(node.as_str().strip_suffix("@localhost")?).exists().then_some(node)
+    }
+
+    /// The first node whose process is running.
+    pub fn running_node(&self) -> Option<NodeName> {
+        let mut nodes = (1..=MAX_NODES).filter_map(|number| self.node(&format!("w{number}")));
+        nodes.find(|node| UnixStream::connect(data_dir::admin_socket(&self.data(), node)).is_ok())
+    }
+
+    pub(super) fn configuration(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{name}.conf"))
+    }
+
+    pub(super) fn control_socket(&self) -> PathBuf {
+        self.0.join("control.sock")
+    }
+}

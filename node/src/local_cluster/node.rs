@@ -1,0 +1,127 @@
+//! The process of one node of a local cluster.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use warren_management::wire::{AREA, Request};
+use warren_raft::transport::{CallError, CallTarget, client_call};
+
+use super::{Directory, Error, Layout};
+
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between reports of what a starting node waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Lines of a failed node's log that are shown.
+const LOG_TAIL: usize = 20;
+
+/// A node's process, which is killed when this is dropped.
+pub struct Node {
+    pub layout: Layout,
+    pub log: PathBuf,
+    process: Child,
+    admin_socket: PathBuf,
+    /// Where the lines of this run begin in the log.
+    log_start: u64,
+    started: Instant,
+    reported: Instant,
+}
+
+impl Node {
+    /// Starts it with the configuration file that it has in the directory.
+    pub fn spawn(program: &Path, directory: &Directory, layout: Layout) -> io::Result<Node> {
+        let (name, path) = (&layout.name, directory.path());
+        let (node, log) = (format!("{name}@localhost"), path.join(format!("log/{name}.log")));
+        fs::create_dir_all(path.join("log"))?;
+        let output = File::options().create(true).append(true).open(&log)?;
+        let log_start = output.metadata()?.len();
+        // The caller's variables are meant for other nodes, as is the secret in the home directory.
+        let is_foreign = |name: &str| name.starts_with("WARREN_") || name.starts_with("RABBITMQ_") || name == "HOME";
+        let process = Command::new(program)
+            .args(["server", "--node", &node, "--config"])
+            .arg(directory.configuration(name))
+            .arg("--data-dir")
+            .arg(directory.data())
+            .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| !is_foreign(&name.to_string_lossy())))
+            .env("WARREN_ENABLED_PLUGINS_FILE", path.join(format!("{name}.enabled_plugins")))
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            // Ctrl-C must not reach it too: a second signal cuts its shutdown short.
+            .process_group(0)
+            .spawn()?;
+        let (admin_socket, started) = (directory.data().join(node).join("admin.sock"), Instant::now());
+        Ok(Node { layout, log, process, admin_socket, log_start, started, reported: started })
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(None))
+    }
+
+    /// Asks it to stop.
+    pub fn terminate(&mut self) {
+        if self.is_running() {
+            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
+        }
+    }
+
+    /// Whether a node that is starting is ready by now. Tells from time to time what it waits for.
+    pub async fn poll_ready(&mut self) -> Result<bool, Error> {
+        if !self.is_running() {
+            return Err(self.failure());
+        }
+        let Some(obstacle) = self.obstacle().await else { return Ok(true) };
+        if self.started.elapsed() > START_TIMEOUT {
+            return Err(self.failure());
+        }
+        if self.reported.elapsed() > PROGRESS_INTERVAL {
+            self.reported = Instant::now();
+            complain!("Waiting for {}: {obstacle}", self.layout.name);
+        }
+        Ok(false)
+    }
+
+    /// Why it is not ready. An open port would not tell: a node binds all its ports first, and exits if one is taken.
+    async fn obstacle(&self) -> Option<String> {
+        let request = Request { node: format!("{}@localhost", self.layout.name), ..Request::default() };
+        let (socket, method) = (CallTarget::Unix(self.admin_socket.clone()), format!("{AREA}check_running"));
+        let payload = serde_json::to_vec(&request).unwrap_or_default();
+        let reply = match client_call(socket, &[], None, &method, payload, QUERY_TIMEOUT).await {
+            Ok(mut replies) => replies.next().await.transpose(),
+            Err(error) => Err(error),
+        };
+        match reply {
+            Ok(_) => None,
+            Err(CallError::Failed { message, .. }) => Some(message),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    fn failure(&self) -> Error {
+        let mut bytes = Vec::new();
+        // A log that cannot be read is only not quoted.
+        let _ = File::open(&self.log)
+            .and_then(|mut file| file.seek(SeekFrom::Start(self.log_start)).and_then(|_| file.read_to_end(&mut bytes)));
+        let text = String::from_utf8_lossy(&bytes);
+        let lines: Vec<&str> = text.lines().collect();
+        let tail = lines[lines.len().saturating_sub(LOG_TAIL)..].join("\n");
+        Error::Start { name: self.layout.name.clone(), log: self.log.clone(), tail }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
