@@ -15,7 +15,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist image run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -64,6 +64,10 @@ install: release ## install the binary, RabbitMQ's names for it, and completion 
 dist: release ## a tarball and a Debian package with the stripped binary, in dist/
 	@cluster-tests/setup.sh dist
 	@node/packaging/dist.sh $(CARGO_TARGET_DIR)/release/warren dist
+
+# BINARY packs a binary that exists instead of building one.
+image: $(if $(BINARY),,release) ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BINARY, RABBITMQADMIN, ENGINE)
+	@node/packaging/image.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)"
 
 run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
 	$(CARGO) build --locked --profile quick -p warren
