@@ -1,0 +1,33 @@
+# Three nodes on one machine. See docs/containers.md.
+name: warren
+
+x-node: &node
+  image: ${WARREN_IMAGE:-warren:latest}
+  restart: unless-stopped
+  # Longer than a node's own shutdown.timeout.
+  stop_grace_period: 70s
+  environment:
+    RABBITMQ_ERLANG_COOKIE: ${WARREN_ERLANG_COOKIE:?set it to a long random secret}
+
+# A node is named after its host, and finds its data under that name, so each has a fixed one.
+services:
+  warren1:
+    <<: *node
+    hostname: warren1
+    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
+    volumes: ["warren1:/var/lib/rabbitmq", "./cluster.conf:/etc/rabbitmq/conf.d/20-cluster.conf:ro"]
+  warren2:
+    <<: *node
+    hostname: warren2
+    ports: ["127.0.0.1:5673:5672", "127.0.0.1:15673:15672"]
+    volumes: ["warren2:/var/lib/rabbitmq", "./cluster.conf:/etc/rabbitmq/conf.d/20-cluster.conf:ro"]
+  warren3:
+    <<: *node
+    hostname: warren3
+    ports: ["127.0.0.1:5674:5672", "127.0.0.1:15674:15672"]
+    volumes: ["warren3:/var/lib/rabbitmq", "./cluster.conf:/etc/rabbitmq/conf.d/20-cluster.conf:ro"]
+
+volumes:
+  warren1:
+  warren2:
+  warren3:

@@ -1,0 +1,20 @@
+{{/* The ports of clients, as `name: number`. */}}
+{{- define "warren.clientPorts" -}}
+{{- $mqtt := or (has "rabbitmq_mqtt" .Values.plugins) (has "rabbitmq_web_mqtt" .Values.plugins) -}}
+{{- $webMqtt := has "rabbitmq_web_mqtt" .Values.plugins -}}
+{{- $stream := or (has "rabbitmq_stream" .Values.plugins) (has "rabbitmq_stream_management" .Values.plugins) -}}
+{{- if not .Values.tls.only }}
+amqp: 5672
+http: 15672
+{{ if $mqtt }}mqtt: 1883{{ end }}
+{{ if $webMqtt }}web-mqtt: 15675{{ end }}
+{{ if $stream }}stream: 5552{{ end }}
+{{- end }}
+{{- if .Values.tls.secretName }}
+amqps: 5671
+https: 15671
+{{ if $mqtt }}mqtts: 8883{{ end }}
+{{ if $webMqtt }}web-mqtts: 15676{{ end }}
+{{ if $stream }}streams: 5551{{ end }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,69 @@
+{{- $tls := .Values.tls -}}
+{{- if and (or $tls.only $tls.verifyClients) (not $tls.secretName) -}}
+{{- fail "tls.only and tls.verifyClients need tls.secretName" -}}
+{{- end -}}
+{{- $ports := include "warren.clientPorts" . | fromYaml -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "warren.name" . }}
+  labels: {{- include "warren.labels" . | nindent 4 }}
+data:
+  enabled_plugins: |
+    [{{ concat (list "rabbitmq_management" "rabbitmq_prometheus") .Values.plugins | uniq | join "," }}].
+  rabbitmq.conf: |
+    cluster_name = {{ include "warren.name" . }}
+    cluster_formation.peer_discovery_backend = k8s
+    cluster_formation.target_cluster_size_hint = {{ .Values.replicas }}
+    queue_leader_locator = balanced
+    {{- if .Values.definitions.secretName }}
+    load_definitions = /etc/warren-definitions/{{ .Values.definitions.key }}
+    {{- end }}
+    {{- if $tls.secretName }}
+    listeners.ssl.default = 5671
+    ssl_options.certfile = /etc/warren-tls/tls.crt
+    ssl_options.keyfile = /etc/warren-tls/tls.key
+    management.ssl.port = 15671
+    management.ssl.certfile = /etc/warren-tls/tls.crt
+    management.ssl.keyfile = /etc/warren-tls/tls.key
+    {{- if $tls.only }}
+    listeners.tcp = none
+    {{- else }}
+    management.tcp.port = 15672
+    {{- end }}
+    {{- if $tls.verifyClients }}
+    ssl_options.cacertfile = /etc/warren-tls/ca.crt
+    ssl_options.verify = verify_peer
+    ssl_options.fail_if_no_peer_cert = true
+    {{- end }}
+    {{- range $protocol := list "mqtt" "stream" }}
+    {{- with get $ports (printf "%ss" $protocol) }}
+    {{ $protocol }}.listeners.ssl.default = {{ . }}
+    {{- if $tls.only }}
+    {{ $protocol }}.listeners.tcp = none
+    {{- end }}
+    {{- end }}
+    {{- end }}
+    {{- with get $ports "web-mqtts" }}
+    web_mqtt.ssl.port = {{ . }}
+    web_mqtt.ssl.certfile = /etc/warren-tls/tls.crt
+    web_mqtt.ssl.keyfile = /etc/warren-tls/tls.key
+    {{- if $tls.verifyClients }}
+    web_mqtt.ssl.cacertfile = /etc/warren-tls/ca.crt
+    web_mqtt.ssl.verify = verify_peer
+    web_mqtt.ssl.fail_if_no_peer_cert = true
+    {{- end }}
+    {{- if $tls.only }}
+    web_mqtt.tcp.listener = none
+    {{- end }}
+    {{- end }}
+    {{- end }}
+    {{- if $tls.peerSecretName }}
+    peer.tls.cacertfile = /etc/warren-peer-tls/ca.crt
+    peer.tls.certfile = /etc/warren-peer-tls/tls.crt
+    peer.tls.keyfile = /etc/warren-peer-tls/tls.key
+    peer.tls.required = true
+    {{- end }}
+    {{- with .Values.config }}
+    {{- . | nindent 4 }}
+    {{- end }}

@@ -1,0 +1,67 @@
+{{- if .Values.alerts.enabled -}}
+{{- if not .Values.serviceMonitor.enabled -}}
+{{- fail "alerts.enabled needs serviceMonitor.enabled, whose labels the rules select" -}}
+{{- end -}}
+{{- $own := printf "{namespace=%q,service=\"%s-nodes\"}" .Release.Namespace (include "warren.name" .) -}}
+{{- $pod := "{{ $labels.pod }}" -}}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "warren.name" . }}
+  labels:
+    {{- include "warren.labels" . | nindent 4 }}
+    {{- with .Values.alerts.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  groups:
+    - name: warren
+      rules:
+        - alert: WarrenNodeDown
+          expr: (count(up{{ $own }} == 1) or vector(0)) < {{ .Values.replicas }}
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: Fewer than {{ .Values.replicas }} nodes of {{ .Release.Namespace }}/{{ include "warren.name" . }} are running.
+        - alert: WarrenNoMetadataLeader
+          expr: warren_metadata_leader_reachable{{ $own }} == 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: Node {{ $pod }} reaches no majority, so declarations through it fail.
+        - alert: WarrenPeerUnreachable
+          expr: rabbitmq_unreachable_cluster_peers_count{{ $own }} > 0
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: Node {{ $pod }} cannot reach another node.
+        - alert: WarrenMemoryAlarm
+          expr: rabbitmq_alarms_memory_used_watermark{{ $own }} == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: Node {{ $pod }} is short of memory, so publishers are blocked.
+        - alert: WarrenDiskAlarm
+          expr: rabbitmq_alarms_free_disk_space_watermark{{ $own }} == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: Node {{ $pod }} is short of disk space, so publishers are blocked.
+        - alert: WarrenDiskFilling
+          expr: predict_linear(rabbitmq_disk_space_available_bytes{{ $own }}[6h], 86400) < rabbitmq_disk_space_available_limit_bytes{{ $own }}
+          for: 1h
+          labels: { severity: warning }
+          annotations:
+            summary: At the current rate, node {{ $pod }} raises its disk alarm within a day.
+        - alert: WarrenFileDescriptorsNearLimit
+          expr: rabbitmq_process_open_fds{{ $own }} / rabbitmq_process_max_fds{{ $own }} > 0.8
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: Node {{ $pod }} uses more than 80% of its file descriptors.
+        - alert: WarrenUnroutableMessages
+          expr: increase(rabbitmq_channel_messages_unroutable_dropped_total{{ $own }}[5m]) > 0
+          labels: { severity: warning }
+          annotations:
+            summary: Node {{ $pod }} dropped messages that matched no binding.
+{{- end }}

@@ -1,0 +1,19 @@
+{{- if not .Values.auth.existingSecret -}}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace (include "warren.name" .)).data | default dict -}}
+{{- $username := .Values.auth.username | b64enc -}}
+{{- if ne $username (get $stored "username" | default $username) -}}
+{{- fail "auth.username only applies to the first boot: add further users with rabbitmqctl" -}}
+{{- end -}}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "warren.name" . }}
+  labels: {{- include "warren.labels" . | nindent 4 }}
+  annotations:
+    # The volumes outlive the release, and their data needs this password and this secret.
+    helm.sh/resource-policy: keep
+data:
+  username: {{ $username | quote }}
+  password: {{ get $stored "password" | default (randAlphaNum 32 | b64enc) | quote }}
+  cluster-secret: {{ get $stored "cluster-secret" | default (randAlphaNum 48 | b64enc) | quote }}
+{{- end }}

@@ -1,0 +1,87 @@
+# An odd number. Read docs/containers.md before you lower it.
+replicas: 3
+
+image:
+  # Where you pushed the result of `make image`.
+  repository: warren
+  # Empty means the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+auth:
+  # The administrator that the first boot creates, with a generated password.
+  username: admin
+  # A Secret with the keys username, password and cluster-secret, instead of the generated one.
+  # Set it if your tool renders the chart without access to the cluster: each rendering would generate other secrets.
+  existingSecret: ""
+
+# Beside rabbitmq_management and rabbitmq_prometheus. The ports of MQTT and the stream protocol are added to the Service.
+plugins: []
+
+# Lines in the syntax of rabbitmq.conf. They override the chart's own.
+config: ""
+
+definitions:
+  # A Secret with definitions that every boot imports. A new cluster then has only the users that they list.
+  secretName: ""
+  key: definitions.json
+
+tls:
+  # A Secret with tls.crt and tls.key. It adds a TLS listener for each protocol and for the HTTP API.
+  secretName: ""
+  # Closes the listeners without TLS, except the one for metrics.
+  only: false
+  # Requires of clients a certificate from the Secret's ca.crt, except for the HTTP API.
+  verifyClients: false
+  # A Secret with tls.crt, tls.key and ca.crt, for TLS between nodes. The certificate must allow server and client use,
+  # and name *.NAME-nodes.NAMESPACE. Set it at installation: nodes with and without it refuse each other.
+  peerSecretName: ""
+
+persistence:
+  size: 10Gi
+  # Empty means the cluster's default.
+  storageClass: ""
+
+# The memory alarm follows the limit.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    memory: 1Gi
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# required: never two pods on one machine. preferred: only if there is no other place.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+# Further environment variables, as in a container's env.
+extraEnv: []
+
+# Set to null where the platform assigns the ids.
+podSecurityContext:
+  runAsUser: 999
+  runAsGroup: 999
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+
+# A pod that is deleted waits for most of this time until no queue would lose its majority without it.
+terminationGracePeriodSeconds: 600
+
+podDisruptionBudget:
+  enabled: true
+
+# Both need the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+alerts:
+  enabled: false
+  labels: {}

@@ -1,0 +1,23 @@
+# Warren under RabbitMQ's cluster operator. Only the image differs from a cluster of RabbitMQ. See docs/containers.md.
+apiVersion: rabbitmq.com/v1beta1
+kind: RabbitmqCluster
+metadata:
+  name: warren
+spec:
+  image: registry.example.com/warren:0.2.0
+  replicas: 3
+  persistence:
+    storage: 10Gi
+  resources:
+    requests: { cpu: "1", memory: 1Gi }
+    limits: { memory: 1Gi }
+  rabbitmq:
+    additionalConfig: |
+      default_queue_type = quorum
+  affinity:
+    podAntiAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        - topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: warren
