@@ -4,6 +4,7 @@
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh browser   Chromium, in which the web UI is tested
+#   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh dist      dpkg-dev, on systems that have dpkg
 #   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
 #   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
@@ -55,6 +56,14 @@ missing_for() {
       have make || echo make
       has_libclang || echo libclang-dev
       have cargo || have rustup || have curl || echo curl ca-certificates ;;
+    containers)
+      missing_for venv
+      have openssl || echo openssl
+      # Optional without root: the tests are skipped.
+      [ "$(id -u)" = 0 ] || return 0
+      have ip || echo iproute2
+      have bwrap || echo bubblewrap
+      for tool in buildah debootstrap umoci; do have "$tool" || echo "$tool"; done ;;
     dist)
       ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev ;;
     venv)
@@ -150,12 +159,13 @@ lint() {
   CARGO_TARGET_DIR=$scratch cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,10p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,11p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
     build | clients | lint | linters) "$part" ;;
+    containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;

@@ -18,5 +18,8 @@ WARREN_TEST_SEED=$seed cargo test --locked --workspace --features warren/tested 
 # A faster node fills its buffers faster.
 make release
 WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget::
+cluster-tests/setup.sh containers
+# Status 77 means that it was skipped without root.
+cluster-tests/containers/run.sh "$CARGO_TARGET_DIR/release/warren" || [ $? = 77 ]
 # The binary as it is shipped, without the test features.
 cargo test --locked --workspace --exclude warren-broker-sim --test command_line --test one_node

@@ -1,0 +1,82 @@
+"""One container, as `docker run` and Testcontainers use it, and the Compose file."""
+
+import json
+import os
+import unittest
+
+import pika
+import yaml
+from sandbox import CONFIG, PACKAGING, RABBITMQ, Container, Site, Spec, until
+from traffic import Traffic
+
+HOME = "/var/lib/rabbitmq"
+
+
+def volume(site, name, owner):
+    directory = site.directory / name
+    directory.mkdir(exist_ok=True)
+    os.chown(directory, owner, owner)
+    return directory, False
+
+
+class Image(unittest.TestCase):
+    def test_it_runs_as_999_on_a_read_only_root_and_keeps_its_data_in_the_volume(self):
+        with Site() as site:
+            spec = Spec("mq", mounts={HOME: volume(site, "data", RABBITMQ)}, user=RABBITMQ)
+            node = Container(site, spec)
+            until("the last line of a start", lambda: "Server startup complete" in node.log())
+            self.assertRegex(node.log(), r"started TCP listener on \S+:5672")
+            self.assertNotIn("warning", node.log().lower())
+            self.assertFalse(node.passes("touch", "/etc/rabbitmq/written"))
+            self.assertIn("rabbitmq_build_info", node.exec("curl", "-fsS", "localhost:15692/metrics"))
+            traffic = Traffic(lambda: [pika.ConnectionParameters(site.addresses["mq"])])
+            traffic.await_progress()
+            traffic.stop()
+            node.stop()
+            self.assertEqual(sorted(path.name for path in (site.directory / "data").iterdir()), [".erlang.cookie", "mnesia"])
+            Container(site, spec).await_healthy()
+            self.assertEqual(traffic.lost(), set())
+
+    def test_the_entry_point_takes_over_the_volume_and_drops_root(self):
+        with Site() as site:
+            variables = {"RABBITMQ_DEFAULT_USER": "shop", "RABBITMQ_DEFAULT_PASS": "secret"}
+            node = Container(site, Spec("mq", variables, {HOME: volume(site, "data", 0)}, read_only=False))
+            node.await_healthy()
+            self.assertRegex(node.exec("cat", "/proc/1/status"), r"Uid:(\t999){4}\nGid:(\t999){4}\n(.*\n)*CapEff:\t0+\n")
+            node.exec("rabbitmqctl", "authenticate_user", "shop", "secret")
+            for tool in ["diagnostics", "plugins", "queues", "streams", "upgrade"]:
+                node.exec(f"rabbitmq-{tool}", "help")
+            node.exec("docker-entrypoint.sh", "rabbitmq-plugins", "enable", "rabbitmq_mqtt", "rabbitmq_top")
+            node.exec("rabbitmq-diagnostics", "check_port_listener", "1883")
+            self.assertIn("rabbitmq_mqtt", node.exec("cat", "/etc/rabbitmq/enabled_plugins"))
+            node.exec("bash", "-c", '[ ! -e /etc/warren ] && [ -z "$RABBITMQ_DATA_DIR" ] && [ -s /etc/ssl/certs/ca-certificates.crt ]')
+            self.assertEqual(list(CONFIG["Volumes"]), [HOME])
+
+    @unittest.skipIf(os.environ.get("RABBITMQADMIN") == "no", "the image was built without it")
+    def test_rabbitmqadmin_declares_a_queue(self):
+        with Site() as site:
+            node = Container(site, Spec("mq", mounts={HOME: volume(site, "data", RABBITMQ)}))
+            node.await_healthy()
+            node.exec("rabbitmqadmin", "declare", "queue", "--name", "orders", "--type", "quorum")
+            self.assertEqual(node.exec("rabbitmqctl", "-s", "list_queues", "name", "type"), "orders\tquorum\n")
+
+    def test_the_services_of_the_compose_file_form_a_cluster(self):
+        directory = PACKAGING / "compose"
+        services = yaml.safe_load((directory / "compose.yaml").read_text())["services"].values()
+        with Site() as site:
+            specs = []
+            for service in services:
+                mounts = {}
+                for source, target, *_ in (mount.split(":") for mount in service["volumes"]):
+                    mounts[target] = (directory / source, True) if source.startswith(".") else volume(site, source, RABBITMQ)
+                self.assertEqual(list(service["environment"]), ["RABBITMQ_ERLANG_COOKIE"])
+                specs.append(Spec(service["hostname"], {"RABBITMQ_ERLANG_COOKIE": "s" * 32}, mounts))
+            for _ in ["up", "down and up"]:
+                nodes = [Container(site, spec) for spec in specs]
+                for node in nodes:
+                    node.await_healthy()
+                nodes[0].exec("rabbitmqctl", "await_online_nodes", "3")
+                status = json.loads(nodes[2].exec("rabbitmqctl", "cluster_status", "--formatter", "json"))
+                self.assertEqual(sorted(status["disk_nodes"]), [f"rabbit@warren{number}" for number in [1, 2, 3]])
+                for node in nodes:
+                    node.stop()
