@@ -9,7 +9,7 @@ use crate::node::{HOSTS, Status, Unsynced, ip};
 use crate::plan::pick;
 use crate::system::now;
 use crate::trace::note;
-use crate::world::{CLIENTS_IP, World};
+use crate::world::{CLIENTS_IP, Phase, World};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -89,6 +89,8 @@ pub struct Faults {
     rng: Rng,
     /// With the time of their repair.
     active: Vec<(Effect, u64)>,
+    /// With the times of their beginning and their repair.
+    scheduled: Vec<(u64, Effect, u64)>,
     next_at: Option<u64>,
     /// Each directed link's delay without a fault, in ms.
     latency: [[u64; HOSTS.len()]; HOSTS.len()],
@@ -101,7 +103,7 @@ impl Faults {
     pub fn new(mut rng: Rng, world: &World) -> Self {
         let step = world.plan.step_ms;
         let latency = [(); HOSTS.len()].map(|()| [(); HOSTS.len()].map(|()| step + pick(&mut rng, &[0, 0, 0, 1, 4])));
-        let mut faults = Faults { rng, active: Vec::new(), next_at: None, latency, has_lost_a_disk: false, count: 0 };
+        let mut faults = Faults { rng, active: Vec::new(), scheduled: Vec::new(), next_at: None, latency, has_lost_a_disk: false, count: 0 };
         faults.apply(world);
         faults
     }
@@ -113,7 +115,7 @@ impl Faults {
     /// Repairs all, for good.
     pub fn end(&mut self, world: &World) {
         note!("all faults end");
-        (self.next_at, self.active) = (None, Vec::new());
+        (self.next_at, self.active, self.scheduled) = Default::default();
         self.apply(world);
     }
 
@@ -121,6 +123,11 @@ impl Faults {
         let mut has_changed = false;
         for (effect, _) in self.active.extract_if(.., |(_, until)| *until <= now()) {
             note!("repaired: {effect:?}");
+            has_changed = true;
+        }
+        for (_, effect, until) in self.scheduled.extract_if(.., |(at, ..)| *at <= now()) {
+            note!("for {} ms: {effect:?}", until.saturating_sub(now()));
+            self.active.push((effect, until));
             has_changed = true;
         }
         if self.next_at.is_some_and(|at| at <= now()) {
@@ -166,7 +173,15 @@ impl Faults {
                 world.health.borrow_mut().note(Incident::DiskLoss, a);
                 Some(Effect::Down(a))
             }
-            Fault::Pause => Some(Effect::Paused(a)),
+            Fault::Pause => {
+                // A suspended machine takes only what was under way. The rest is sent again a little after it resumes,
+                // so the node first goes on as if nothing had happened.
+                if world.phase.get() == Phase::Faults && rng.bool() {
+                    let inbound = Effect::Cut(all_links.filter(|(_, to)| *to == a).collect());
+                    self.scheduled.push((now() + 50, inbound, now() + lasts_ms + rng.u64(10..200)));
+                }
+                Some(Effect::Paused(a))
+            }
             Fault::Isolate => Some(Effect::Cut(all_links.filter(|(from, to)| a == *from || a == *to).collect())),
             Fault::Split => {
                 let side: Vec<bool> = (0..nodes).map(|node| node == a || node != b && rng.bool()).collect();

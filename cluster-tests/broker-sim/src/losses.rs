@@ -19,7 +19,7 @@ pub enum Loss {
     Unsynced(Option<usize>),
     /// The queue was deleted after the message was sent.
     Deletion,
-    /// A node that is cut off goes on by the metadata that it has, and so confirms into a classic queue that is deleted.
+    /// Nodes that are cut off go on by the metadata that they have, so a deleted queue confirms if they are its majority.
     CutOff,
     /// Dead letters are not retried, and the classic queue that was to take them could not be reached.
     TargetAway(Option<usize>),

@@ -58,6 +58,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         disk_stall: Duration::from_secs(10),
         discovery_pause: Duration::from_secs(1),
         leader_locator: LeaderLocator::ClientLocal,
+        member_placement_tag: None,
         limits: Default::default(),
         parameter_limits: Vec::new(),
         max_global_parameter_size: None,

@@ -51,11 +51,12 @@ pub async fn start(world: &Rc<World>, name: &str, kind: QueueKind) {
 /// Publishers do not know of the deletions. What is confirmed after one, and not returned, must be in the new queue.
 pub async fn start_redeclared(world: &Rc<World>, name: &str) {
     let kind = world.pick(&[QueueKind::Classic, QueueKind::Quorum]);
-    let queue = Queue::new(name, kind, 3);
+    let members = if kind == QueueKind::Classic { 1 } else { world.pick(&[3, world.plan.nodes]) };
+    let queue = Queue::new(name, kind, members);
     queue.set_up(world).await;
     let mut losses = Loss::of_queue(kind, None, &world.plan);
     losses.push(Loss::Deletion);
-    losses.extend((kind == QueueKind::Classic).then_some(Loss::CutOff));
+    losses.extend((members < world.plan.nodes).then_some(Loss::CutOff));
     // A publish that the old queue delivered and never confirmed is routed again.
     let promises = Promises {
         losses,
