@@ -57,7 +57,7 @@ impl Session {
                 }
                 self.change_leader(group, leader, now);
             }
-            QueueEvent::NotLeader { leader: hint, first_seq, busy, .. } => {
+            QueueEvent::NotLeader { leader: hint, correlations, first_seq, busy } => {
                 let moved = self
                     .clients
                     .get_mut(&group)
@@ -66,7 +66,8 @@ impl Session {
                     self.resend(group, hint, now);
                 } else if moved && let Some(hint) = hint {
                     self.change_leader(group, hint, now);
-                } else {
+                } else if correlations.is_empty() && first_seq.is_none() {
+                    // Only a request for missed deliveries has neither.
                     self.asked_in_vain(group, leader);
                 }
             }

@@ -38,6 +38,10 @@ const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// The same where that is cheap, or the leader is in doubt. A new leader announces itself only to the sessions that the
 /// queue knows, so a first request that its predecessor lost is noticed by nothing else.
 const EARLY_RESEND_AFTER: Duration = Duration::from_secs(1);
+/// Pending commands that are cheap to send twice.
+const CHEAP_RESEND_COMMANDS: usize = 64;
+/// The least time between two early resends to a leader that is not in doubt.
+const EARLY_RESEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause before asking for a leader again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -668,7 +672,8 @@ impl QueueClient {
             return false;
         }
         let is_cheap = self.pending_bytes <= CHEAP_RESEND_BYTES
-            && self.resent_early.is_none_or(|at| now.duration_since(at) >= RESEND_AFTER);
+            && self.commands.len() <= CHEAP_RESEND_COMMANDS
+            && self.resent_early.is_none_or(|at| now.duration_since(at) >= EARLY_RESEND_INTERVAL);
         let is_due = is_cheap || doubts_leader(self);
         if is_due {
             self.resent_early = Some(now);

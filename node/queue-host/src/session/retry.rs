@@ -5,6 +5,7 @@ use std::time::Duration;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::failpoint;
 
 use super::Session;
 use super::confirms::Cause;
@@ -108,13 +109,17 @@ impl Session {
                 self.broker.known_leader(&client.target).filter(is_up).or(client.leader().filter(is_up))
             };
             if client.tick(now, &mut confirms.resolver(*group, Cause::Unavailable)) {
-                again.push((*group, client.leader().filter(is_up)));
+                again.push((*group, client.leader().filter(is_up), false));
             } else if client.resends_early(now, |client| likely_leader(client) != client.leader()) {
-                again.push((*group, likely_leader(client)));
+                let leader = likely_leader(client);
+                again.push((*group, leader, leader != client.leader()));
             }
         }
-        for (group, leader) in again {
-            self.resend(group, leader, now);
+        for (group, leader, has_moved) in again {
+            match leader.filter(|_| has_moved && !failpoint::is_set("defect.former_leader")) {
+                Some(leader) => self.change_leader(group, leader, now),
+                None => self.resend(group, leader, now),
+            }
         }
         self.send();
     }
@@ -154,7 +159,7 @@ impl Session {
                 .leader()
                 .filter(|node| broker.queue_transport().is_up(*node))
                 .or_else(|| client.find_leader(find))
-                && (overdue || resync.node != Some(leader) && !warren_raft::failpoint::is_set("defect.former_leader"))
+                && (overdue || resync.node != Some(leader) && !failpoint::is_set("defect.former_leader"))
             {
                 consumer.ask(self.me, leader, &mut self.outbox);
             }
