@@ -121,6 +121,10 @@ impl Replicas {
         loop {
             let replaced = async {
                 self.check_settled(queue).await?;
+                // Somebody may have removed the new replica meanwhile.
+                if !self.stored(queue)?.members.iter().any(|member| member.node == NodeId::of_name(to)) {
+                    return Err(MemberError::NotFound);
+                }
                 self.delete_member(queue, from).await
             };
             match replaced.await {
