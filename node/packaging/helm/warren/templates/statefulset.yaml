@@ -17,7 +17,9 @@ spec:
       labels: {{- include "warren.labels" . | nindent 8 }}
       annotations:
         # A node reads its configuration only at boot.
-        checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum | quote }}
+        {{- /* Without the size: pods that restart while the cluster shrinks would cost it its majority. */}}
+        {{- $config := include (print .Template.BasePath "/configmap.yaml") . }}
+        checksum/config: {{ regexReplaceAll "target_cluster_size_hint = [0-9]+" $config "" | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
