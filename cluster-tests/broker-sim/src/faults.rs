@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use crate::aim::Aimed;
 use crate::health::{Condition, Incident};
 use crate::node::{HOSTS, Status, Unsynced, ip};
 use crate::plan::pick;
@@ -92,6 +93,9 @@ pub struct Faults {
     /// With the times of their beginning and their repair.
     scheduled: Vec<(u64, Effect, u64)>,
     next_at: Option<u64>,
+    aimed: Option<Aimed>,
+    /// When an operator gives a node up that does not respond, and restarts it.
+    fence: Option<(u64, usize)>,
     /// Each directed link's delay without a fault, in ms.
     latency: [[u64; HOSTS.len()]; HOSTS.len()],
     has_lost_a_disk: bool,
@@ -103,7 +107,17 @@ impl Faults {
     pub fn new(mut rng: Rng, world: &World) -> Self {
         let step = world.plan.step_ms;
         let latency = [(); HOSTS.len()].map(|()| [(); HOSTS.len()].map(|()| step + pick(&mut rng, &[0, 0, 0, 1, 4])));
-        let mut faults = Faults { rng, active: Vec::new(), scheduled: Vec::new(), next_at: None, latency, has_lost_a_disk: false, count: 0 };
+        let mut faults = Faults {
+            rng,
+            active: Vec::new(),
+            scheduled: Vec::new(),
+            next_at: None,
+            aimed: None,
+            fence: None,
+            latency,
+            has_lost_a_disk: false,
+            count: 0,
+        };
         faults.apply(world);
         faults
     }
@@ -115,7 +129,7 @@ impl Faults {
     /// Repairs all, for good.
     pub fn end(&mut self, world: &World) {
         note!("all faults end");
-        (self.next_at, self.active, self.scheduled) = Default::default();
+        (self.next_at, self.aimed, self.fence, self.active, self.scheduled) = Default::default();
         self.apply(world);
     }
 
@@ -132,11 +146,16 @@ impl Faults {
         }
         if self.next_at.is_some_and(|at| at <= now()) {
             self.next_at = Some(now() + self.rng.u64(..world.plan.fault_interval_ms));
-            if self.active.len() < world.plan.overlap {
-                let (fault, node) = (pick(&mut self.rng, &world.plan.faults), self.rng.usize(..world.plan.nodes));
-                let most = pick(&mut self.rng, &[500, 3_000, 3_000, 12_000]);
-                world.order.set(Some(Order { fault, node, lasts_ms: self.rng.u64(most / 10..most) }));
+            if self.active.len() < world.plan.overlap && self.aimed.is_none() {
+                self.aimed = Some(Aimed::draw(&mut self.rng, world));
             }
+        }
+        if let Some(aimed) = self.aimed.take_if(|aimed| aimed.is_due(world)) {
+            world.order.set(Some(aimed.order));
+        }
+        if let Some((_, node)) = self.fence.take_if(|(at, _)| *at <= now()) {
+            self.inject(world, Order { fault: Fault::Kill, node, lasts_ms: 500 });
+            has_changed = true;
         }
         if let Some(order) = world.order.take() {
             self.inject(world, order);
@@ -209,6 +228,10 @@ impl Faults {
             }
         };
         self.count += 1;
+        let is_unresponsive = matches!(fault, Fault::Pause | Fault::Isolate | Fault::Split);
+        if is_unresponsive && world.phase.get() == Phase::Faults && self.rng.u8(..5) == 0 {
+            self.fence = Some((now() + lasts_ms - 1, a));
+        }
         if let Some(effect) = effect {
             note!("for {lasts_ms} ms: {effect:?}");
             self.active.push((effect, now() + lasts_ms));

@@ -48,6 +48,8 @@ pub struct Message {
     pub sent_at: u64,
     /// The broker's reply, and when it came.
     pub outcome: Option<(Outcome, u64)>,
+    /// When a consumer last rejected it, which sends it on to the next queue.
+    pub rejected_at: u64,
     deliveries: u32,
     first_deliveries: u32,
     is_consumed: bool,
@@ -95,6 +97,7 @@ impl Ledger {
             length,
             sent_at,
             outcome: None,
+            rejected_at: 0,
             deliveries,
             first_deliveries,
             is_consumed: false,
@@ -174,15 +177,19 @@ impl Ledger {
         self.entries.borrow_mut().messages[id as usize].is_consumed = true;
     }
 
-    /// Notes that a client asks to delete the queue. The request may take effect until [`end_deletion`](Self::end_deletion).
-    pub fn begin_deletion(&self) {
-        self.entries.borrow_mut().deletions.push((now(), u64::MAX));
+    pub fn reject(&self, id: u64) {
+        self.entries.borrow_mut().messages[id as usize].rejected_at = now();
     }
 
-    pub fn end_deletion(&self) {
-        if let Some((_, end)) = self.entries.borrow_mut().deletions.last_mut() {
-            *end = now();
-        }
+    /// Notes that a client asks to delete the queue. The request may take effect until [`end_deletion`](Self::end_deletion).
+    pub fn begin_deletion(&self) -> usize {
+        let deletions = &mut self.entries.borrow_mut().deletions;
+        deletions.push((now(), u64::MAX));
+        deletions.len() - 1
+    }
+
+    pub fn end_deletion(&self, deletion: usize) {
+        self.entries.borrow_mut().deletions[deletion].1 = now();
     }
 
     /// How many confirms came in the time `from..to`.

@@ -9,6 +9,8 @@ use crate::plan::Plan;
 
 /// For this long after a node is back or a link is repaired, peers may still take the node for down.
 const RECONNECT_MS: u64 = 3_000;
+/// Without a fault, a message that was confirmed or rejected has passed all queues that expire it within this time.
+const CHAIN_MS: u64 = 6_000;
 
 /// A node is `None` where clients cannot know which one it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,19 +45,25 @@ impl Loss {
     pub fn applies(self, message: &Message, health: &Health, deletions: &[(u64, u64)]) -> bool {
         use Incident::*;
         let since_sent = |incidents: &[Incident], node| health.had(incidents, node, message.sent_at, u64::MAX);
-        let since_shortly_before = |incidents: &[Incident], node| {
-            health.had(incidents, node, message.sent_at.saturating_sub(RECONNECT_MS), u64::MAX)
+        let confirmed_at = message.outcome.map_or(message.sent_at, |(_, at)| at);
+        let around = |incidents: &[Incident], node, from: u64, to| {
+            health.had(incidents, node, from.saturating_sub(RECONNECT_MS), to)
         };
-        let confirmed_at = message.outcome.map_or(u64::MAX, |(_, at)| at);
+        let on_its_way = |incidents: &[Incident], node| {
+            around(incidents, node, message.sent_at, confirmed_at.max(message.rejected_at) + CHAIN_MS)
+        };
         match self {
             Loss::Disk(home) => since_sent(&[DiskLoss], home),
             Loss::Unsynced(home) => since_sent(&[PowerLoss], home),
             Loss::Deletion => deletions.iter().any(|(_, end)| *end >= message.sent_at),
-            Loss::CutOff => health.had(&[BadLink], None, message.sent_at.saturating_sub(RECONNECT_MS), confirmed_at),
-            Loss::TargetAway(home) => {
-                since_shortly_before(&[Down, Paused], home) || since_shortly_before(&[BadLink], None)
+            Loss::CutOff => {
+                around(&[BadLink], None, message.sent_at, confirmed_at)
+                    && deletions
+                        .iter()
+                        .any(|(begin, end)| *begin <= confirmed_at && around(&[BadLink], None, *begin, *end))
             }
-            Loss::AtMostOnce => since_shortly_before(&[Down, Paused, BadLink], None),
+            Loss::TargetAway(home) => on_its_way(&[Down, Paused], home) || on_its_way(&[BadLink], None),
+            Loss::AtMostOnce => on_its_way(&[Down, Paused, BadLink], None),
         }
     }
 }

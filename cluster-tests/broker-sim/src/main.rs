@@ -4,6 +4,7 @@
 //! Start at [`run`]. A seed draws a [`plan`]. [`workloads`] use the cluster through [`clients`] while [`faults`] break it,
 //! and a [`ledger`] accounts for each message. [`health`] and [`losses`] say what may be demanded at each moment.
 
+mod aim;
 mod clients;
 mod defects;
 mod faults;

@@ -42,6 +42,13 @@ pub enum Phase {
     Drain,
 }
 
+/// What a fault may be timed to interrupt.
+#[derive(Debug, Clone, Copy)]
+pub enum Action {
+    Publish,
+    Settle,
+}
+
 pub struct World {
     pub plan: Plan,
     pub nodes: Vec<RefCell<Node>>,
@@ -49,6 +56,8 @@ pub struct World {
     pub health: RefCell<Health>,
     pub phase: Cell<Phase>,
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
+    /// When a client last did each [`Action`].
+    pub acted_at: [Cell<u64>; 2],
     /// The fault that a script wants next.
     pub order: Cell<Option<Order>>,
     /// All feature flags are enabled.
@@ -69,6 +78,7 @@ impl World {
             health: RefCell::default(),
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
+            acted_at: Default::default(),
             order: Cell::new(None),
             duties: Cell::new(0),
             rng: RefCell::new(rng),
@@ -101,6 +111,10 @@ impl World {
     /// Sleeps for a random number of ms.
     pub async fn sleep(&self, ms: Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.number(ms))).await;
+    }
+
+    pub fn act(&self, action: Action) {
+        self.acted_at[action as usize].set(now());
     }
 
     pub fn is_publishing(&self) -> bool {

@@ -18,7 +18,7 @@ use crate::ledger::{Ledger, Outcome};
 use crate::node::{HOSTS, MQTT_PORT};
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::world::{Attempt, Phase, TICK, World};
+use crate::world::{Action, Attempt, Phase, TICK, World};
 
 pub const VERSION: Version = Version::V5;
 const EXPIRES_IN_A_DAY: [u8; 5] = [SESSION_EXPIRY, 0, 1, 0x51, 0x80];
@@ -199,6 +199,7 @@ impl Session {
                         note!("{} gets packet {packet_id}", self.client_id);
                         ledger.deliver(id, me, qos != Qos::Two);
                         ledger.consume(id);
+                        self.world.act(Action::Settle);
                     }
                     connection.ack(if qos == Qos::Two { Ack::Pubrec } else { Ack::Puback }, packet_id);
                 }
@@ -245,6 +246,7 @@ impl Session {
             if now() >= next_at {
                 if world.is_publishing() && flows.open.len() < Flows::WINDOW {
                     let (id, body) = ledger.send(me, world.number(0..200) as usize);
+                    world.act(Action::Publish);
                     flows.last_packet_id += 1;
                     connection.publish(&Publish { packet_id: flows.last_packet_id, payload: &body, ..publish });
                     flows.open.insert(flows.last_packet_id, Some((id, body)));

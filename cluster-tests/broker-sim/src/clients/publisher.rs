@@ -11,7 +11,7 @@ use crate::ledger::{Ledger, Outcome};
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::world::{Attempt, TICK, World};
+use crate::world::{Action, Attempt, TICK, World};
 
 struct Publisher {
     world: Rc<World>,
@@ -92,6 +92,7 @@ impl Publisher {
                 for length in (0..world.number(1..5)).map(|_| self.length()) {
                     if !is_leaving && sender.pending().len() < self.window && sender.can_send(length) {
                         let (id, body) = ledger.send(me, length);
+                        world.act(Action::Publish);
                         sender.send(id, &body, ledger.priority(id));
                     }
                 }

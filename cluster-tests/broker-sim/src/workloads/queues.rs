@@ -14,7 +14,7 @@ use crate::losses::Loss;
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::note;
-use crate::world::{Attempt, Phase, World};
+use crate::world::{Attempt, Phase, TICK, World};
 
 pub async fn start(world: &Rc<World>, name: &str, kind: QueueKind) {
     let members = world.pick(&[3, world.plan.nodes]);
@@ -84,7 +84,7 @@ async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
             return;
         }
         let node = world.any_node();
-        let _ = world.expect("a deletion", node, Some(Needs::AllNodes), delete(node, &queue, &ledger)).await;
+        let _ = world.expect("a deletion", node, Some(Needs::AllNodes), delete(&world, node, &queue, &ledger)).await;
         loop {
             let node = world.any_node();
             note!("{} is declared at {}", queue.name, HOSTS[node]);
@@ -96,13 +96,23 @@ async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
     }
 }
 
-/// A deletion without a reply may take effect at any later time, so it excuses all that follows.
-async fn delete(node: usize, queue: &Queue, ledger: &Ledger) -> Attempt {
+async fn delete(world: &Rc<World>, node: usize, queue: &Queue, ledger: &Rc<Ledger>) -> Attempt {
     let mut client = connect(node).await?;
     note!("{} is being deleted at {}", queue.name, HOSTS[node]);
-    ledger.begin_deletion();
-    client.call(QueueDelete { queue: short(&queue.name), ..Default::default() }).await?;
-    note!("{} is deleted", queue.name);
-    ledger.end_deletion();
-    Ok(())
+    let (deletion, began) = (ledger.begin_deletion(), now());
+    let result = client.call(QueueDelete { queue: short(&queue.name), ..Default::default() }).await;
+    if result.is_ok() {
+        note!("{} is deleted", queue.name);
+        ledger.end_deletion(deletion);
+    } else {
+        // Without a reply it may take effect until the cluster has been stable for long enough to do anything.
+        let (world, ledger) = (Rc::clone(world), Rc::clone(ledger));
+        tokio::task::spawn_local(async move {
+            while !world.is_overdue(node, Needs::AllNodes, began) {
+                tokio::time::sleep(TICK).await;
+            }
+            ledger.end_deletion(deletion);
+        });
+    }
+    Ok(result.map(drop)?)
 }
