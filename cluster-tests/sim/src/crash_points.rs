@@ -30,8 +30,8 @@ pub enum Point {
     SnapshotInstall,
     /// Changes of the metadata are applied, and nobody has heard.
     MetadataApplied,
-    /// Changes of a queue are applied, and no session has heard.
-    QueueConfirm,
+    /// Changes of a shelf are applied, and no client has heard.
+    ShelfApplied,
     /// Messages to other nodes are about to leave.
     Send,
 }
@@ -47,7 +47,7 @@ pub const POINTS: [Point; 11] = [
     Point::SnapshotWritten,
     Point::SnapshotInstall,
     Point::MetadataApplied,
-    Point::QueueConfirm,
+    Point::ShelfApplied,
     Point::Send,
 ];
 
@@ -64,7 +64,7 @@ impl Point {
             Point::SnapshotWritten => "snap.rename",
             Point::SnapshotInstall => "snap.install",
             Point::MetadataApplied => "meta.project",
-            Point::QueueConfirm => "queue.confirm",
+            Point::ShelfApplied => "queue.confirm",
             Point::Send => "peer.send",
         }
     }
@@ -148,6 +148,6 @@ impl World {
         (metadata && self.dies_at(node, Point::MetadataApplied))
             || (touched.iter().any(|group| *group != GroupId::METADATA)
                 && self.nodes[node].process.as_ref().is_some_and(says)
-                && self.dies_at(node, Point::QueueConfirm))
+                && self.dies_at(node, Point::ShelfApplied))
     }
 }

@@ -167,7 +167,7 @@ impl Directory {
     }
 }
 
-/// A lost member is replaced by one that votes when it has caught up: in one change in a queue's group; the metadata group
+/// A lost member is replaced by one that votes when it has caught up: in one change in a shelf's group; the metadata group
 /// removes the old one first.
 fn replacement(group: GroupId, node: usize, seat: &Seat, membership: &Membership) -> Vec<MemberChange> {
     let old = seat.lost.iter().filter(|lost| membership.member(**lost).is_some());

@@ -1,4 +1,4 @@
-//! Runs the simulation: `warren-sim run --seeds 0..1000 --profile ci`, `warren-sim replay --seed 7 --trace`.
+//! Runs the simulation of Raft and the metadata: `warren-sim run --seeds 0..1000 --profile ci`, `warren-sim replay --seed 7 --trace`.
 
 #![allow(clippy::disallowed_methods, reason = "tells how long runs took")]
 
@@ -21,7 +21,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Failing seeds after which a sweep stops.
 const MOST_FAILURES: usize = 20;
 
-/// A deterministic simulation of a Warren cluster.
+/// A deterministic simulation of Raft and the metadata.
 #[derive(Debug, Parser)]
 #[command(name = "warren-sim")]
 struct Arguments {
@@ -63,7 +63,7 @@ struct How {
     /// A deliberate defect, which must be found.
     #[arg(long, value_enum, default_value_t = Defect::None)]
     defect: Defect,
-    /// Look neither at the disks nor into queues: a defect shows only in what follows from it.
+    /// Do not look at the disks: a defect shows only in what follows from it.
     #[arg(long)]
     outcomes_only: bool,
 }
@@ -130,14 +130,13 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
     let seconds = began.elapsed().as_secs_f64();
     let f = &summary.stats;
     println!(
-        "{} seeds in {seconds:.1} s ({:.0} a minute), {} failed; {} events, {} virtual s, {} confirms, {} answers, {} reads, {} calls on registers ({} histories given up), {} process starts, {} snapshots, {} member changes, {} lost disks, {} lies of disks ({} found out), {} late copies, {} messages that died",
+        "{} seeds in {seconds:.1} s ({:.0} a minute), {} failed; {} events, {} virtual s, {} requests to shelves, {} reads, {} calls on registers ({} histories given up), {} process starts, {} snapshots, {} member changes, {} lost disks, {} lies of disks ({} found out)",
         summary.runs,
         summary.runs as f64 * 60.0 / seconds,
         summary.failures.len(),
         f.events,
         f.virtual_ms / 1000,
-        f.confirms,
-        f.settlements,
+        f.requests,
         f.reads,
         f.register_calls,
         f.register_unknown,
@@ -147,8 +146,6 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
         f.wipes,
         f.lies,
         f.lost_writes,
-        f.late_copies,
-        f.deaths,
     );
     let cut: Vec<String> = STEPS.iter().zip(f.cut_installs).map(|(step, count)| format!("{count} {step:?}")).collect();
     println!("receivers of snapshots died after these steps: {}", cut.join(", "));

@@ -18,7 +18,7 @@ const DEAD_US: u64 = 2_000_000;
 const PAUSE_US: u64 = 400_000;
 
 impl World {
-    /// A queue's group is to get a member more, or one fewer, or another one.
+    /// A shelf's group is to get a member more, or one fewer, or another one.
     pub(crate) fn wish_members(&mut self) {
         let group = self.faults.index(self.plan.groups.len());
         let group = self.plan.groups[group].group;
@@ -66,8 +66,8 @@ impl World {
         let Some(node) = (from..from + count).map(|n| n % count).find(|n| self.may_lose_disk(*n)) else { return };
         self.journal.note(self.now_us, &[24, node as u64], || format!("node {node} loses its disk"));
         self.wipes += 1;
-        if self.plan.groups.iter().any(|g| g.queue.idles) {
-            // A queue with idle times has a group that sleeps. Sleepers whose leader lost its disk wake when its node is
+        if self.plan.groups.iter().any(|g| g.workload.idles_ms.is_some()) {
+            // A group with idle times sleeps for long. Sleepers whose leader lost its disk wake when its node is
             // noticed to be down, and not before.
             self.crash(node);
             let noticed = self.plan.down_after_ms * 1000 + NOTICED_US;
@@ -174,7 +174,7 @@ impl World {
                 members,
                 version: MachineVersion(plan.version),
                 init: Bytes::new(),
-                machine: Member::new(group, &self.plan.queue(group), desk),
+                machine: Member::new(group, desk),
                 campaign: false,
             };
             if let Some(driver) = self.nodes[node].driver()

@@ -22,8 +22,8 @@ pub enum Stream {
     Append,
     /// Snapshots.
     Bulk,
-    /// What sessions and queues say.
-    Queue,
+    /// Requests of clients, and the replies.
+    Client,
 }
 
 /// A message under way.
@@ -90,7 +90,7 @@ impl Network {
             Envelope::Raft(Lane::Control, _) => (Stream::Control, true),
             Envelope::Raft(Lane::Append, _) => (Stream::Append, true),
             Envelope::Raft(Lane::Bulk, _) => (Stream::Bulk, true),
-            Envelope::ToGroup(..) | Envelope::ToSession(_) => (Stream::Queue, false),
+            Envelope::ToGroup(..) | Envelope::ToClient(..) => (Stream::Client, false),
         };
         let open = self.is_open(from, to);
         let lost = !self.calm && self.random.below(1_000_000) < self.plan.loss_ppm;

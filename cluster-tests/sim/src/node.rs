@@ -38,7 +38,7 @@ pub struct Process {
     /// What members said.
     pub out: Arc<Mutex<Vec<Said>>>,
     /// Nodes that it takes for dead.
-    pub down: Arc<Mutex<Vec<NodeId>>>,
+    pub down: Vec<NodeId>,
     /// When it last heard of each node.
     pub heard_us: Vec<u64>,
 }

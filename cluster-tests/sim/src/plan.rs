@@ -4,8 +4,8 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::driver::{DriverConfig, Fault as RaftFault};
 use warren_raft::log_store::{Member, MemberRole};
 
-use crate::queues::{DEAD_LETTERS, QueuePlan};
 use crate::random::{Random, mix};
+use crate::shelf;
 
 /// Which mix of runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -32,8 +32,6 @@ pub enum Defect {
     AckBeforeSync,
     /// A leader counts its own entries as durable when they are only handed over.
     CountUnsynced,
-    /// Queues do not sequence what sessions publish.
-    DroppedDedup,
     /// Verdicts about nodes do not wake groups that sleep.
     DeafSleepers,
     /// The metadata tree forgets requests that it has answered.
@@ -50,15 +48,9 @@ pub enum Defect {
     DeafToDoubt,
     /// What is lost of a snapshot on its way is not sent again.
     OneSnapshot,
-    /// Messages that were handed out before do not say so.
-    Unmarked,
-    /// Publishers tell their programs that a message is refused, and send it all the same.
-    SentThoughRefused,
     /// Reads of the metadata do not wait until the node knows that it has applied what they must see.
     UnfencedReads,
-    /// A worker says of dead messages that they have arrived when it has only sent them.
-    DeadLettersForgotten,
-    /// Snapshots of queues leave out the oldest entry that has to stay.
+    /// Snapshots of shelves leave out the oldest entry that has to stay.
     CutTooFar,
     /// Projections of the metadata stay what they were when a snapshot takes the tree's place.
     StaleProjections,
@@ -123,7 +115,7 @@ pub struct FaultWeights {
     pub nudge: u64,
     /// A wall clock jumps.
     pub clock: u64,
-    /// A queue's group is to get or lose a member, or both.
+    /// A shelf's group is to get or lose a member, or both.
     pub members: u64,
     /// The metadata group is to get or lose a member.
     pub metadata_members: u64,
@@ -144,8 +136,27 @@ pub struct GroupPlan {
     pub members: Vec<Member>,
     /// The machine version that it begins with.
     pub version: u16,
-    /// What it is, if it is a queue.
-    pub queue: QueuePlan,
+    /// What its clients do, if it is a shelf.
+    pub workload: Workload,
+}
+
+/// What the clients of a shelf do.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Workload {
+    /// How many there are.
+    pub clients: usize,
+    /// Pause between a client's bursts, on average.
+    pub every_ms: u64,
+    /// Values in a burst, at most.
+    pub burst: u64,
+    /// Bytes of a body, at most.
+    pub body_bytes: u64,
+    /// Values that a client leaves on the shelf, roughly.
+    pub backlog: u64,
+    /// The longest time to live, if some values have one.
+    pub ttl_ms: Option<u64>,
+    /// Length of the times in which all of them are silent, if there are any.
+    pub idles_ms: Option<u64>,
 }
 
 /// Everything that a seed decides.
@@ -179,16 +190,6 @@ pub struct Plan {
     pub driver: DriverConfig,
     /// Bytes of the cache of entries.
     pub cache_bytes: usize,
-    /// Publishers of each queue.
-    pub publishers: usize,
-    /// Pause between a publisher's bursts, on average.
-    pub publish_every_ms: u64,
-    /// Messages in a burst, at most.
-    pub burst: u64,
-    /// Bytes of a body, at most.
-    pub body_bytes: u64,
-    /// Consumers of each queue.
-    pub consumers: usize,
     /// Clients of the metadata tree.
     pub metadata_clients: usize,
     /// Clients of registers in the metadata tree.
@@ -292,11 +293,6 @@ fn lies(seed: u64, honest: DiskPlan, groups: &[GroupPlan]) -> DiskPlan {
 }
 
 impl Plan {
-    /// What a queue is.
-    pub fn queue(&self, group: GroupId) -> QueuePlan {
-        self.groups.iter().find(|g| g.group == group).map(|g| g.queue.clone()).unwrap_or_default()
-    }
-
     /// Whether any group's members change.
     pub fn changes_members(&self) -> bool {
         self.faults.members > 0 || self.faults.metadata_members > 0 || self.faults.wipe > 0
@@ -307,28 +303,29 @@ impl Plan {
         let r = &mut Random::part(seed, "plan");
         let wide = matches!(profile, Profile::Swarm | Profile::Wild);
         let nodes = r.pick(&[3, 3, 3, 4, 5]);
-        let (queues, faulty_ms) = match r.below(100) {
-            0..70 => (1, r.between(6_000, 14_000)),
-            70..95 => (r.between(2, 3), r.between(5_000, 9_000)),
-            _ => (4, r.between(4_000, 8_000)),
+        let (shelves, faulty_ms) = match r.below(100) {
+            0..50 => (1, r.between(6_000, 14_000)),
+            50..93 => (r.between(2, 3), r.between(5_000, 9_000)),
+            _ => (r.between(4, 5), r.between(4_000, 8_000)),
         };
         let faulty_ms = if wide { faulty_ms * r.between(1, 4) } else { faulty_ms };
         let metadata_clients = if r.chance(500) { r.between(1, 3) as usize } else { 0 };
         let old_nodes: Vec<usize> = if r.chance(300) { (0..nodes).filter(|_| r.chance(500)).collect() } else { vec![] };
         let upgrades = profile == Profile::Versions;
         let old_nodes = if upgrades { some(seed, nodes) } else { old_nodes };
-        let version = if old_nodes.is_empty() && r.between(1, 2) == 2 { warren_queues::quorum::LATEST.0 } else { 1 };
+        let version = if old_nodes.is_empty() && r.between(1, 2) == 2 { shelf::LATEST.0 } else { 1 };
         let mut groups = Vec::new();
         if metadata_clients > 0 {
             groups.push(group_plan(GroupId::METADATA, (0..nodes).collect(), 1));
         }
-        for n in 0..queues {
+        for n in 0..shelves {
             let mut on: Vec<usize> = (0..nodes).collect();
             r.shuffle(&mut on);
             if nodes > 3 && r.chance(500) {
                 on.truncate(3);
             }
-            groups.push(group_plan(GroupId(10 + n), on, version));
+            let group = GroupId(10 + n);
+            groups.push(GroupPlan { workload: workload(seed, group), ..group_plan(group, on, version) });
         }
         let latency = r.spread(100, if wide { 20_000 } else { 4_000 });
         let network = NetworkPlan {
@@ -357,8 +354,6 @@ impl Plan {
         let down_after_ms = r.spread(300, 3_000);
         let driver = driver_config(seed, defect, r);
         let cache_bytes = r.spread(256, 1 << 20) as usize;
-        let queue = QueuePlan::plain(r.chance(300).then(|| r.between(1, 20) as u32), r.spread(500, 5_000));
-        plan_queues(seed, &queue, &old_nodes, &mut groups);
         Plan {
             seed,
             nodes,
@@ -381,11 +376,6 @@ impl Plan {
             down_after_ms,
             driver,
             cache_bytes,
-            publishers: r.between(1, 3) as usize,
-            publish_every_ms: r.spread(20, 400),
-            burst: r.spread(1, 16),
-            body_bytes: r.spread(16, 4_000),
-            consumers: r.between(1, 3) as usize,
             metadata_clients,
             register_clients: register_clients(seed, metadata_clients),
             compare_every: r.spread(8, 128),
@@ -400,26 +390,22 @@ fn group_plan(group: GroupId, on: Vec<usize>, version: u16) -> GroupPlan {
         node: node_id(*node),
         role: MemberRole::Voter,
     };
-    GroupPlan { group, members: on.iter().map(member).collect(), version, queue: QueuePlan::default() }
+    GroupPlan { group, members: on.iter().map(member).collect(), version, workload: Workload::default() }
 }
 
-/// Makes each queue what the seed wants it to be. The first one that has dead messages sends them to one more queue.
-fn plan_queues(seed: u64, plain: &QueuePlan, old_nodes: &[usize], groups: &mut Vec<GroupPlan>) {
-    let mut dead = None;
-    for group in groups.iter_mut().filter(|g| g.group != GroupId::METADATA) {
-        let is_newest = old_nodes.is_empty() && group.version > 1;
-        group.queue = plain.clone().full(seed, group.group, is_newest);
-        if group.queue.dead_letters_to.is_some() {
-            if dead.is_some() {
-                (group.queue.dead_letters_to, group.queue.config.dead_letter) = (None, None);
-                continue;
-            }
-            let on = group.members.iter().map(|m| (m.node.0 - node_id(0).0) as usize).collect();
-            let target = group_plan(DEAD_LETTERS, on, group.version);
-            dead = Some(GroupPlan { queue: plain.of_dead_letters(), ..target });
-        }
+/// In half of the runs all shelves have idle times.
+fn workload(seed: u64, group: GroupId) -> Workload {
+    let idles = Random::part(seed, "idle times").chance(500);
+    let mut r = Random::part(mix(&[seed, group.0]), "workload");
+    Workload {
+        clients: r.between(2, 5) as usize,
+        every_ms: r.spread(20, 300),
+        burst: r.spread(1, 16),
+        body_bytes: r.spread(16, 4_000),
+        backlog: r.spread(1, 200),
+        ttl_ms: r.chance(400).then(|| r.spread(100, 4_000)),
+        idles_ms: idles.then(|| r.spread(300, 2_000)),
     }
-    groups.extend(dead);
 }
 
 fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
@@ -452,14 +438,10 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
         Defect::DeafToDoubt => Some(RaftFault::SkipLogVerification),
         Defect::OneSnapshot => Some(RaftFault::NoSnapshotRetry),
         Defect::None
-        | Defect::DroppedDedup
         | Defect::ForgottenRequests
         | Defect::OldSelf
         | Defect::LostForEver
-        | Defect::Unmarked
-        | Defect::SentThoughRefused
         | Defect::UnfencedReads
-        | Defect::DeadLettersForgotten
         | Defect::CutTooFar
         | Defect::StaleProjections => None,
     };

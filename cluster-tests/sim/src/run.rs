@@ -5,18 +5,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queues::quorum::Overview;
 
-use crate::client::{Client, Consumer, Habits, MetadataClient, Publisher, RegisterClient};
+use crate::client::{Client, MetadataClient, RegisterClient, ShelfClient};
 use crate::crash_points::POINTS;
 use crate::installs::STEPS;
-use crate::member::Member;
+use crate::member::{Member, TreeMember};
 use crate::plan::{Defect, Plan, Profile};
 use crate::random::{Random, mix};
+use crate::shelf::Shelf;
 use crate::world::World;
 
-/// Time in which everything must come to rest when the faults are over, counted from the last message that a consumer
-/// settled: a long backlog takes its time.
+/// Time in which everything must come to rest when the faults are over, counted from the last request that a shelf
+/// acknowledged: a long backlog takes its time.
 const PEACE_US: u64 = 30_000_000;
 
 /// How a run is watched.
@@ -24,7 +24,7 @@ const PEACE_US: u64 = 30_000_000;
 pub struct Watch {
     /// Print every event.
     pub trace: bool,
-    /// Look inside: compare with the disks at once what is promised or committed, and with the queue what a publish adds.
+    /// Look inside: compare with the disks at once what is promised or committed.
     /// Without, a defect shows only in what follows from it.
     pub inside: bool,
 }
@@ -55,10 +55,8 @@ pub struct RunStats {
     pub events: u64,
     /// Virtual time in ms.
     pub virtual_ms: u64,
-    /// Publishes confirmed.
-    pub confirms: u64,
-    /// Messages that a consumer settled.
-    pub settlements: u64,
+    /// Requests that shelves acknowledged.
+    pub requests: u64,
     /// Reads served.
     pub reads: u64,
     /// Calls on shared registers.
@@ -69,10 +67,6 @@ pub struct RunStats {
     pub lives: u64,
     /// Groups whose disk holds a snapshot at the end, over all nodes.
     pub snapshots: u64,
-    /// Publishes of sessions that were gone.
-    pub late_copies: u64,
-    /// Messages that left their queue unconsumed.
-    pub deaths: u64,
     /// Members that joined or left.
     pub changes: u64,
     /// Disks that were lost.
@@ -100,15 +94,12 @@ impl RunStats {
     pub fn add(&mut self, other: &RunStats) {
         self.events += other.events;
         self.virtual_ms += other.virtual_ms;
-        self.confirms += other.confirms;
-        self.settlements += other.settlements;
+        self.requests += other.requests;
         self.reads += other.reads;
         self.register_calls += other.register_calls;
         self.register_unknown += other.register_unknown;
         self.lives += other.lives;
         self.snapshots += other.snapshots;
-        self.late_copies += other.late_copies;
-        self.deaths += other.deaths;
         self.changes += other.changes;
         self.wipes += other.wipes;
         self.lies += other.lies;
@@ -178,7 +169,7 @@ pub(crate) enum Unrest {
     Service(GroupId),
     Members(GroupId),
     NoLeader(GroupId),
-    Messages(GroupId, usize),
+    Values(GroupId, usize),
     NoMember(GroupId, usize),
     Differs(GroupId, usize),
     Clients,
@@ -207,26 +198,20 @@ impl World {
                 }
                 continue;
             }
-            let publishers = if group.queue.takes_dead { 0 } else { plan.publishers };
-            for n in 0..publishers {
-                let client = Publisher::new(group, members.clone(), part(1, n), &plan);
-                self.add_client(Client::Publisher(Box::new(client)));
-            }
-            // The first consumer always attaches, so that the queue drains.
-            for n in 0..plan.consumers {
-                let mut r = part(2, n);
-                let gets = n > 0 && r.chance(250) && !group.queue.config.single_active;
-                let habits = Habits {
-                    prefetch: if gets { 0 } else { r.spread(1, 100) as u32 },
-                    returns: r.pick(&[0, 20, 200]),
-                    discards: r.pick(&[0, 0, 50]),
-                    leaves: r.pick(&[0, 5, 20]),
-                    purges: r.pick(&[0, 0, 0, 0, 0, 2]),
-                };
-                let client = Consumer::new(group.group, members.clone(), r, habits);
-                self.add_client(Client::Consumer(Box::new(client)));
+            for n in 0..group.workload.clients {
+                let client = ShelfClient::new(self.seats.len() as u64, group, members.clone(), part(1, n));
+                self.add_client(Client::Shelf(Box::new(client)));
             }
         }
+    }
+
+    /// How many requests the clients of shelves know to be applied.
+    fn acknowledged(&self) -> u64 {
+        let of = |client: &Client| match client {
+            Client::Shelf(client) => client.acknowledged(),
+            Client::Metadata(_) | Client::Registers(_) => 0,
+        };
+        self.seats.iter().map(|seat| of(&seat.client)).sum()
     }
 
     /// Fewer nodes than any group needs for a majority to be left.
@@ -251,9 +236,9 @@ impl World {
         let mut until = self.now_us + PEACE_US;
         let mut replied = 0;
         loop {
-            let now_settled: u64 = self.judge.lock().queues().map(|(_, book)| book.settlements()).sum();
-            if now_settled > replied {
-                (replied, until) = (now_settled, self.now_us + PEACE_US);
+            let acknowledged = self.acknowledged();
+            if acknowledged > replied {
+                (replied, until) = (acknowledged, self.now_us + PEACE_US);
             }
             match self.look_for_service().or_else(|| self.unrest()) {
                 None => return,
@@ -276,9 +261,8 @@ impl World {
             }
             let Some((leader, status)) = self.leader(group) else { return Some(Unrest::NoLeader(group)) };
             let Some(member) = self.nodes[leader].member(group) else { continue };
-            let holds = |overview: Overview| overview.messages + overview.dead > 0;
-            if member.queue().is_some_and(|queue| holds(queue.state().overview())) {
-                return Some(Unrest::Messages(group, leader));
+            if member.shelf().is_some_and(|shelf| shelf.count() > 0) {
+                return Some(Unrest::Values(group, leader));
             }
             for node in 0..self.nodes.len() {
                 match self.status(node, group) {
@@ -308,9 +292,9 @@ impl World {
             Unrest::Service(group) => format!("group {group} does not serve: {:#?}", self.statuses(group)),
             Unrest::Members(group) => format!("group {group} still changes its members: {:#?}", self.statuses(group)),
             Unrest::NoLeader(group) => format!("group {group} has no leader: {:#?}", self.statuses(group)),
-            Unrest::Messages(group, leader) => {
-                let overview = self.nodes[leader].member(group).and_then(Member::queue).map(|q| q.state().overview());
-                format!("group {group} is not drained: {overview:?}, {}", self.open_clients())
+            Unrest::Values(group, leader) => {
+                let count = self.nodes[leader].member(group).and_then(Member::shelf).map_or(0, Shelf::count);
+                format!("group {group} still holds {count} values: {}", self.open_clients())
             }
             Unrest::NoMember(group, node) => format!("group {group} has no member on node {node}"),
             Unrest::Differs(group, node) => {
@@ -321,7 +305,7 @@ impl World {
     }
 
     fn open_clients(&self) -> String {
-        let open = self.seats.iter().filter(|seat| !seat.client.is_idle() || seat.session.is_none());
+        let open = self.seats.iter().filter(|seat| !seat.client.is_idle() || seat.node.is_none());
         open.map(|seat| seat.client.describe()).collect::<Vec<_>>().join("; ")
     }
 
@@ -345,21 +329,20 @@ impl World {
                 if let Err(what) = member.check() {
                     self.wrong(|| format!("group {group} on node {node}: {what}"));
                 }
-                if let Some(tree) = member.tree() {
-                    let tree = tree.tree();
-                    for seat in &self.seats {
-                        if let Client::Metadata(client) = &seat.client
-                            && let Err(what) = client.compare(&tree)
-                        {
-                            self.wrong(|| format!("at the end on node {node}: {what}"));
-                        }
+                let tree = member.tree().map(TreeMember::tree);
+                for seat in &self.seats {
+                    let compared = match (&seat.client, &tree, member.shelf()) {
+                        (Client::Metadata(client), Some(tree), _) => client.compare(tree),
+                        (Client::Shelf(client), _, Some(shelf)) => client.compare(group, shelf),
+                        _ => Ok(()),
+                    };
+                    if let Err(what) = compared {
+                        self.wrong(|| format!("at the end on node {node}: {what}"));
                     }
                 }
             }
         }
-        let mut judge = self.judge.lock();
-        judge.check_drained();
-        judge.check_registers();
+        self.judge.lock().check_registers();
     }
 
     fn report(&self, seed: u64) -> Report {
@@ -371,6 +354,7 @@ impl World {
             register_unknown,
             events: self.journal.events(),
             virtual_ms: self.now_us / 1000,
+            requests: self.acknowledged(),
             reads: self.reads_done,
             lives: self.nodes.iter().map(|n| n.lives).sum(),
             changes: self.directory.changed(),
@@ -384,19 +368,13 @@ impl World {
             slowest_rest_ms: self.slowest_rest_us / 1000,
             ..RunStats::default()
         };
-        for (_, book) in judge.queues() {
-            stats.confirms += book.confirms();
-            stats.settlements += book.settlements();
-            stats.late_copies += book.late_copies;
-            stats.deaths += book.deaths();
-        }
         for group in &self.plan.groups {
             let raised = self.leader(group.group).is_some_and(|(_, status)| status.version.0 > group.version);
             stats.raises += u64::from(raised);
             let has = |n: &&crate::node::Node| n.disk.snapshot_size(group.group).0 > 0;
             stats.snapshots += self.nodes.iter().filter(has).count() as u64;
         }
-        let digest = mix(&[self.journal.digest(), stats.confirms, stats.settlements, stats.events]);
+        let digest = mix(&[self.journal.digest(), stats.requests, stats.events]);
         Report { seed, wrong: judge.verdict().map(str::to_owned), digest, stats }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId, SessionRef};
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::driver::{Driver, EntryCache, Event, GroupSpec, GroupStatus, Output, Work, WorkDone};
 use warren_raft::log_store::LogStore;
 use warren_raft::machine::Role;
@@ -18,11 +18,12 @@ use crate::journal::Journal;
 use crate::judge::{Judge, SharedJudge};
 use crate::liveness::{SLOW_DISK, Service};
 use crate::member::{Desk, Member, Said};
-use crate::message::{Ask, Envelope, QueueEvent, ToSession, worker_of};
+use crate::message::{Envelope, ShelfReply};
 use crate::network::{Arrivals, Network, Packet};
 use crate::node::{Node, Process};
 use crate::plan::{Defect, Plan, node_id};
 use crate::random::Random;
+use crate::shelf;
 
 /// Time between two ticks of a driver.
 pub(crate) const TICK_US: u64 = 100_000;
@@ -43,7 +44,7 @@ pub(crate) enum Happening {
     Work { node: usize, life: u64, work: Box<Work> },
     /// A client's turn.
     Turn { client: usize, turn: u64 },
-    /// A client opens a session somewhere.
+    /// A client connects to some node.
     Connect { client: usize },
     /// The sender of lost messages notices.
     Lost { node: usize, life: u64, to: usize },
@@ -91,7 +92,8 @@ impl Ord for Due {
 
 pub(crate) struct Seat {
     pub client: Client,
-    pub session: Option<(SessionRef, usize)>,
+    /// The node that it is connected to.
+    pub node: Option<usize>,
     turn: u64,
 }
 
@@ -137,8 +139,6 @@ pub struct World {
     chance: Random,
     queue: BinaryHeap<Reverse<Due>>,
     seq: u64,
-    sessions: BTreeMap<SessionRef, usize>,
-    next_session: u64,
     reads: BTreeMap<u64, PendingRead>,
     next_read: u64,
     /// Reads that got a reply.
@@ -177,8 +177,6 @@ impl World {
             chance: Random::part(seed, "world"),
             queue: BinaryHeap::new(),
             seq: 0,
-            sessions: BTreeMap::new(),
-            next_session: 0,
             reads: BTreeMap::new(),
             next_read: 0,
             reads_done: 0,
@@ -196,9 +194,6 @@ impl World {
     fn create_groups(&mut self) {
         for g in 0..self.plan.groups.len() {
             let plan = self.plan.groups[g].clone();
-            if plan.group != GroupId::METADATA {
-                self.judge.lock().open_queue(plan.group, &plan.queue);
-            }
             for (n, member) in plan.members.iter().enumerate() {
                 let Some(node) = self.nodes.iter().position(|node| node.id == member.node) else { continue };
                 let Some(desk) = self.desk(node, member.uid) else { continue };
@@ -208,7 +203,7 @@ impl World {
                     members: plan.members.clone(),
                     version: MachineVersion(plan.version),
                     init: bytes::Bytes::new(),
-                    machine: Member::new(plan.group, &plan.queue, desk),
+                    machine: Member::new(plan.group, desk),
                     campaign: n == 0,
                 };
                 if let Some(driver) = self.nodes[node].driver()
@@ -231,7 +226,7 @@ impl World {
 
     /// Adds a client, which connects soon.
     pub(crate) fn add_client(&mut self, client: Client) {
-        self.seats.push(Seat { client, session: None, turn: 0 });
+        self.seats.push(Seat { client, node: None, turn: 0 });
         let client = self.seats.len() - 1;
         let soon = self.chance.below(100_000);
         self.after(soon, Happening::Connect { client });
@@ -361,38 +356,35 @@ impl World {
                 }
                 self.settle(to);
             }
-            Envelope::ToSession(said) => self.tell_session(to, said),
+            Envelope::ToClient(client, reply) => self.tell_client(to, client, reply),
         }
     }
 
-    fn tell_session(&mut self, node: usize, said: ToSession) {
-        self.journal.note(self.now_us, &[3, node as u64, said.session.id, said.group.0], || {
-            format!("session {} on {node} hears of group {}: {:?}", said.session.id, said.group, said.event)
+    fn tell_client(&mut self, node: usize, number: u64, reply: ShelfReply) {
+        self.journal
+            .note(self.now_us, &[3, node as u64, number], || format!("client {number} on {node} hears {reply:?}"));
+        let waits =
+            |seat: &Seat| seat.node == Some(node) && matches!(&seat.client, Client::Shelf(c) if c.number() == number);
+        let Some(client) = self.seats.iter().position(waits) else { return };
+        self.with_client(client, |client, turn| {
+            if let Client::Shelf(client) = client {
+                client.hear(reply, turn);
+            }
         });
-        if let Some(source) = worker_of(said.session) {
-            if let Some(driver) = self.nodes[node].driver() {
-                driver.requests(source, [Ask::WorkerHears(said)]);
-            }
-            self.settle(node);
-            return;
-        }
-        let Some(client) = self.sessions.get(&said.session).copied() else {
-            // Whoever watches over a session that is not there any more has to know.
-            if matches!(said.event, QueueEvent::LeaderChanged | QueueEvent::Deliver { .. }) {
-                let to = said.from;
-                self.send(node, to, Envelope::ToGroup(said.group, Ask::SessionGone(said.session)));
-            }
-            return;
-        };
-        self.with_client(client, |client, turn| client.hear(said, turn));
     }
 
     /// Lets a client do something, and sends what it says.
     fn with_client<R>(&mut self, client: usize, f: impl FnOnce(&mut Client, &mut Turn<'_>) -> R) -> Option<R> {
         let seat = &mut self.seats[client];
-        let (_, node) = seat.session?;
+        let node = seat.node?;
         let mut out = Vec::new();
-        let mut turn = Turn { now_us: self.now_us, judge: &self.judge, finishing: self.finishing, out: &mut out };
+        let mut turn = Turn {
+            now_us: self.now_us,
+            node: self.nodes[node].id,
+            judge: &self.judge,
+            finishing: self.finishing,
+            out: &mut out,
+        };
         let result = f(&mut seat.client, &mut turn);
         for (to, group, ask) in out {
             self.send(node, to, Envelope::ToGroup(group, ask));
@@ -416,7 +408,7 @@ impl World {
         if self.seats[client].turn != turn {
             return;
         }
-        let Some((_, node)) = self.seats[client].session else { return };
+        let Some(node) = self.seats[client].node else { return };
         self.journal.note(self.now_us, &[4, client as u64], || format!("client {client}'s turn"));
         let now_ms = self.nodes[node].clock_ms(self.now_us);
         let process = self.nodes[node].process.as_ref();
@@ -425,8 +417,7 @@ impl World {
             .and_then(|m| Some((m.tree()?.tree(), process?.driver.status(GroupId::METADATA)?.leader)));
         let member = self.directory.uid(GroupId::METADATA, node).is_some();
         let next = self.with_client(client, |client, turn| match client {
-            Client::Publisher(c) => c.step(turn),
-            Client::Consumer(c) => c.step(turn),
+            Client::Shelf(c) => c.step(turn),
             Client::Metadata(c) => match &tree {
                 Some((tree, leader)) => c.step(tree, *leader, now_ms, turn),
                 None if member => Next::After(TICK_US),
@@ -440,46 +431,37 @@ impl World {
         });
         match next {
             Some(Next::After(us)) => self.after(us, Happening::Turn { client, turn }),
-            Some(Next::Close) => self.close(client, true),
+            Some(Next::Close) => self.close(client),
             None => {}
         }
     }
 
-    /// A client's session ends. With `tell`, its node says so to whom the client takes for the leader.
-    fn close(&mut self, client: usize, tell: bool) {
+    /// A client loses its connection, and connects again later.
+    fn close(&mut self, client: usize) {
         let seat = &mut self.seats[client];
         seat.turn += 1;
-        let Some((session, node)) = seat.session.take() else { return };
-        let (group, leader) = (seat.client.group(), seat.client.leader());
-        self.sessions.remove(&session);
-        self.journal.note(self.now_us, &[5, client as u64], || format!("client {client} loses session {}", session.id));
-        if let Some(leader) = leader.filter(|_| tell) {
-            self.send(node, leader, Envelope::ToGroup(group, Ask::SessionGone(session)));
-        }
+        let Some(node) = seat.node.take() else { return };
+        self.journal.note(self.now_us, &[5, client as u64], || format!("client {client} leaves {node}"));
         let gone = self.chance.between(20_000, 600_000);
         self.after(gone, Happening::Connect { client });
     }
 
     fn connect(&mut self, client: usize) {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.nodes[*n].is_up()).collect();
-        if up.is_empty() || self.seats[client].session.is_some() {
-            if self.seats[client].session.is_none() {
+        if up.is_empty() || self.seats[client].node.is_some() {
+            if self.seats[client].node.is_none() {
                 self.after(200_000, Happening::Connect { client });
             }
             return;
         }
         let node = up[self.chance.index(up.len())];
-        self.next_session += 1;
-        let session = SessionRef { node: self.nodes[node].id, incarnation: self.life(node), id: self.next_session };
-        self.journal.note(self.now_us, &[6, client as u64, node as u64], || {
-            format!("client {client} opens session {} on {node}", session.id)
-        });
-        self.sessions.insert(session, client);
+        self.journal
+            .note(self.now_us, &[6, client as u64, node as u64], || format!("client {client} connects to {node}"));
         let seat = &mut self.seats[client];
-        seat.session = Some((session, node));
+        seat.node = Some(node);
         seat.turn += 1;
         let turn = seat.turn;
-        self.with_client(client, |client, turn| client.connected(session, turn));
+        seat.client.connected();
         let soon = self.chance.below(20_000);
         self.after(soon, Happening::Turn { client, turn });
     }
@@ -496,9 +478,8 @@ impl World {
             me,
             disk: self.nodes[node].disk.clone(),
             out: process.out.clone(),
-            down: process.down.clone(),
             judge: self.judge.clone(),
-            max_version: if self.is_old(node) { 1 } else { warren_queues::quorum::LATEST.0 },
+            max_version: if self.is_old(node) { MachineVersion(1) } else { shelf::LATEST },
             compare_every: self.plan.compare_every,
             defect: self.plan.defect,
         })
@@ -522,7 +503,7 @@ impl World {
             driver,
             cache,
             out: Arc::default(),
-            down: Arc::default(),
+            down: Vec::new(),
             heard_us: vec![self.now_us; count],
         });
         self.journal.note(self.now_us, &[7, node as u64], || format!("node {node} starts, life {life}"));
@@ -543,7 +524,7 @@ impl World {
         for record in records {
             let group = record.group;
             let Some(desk) = self.desk(node, record.me) else { return };
-            let machine = Member::new(group, &self.plan.queue(group), desk);
+            let machine = Member::new(group, desk);
             if let Some(driver) = self.nodes[node].driver()
                 && let Err(error) = driver.recover(record, machine)
             {
@@ -572,8 +553,8 @@ impl World {
         self.nodes[node].stalled_until_us = self.now_us;
         self.network.died(self.now_us, node);
         for client in 0..self.seats.len() {
-            if self.seats[client].session.is_some_and(|(_, on)| on == node) {
-                self.close(client, false);
+            if self.seats[client].node == Some(node) {
+                self.close(client);
             }
         }
     }
@@ -667,7 +648,7 @@ impl World {
                 process.heard_us[other] = self.now_us;
             }
             let silent = self.now_us - process.heard_us[other] > self.plan.down_after_ms * 1000;
-            let mut down = process.down.lock();
+            let down = &mut process.down;
             let known = down.contains(&id);
             if silent && !known {
                 down.push(id);
@@ -678,15 +659,11 @@ impl World {
             }
         }
         for (id, up) in verdicts {
-            let groups: Vec<GroupId> = self.plan.groups.iter().map(|g| g.group).collect();
             let Some(driver) = self.nodes[node].driver() else { return };
             if up {
                 driver.peer_up(id);
             } else {
                 driver.peer_down(id);
-            }
-            for group in groups {
-                driver.requests(group, [Ask::NodesChanged]);
             }
         }
     }
@@ -874,18 +851,12 @@ impl World {
         let said = std::mem::take(&mut *process.out.lock());
         for said in said {
             match said {
-                Said::ToSession(to) => self.send(node, to.session.node, Envelope::ToSession(to)),
-                Said::ToLeader(group, ask) => {
-                    if let Some((leader, _)) = self.leader(group) {
-                        self.send(node, self.nodes[leader].id, Envelope::ToGroup(group, ask));
-                    }
-                }
-                Said::ToMember(to, group, ask) => self.send(node, to, Envelope::ToGroup(group, ask)),
+                Said::ToClient { node: to, client, reply } => self.send(node, to, Envelope::ToClient(client, reply)),
                 Said::Replied { origin, seq, index, reply } => {
                     let waits = |seat: &Seat| match &seat.client {
-                        Client::Metadata(c) => c.origin() == origin && seat.session.is_some_and(|(_, on)| on == node),
-                        Client::Registers(c) => c.origin() == origin && seat.session.is_some_and(|(_, on)| on == node),
-                        _ => false,
+                        Client::Metadata(c) => c.origin() == origin && seat.node == Some(node),
+                        Client::Registers(c) => c.origin() == origin && seat.node == Some(node),
+                        Client::Shelf(_) => false,
                     };
                     let Some(client) = self.seats.iter().position(waits) else { continue };
                     let Some(tree) = self.nodes[node].member(GroupId::METADATA).and_then(Member::tree) else {
@@ -895,7 +866,7 @@ impl World {
                     let replied = self.with_client(client, |client, turn| match client {
                         Client::Metadata(c) => c.replied(seq, &reply, &tree, turn),
                         Client::Registers(c) => c.replied(seq, &reply, turn),
-                        _ => false,
+                        Client::Shelf(_) => false,
                     });
                     if replied == Some(true) {
                         self.judge.lock().acknowledged(GroupId::METADATA, index);

@@ -1,25 +1,24 @@
-//! Programs that use the cluster: publishers, consumers and writers of metadata, each connected to one node.
+//! Programs that use the cluster: clients of shelves and of the metadata, each connected to one node.
 
-mod aim;
-mod consumer;
 mod metadata;
-mod publisher;
 mod registers;
+mod shelf;
 
-use warren_proto::ids::{GroupId, NodeId, SessionRef};
+use warren_proto::ids::{GroupId, NodeId};
 
-pub use consumer::{Consumer, Habits};
 pub use metadata::MetadataClient;
-pub use publisher::Publisher;
 pub use registers::{Reading, RegisterClient};
+pub use shelf::ShelfClient;
 
 use crate::judge::SharedJudge;
-use crate::message::{Ask, ToSession};
+use crate::message::Ask;
 
 /// What a client may use while it has its turn.
 pub struct Turn<'a> {
     /// Now.
     pub now_us: u64,
+    /// The node that it is connected to.
+    pub node: NodeId,
     /// The judge.
     pub judge: &'a SharedJudge,
     /// Whether the faults are over: finish what is open, begin nothing.
@@ -40,16 +39,14 @@ impl Turn<'_> {
 pub enum Next {
     /// Its next turn comes after this time.
     After(u64),
-    /// It closes its session, and opens another later.
+    /// It disconnects, and connects to any node later.
     Close,
 }
 
 /// A client of any kind.
 pub enum Client {
-    /// Publishes to a queue.
-    Publisher(Box<Publisher>),
-    /// Consumes from a queue.
-    Consumer(Box<Consumer>),
+    /// Puts values on a shelf and releases them.
+    Shelf(Box<ShelfClient>),
     /// Writes metadata.
     Metadata(Box<MetadataClient>),
     /// Uses registers in the metadata tree that others use too.
@@ -57,30 +54,19 @@ pub enum Client {
 }
 
 impl Client {
-    /// It is connected to a node, with this session.
-    pub fn connected(&mut self, session: SessionRef, turn: &mut Turn<'_>) {
+    /// It is connected to a node.
+    pub fn connected(&mut self) {
         match self {
-            Client::Publisher(c) => c.connected(session, turn),
-            Client::Consumer(c) => c.connected(session, turn),
+            Client::Shelf(c) => c.connected(),
             Client::Metadata(c) => c.connected(),
             Client::Registers(c) => c.connected(),
-        }
-    }
-
-    /// A queue says something.
-    pub fn hear(&mut self, said: ToSession, turn: &mut Turn<'_>) {
-        match self {
-            Client::Publisher(c) => c.hear(said, turn),
-            Client::Consumer(c) => c.hear(said, turn),
-            Client::Metadata(_) | Client::Registers(_) => {}
         }
     }
 
     /// Whether everything that it began is finished.
     pub fn is_idle(&self) -> bool {
         match self {
-            Client::Publisher(c) => c.is_idle(),
-            Client::Consumer(c) => c.is_idle(),
+            Client::Shelf(c) => c.is_idle(),
             Client::Metadata(c) => c.is_idle(),
             Client::Registers(c) => c.is_idle(),
         }
@@ -89,28 +75,9 @@ impl Client {
     /// What is open, for a report.
     pub fn describe(&self) -> String {
         match self {
-            Client::Publisher(c) => c.describe(),
-            Client::Consumer(c) => c.describe(),
+            Client::Shelf(c) => c.describe(),
             Client::Metadata(c) => c.describe(),
             Client::Registers(c) => c.describe(),
-        }
-    }
-
-    /// The queue that it uses.
-    pub fn group(&self) -> GroupId {
-        match self {
-            Client::Publisher(c) => c.group(),
-            Client::Consumer(c) => c.group(),
-            Client::Metadata(_) | Client::Registers(_) => GroupId::METADATA,
-        }
-    }
-
-    /// Whom it takes for the leader.
-    pub fn leader(&self) -> Option<NodeId> {
-        match self {
-            Client::Publisher(c) => c.leader(),
-            Client::Consumer(c) => c.leader(),
-            Client::Metadata(_) | Client::Registers(_) => None,
         }
     }
 }

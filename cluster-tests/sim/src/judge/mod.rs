@@ -1,9 +1,6 @@
 //! What must hold, whatever happens. The judge sees every node, every disk and every client at once.
 
-mod departures;
 mod finding;
-mod ledger;
-mod queue_book;
 mod raft_book;
 mod register_book;
 
@@ -16,14 +13,11 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind};
 use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{HardState, LogStore};
 
-pub use departures::Departures;
 pub use finding::Finding;
-pub use queue_book::{Enqueued, QueueBook};
 use raft_book::RaftBook;
 pub use register_book::RegisterBook;
 
 use crate::disk::{Forgetting, Held, SimDisk};
-use crate::queues::QueuePlan;
 
 /// The judge, as members of all nodes hold it.
 pub type SharedJudge = Arc<Mutex<Judge>>;
@@ -48,13 +42,12 @@ pub struct Judge {
     wrong: Option<String>,
     disks: Disks,
     groups: BTreeMap<GroupId, RaftBook>,
-    queues: BTreeMap<GroupId, QueueBook>,
     registers: RegisterBook,
     /// Members whose disks have forgotten something, and up to where those that found out know that they have.
     forgetful: BTreeMap<MemberUid, Gap>,
     /// Members that are gone with their disks.
     lost: BTreeSet<MemberUid>,
-    /// Whether it compares what nodes do with their disks and queues at once; see [`Watch`](crate::run::Watch).
+    /// Whether it compares what nodes do with their disks at once; see [`Watch`](crate::run::Watch).
     looks_inside: bool,
 }
 
@@ -96,50 +89,6 @@ impl Judge {
 
     fn group(&mut self, group: GroupId) -> &mut RaftBook {
         self.groups.entry(group).or_default()
-    }
-
-    /// The first member applied a publish.
-    pub fn enqueued(&mut self, group: GroupId, uid: u64, enqueued: &Enqueued<'_>) {
-        let result = self.queue(group).enqueued(uid, enqueued);
-        if self.looks_inside {
-            self.check(group, result);
-        }
-    }
-
-    /// Opens the book of a queue.
-    pub fn open_queue(&mut self, group: GroupId, plan: &QueuePlan) {
-        self.queues.insert(group, QueueBook::new(group, plan));
-    }
-
-    /// The book of a queue.
-    pub fn queue(&mut self, group: GroupId) -> &mut QueueBook {
-        self.queues.entry(group).or_insert_with(|| QueueBook::new(group, &QueuePlan::default()))
-    }
-
-    /// Something that a client sees of a queue, which must be as the book says.
-    pub fn seen(&mut self, group: GroupId, f: impl FnOnce(&mut QueueBook) -> Result<(), Finding>) {
-        let result = f(self.queue(group));
-        self.check(group, result);
-    }
-
-    /// The queues are empty and nobody holds anything.
-    pub fn check_drained(&mut self) {
-        let looks_inside = self.looks_inside;
-        let checked: Vec<_> = self
-            .queues
-            .iter()
-            .map(|(group, book)| {
-                let target = book.dead_letters_to.and_then(|target| self.queues.get(&target));
-                let result = book.check_drained(looks_inside);
-                (*group, result.and_then(|()| target.map_or(Ok(()), |target| book.check_dead_letters(target))))
-            })
-            .collect();
-        checked.into_iter().for_each(|(group, result)| self.check(group, result));
-    }
-
-    /// The books of all queues.
-    pub fn queues(&self) -> impl Iterator<Item = (GroupId, &QueueBook)> {
-        self.queues.iter().map(|(group, book)| (*group, book))
     }
 
     /// A member is about to apply an entry with commands. Returns whether it is the first to do so.
@@ -318,14 +267,6 @@ impl Judge {
         let result = self.group(group).still_durable(group, &disks, index);
         self.disks = disks;
         self.check(group, result);
-    }
-
-    /// A publish was confirmed to its publisher.
-    pub fn confirmed(&mut self, group: GroupId, uid: u64) {
-        match self.queue(group).confirmed(uid) {
-            Ok(index) => self.acknowledged(group, index),
-            Err(what) => self.check(group, Err(what)),
-        }
     }
 
     /// The highest index of which a client knows that it was applied.

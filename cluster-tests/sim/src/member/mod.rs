@@ -1,9 +1,7 @@
-//! What the groups of a simulated node run: queues and the metadata tree, with their effects turned into messages.
+//! What the groups of a simulated node run: shelves and the metadata tree.
 
-mod dead_letters;
-mod queue;
+mod shelf;
 mod tree;
-mod witness;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,25 +11,28 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
 
-pub use queue::QueueMember;
+pub use shelf::ShelfMember;
 pub use tree::{MetaResult, TreeMember};
 
 use crate::disk::SimDisk;
 use crate::judge::{Finding, SharedJudge};
-use crate::message::{Ask, ToSession};
+use crate::message::{Ask, ShelfReply};
 use crate::plan::Defect;
-use crate::queues::QueuePlan;
 use crate::random::{digest_many, mix};
+use crate::shelf::Shelf;
 
 /// What a member says to the rest of the world, collected until the node's turn is over.
 #[derive(Debug)]
 pub enum Said {
-    /// To a session, here or elsewhere.
-    ToSession(ToSession),
-    /// To whoever leads another queue's group.
-    ToLeader(GroupId, Ask),
-    /// To a node's member of another queue's group.
-    ToMember(NodeId, GroupId, Ask),
+    /// To a client of a shelf, here or elsewhere.
+    ToClient {
+        /// The node that it sent its request from.
+        node: NodeId,
+        /// Its number.
+        client: u64,
+        /// The reply.
+        reply: ShelfReply,
+    },
     /// To whoever waits on this node: a metadata command of this origin and number was applied, with this reply.
     Replied {
         /// The client.
@@ -56,12 +57,10 @@ pub struct Desk {
     pub disk: Arc<SimDisk>,
     /// What is said.
     pub out: Arc<Mutex<Vec<Said>>>,
-    /// Nodes that cannot be reached from here, as far as is known.
-    pub down: Arc<Mutex<Vec<NodeId>>>,
     /// Who watches.
     pub judge: SharedJudge,
-    /// The highest queue machine version that this process supports.
-    pub max_version: u16,
+    /// The highest version of the shelf that this process supports.
+    pub max_version: MachineVersion,
     /// Applied states are compared at multiples of this index.
     pub compare_every: u64,
     /// What is wrong on purpose.
@@ -83,26 +82,26 @@ impl Desk {
 
 /// A member of either kind of group.
 pub enum Member {
-    /// Of a queue.
-    Queue(Box<QueueMember>),
+    /// Of a shelf.
+    Shelf(Box<ShelfMember>),
     /// Of the metadata tree.
     Tree(Box<TreeMember>),
 }
 
 impl Member {
     /// A member that has applied nothing.
-    pub fn new(group: GroupId, plan: &QueuePlan, desk: Desk) -> Self {
+    pub fn new(group: GroupId, desk: Desk) -> Self {
         if group == GroupId::METADATA {
             Member::Tree(Box::new(TreeMember::new(desk)))
         } else {
-            Member::Queue(Box::new(QueueMember::new(group, plan, desk)))
+            Member::Shelf(Box::new(ShelfMember::new(desk)))
         }
     }
 
-    /// The queue, if it is one.
-    pub fn queue(&self) -> Option<&QueueMember> {
+    /// The shelf, if it is one.
+    pub fn shelf(&self) -> Option<&Shelf> {
         match self {
-            Member::Queue(queue) => Some(queue),
+            Member::Shelf(member) => Some(member.shelf()),
             Member::Tree(_) => None,
         }
     }
@@ -111,31 +110,28 @@ impl Member {
     pub fn tree(&self) -> Option<&TreeMember> {
         match self {
             Member::Tree(tree) => Some(tree),
-            Member::Queue(_) => None,
+            Member::Shelf(_) => None,
         }
     }
 
     /// A digest of the replicated state.
     pub fn digest(&self) -> u64 {
         match self {
-            Member::Queue(queue) => queue.digest(),
+            Member::Shelf(member) => member.shelf().digest(),
             Member::Tree(tree) => tree.digest(),
         }
     }
 
     /// What must hold in the replicated state.
     pub fn check(&self) -> Result<(), Finding> {
-        match self {
-            Member::Queue(queue) => queue.check(),
-            Member::Tree(tree) => tree.check(),
-        }
+        self.tree().map_or(Ok(()), TreeMember::check)
     }
 }
 
 macro_rules! each {
     ($self:ident, $member:ident => $call:expr) => {
         match $self {
-            Member::Queue($member) => $call,
+            Member::Shelf($member) => $call,
             Member::Tree($member) => $call,
         }
     };

@@ -56,7 +56,8 @@ impl TreeMember {
         }
     }
 
-    /// See the queue's.
+    /// Looks at the state after an entry: whoever comes there first for what must hold in it, every member now and then
+    /// whether its state is the others'.
     fn compare(&mut self, index: u64, first: bool) {
         if first && let Err(what) = self.check() {
             self.desk.wrong(|| format!("metadata tree at {index}: {what}"));

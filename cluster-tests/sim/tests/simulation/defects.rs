@@ -1,17 +1,17 @@
 //! Defects put in on purpose: a check that finds nothing proves nothing. Each is looked for twice: by a judge that
-//! compares what nodes do with their disks and queues, and by one that sees only what comes of it.
+//! compares what nodes do with their disks, and by one that sees only what comes of it.
 
 use warren_sim::plan::{Defect, Profile};
 use warren_sim::run::{Watch, replay, run};
 
 use super::search::failing_seed;
 
-pub(super) const INSIDE: Watch = Watch { trace: false, inside: true };
-pub(super) const OUTCOMES: Watch = Watch { trace: false, inside: false };
+const INSIDE: Watch = Watch { trace: false, inside: true };
+const OUTCOMES: Watch = Watch { trace: false, inside: false };
 
 /// Looks for a defect under so many seeds, up to one that shows it and passes without the defect; returns what was
 /// seen.
-pub(super) fn found(defect: Defect, watch: Watch, seeds: u64) -> String {
+fn found(defect: Defect, watch: Watch, seeds: u64) -> String {
     let name = format!("{defect:?}/{}", if watch.inside { "inside" } else { "outcomes" });
     let (seed, wrong) = failing_seed(&name, seeds, |seed| run(seed, Profile::Ci, defect, watch).wrong);
     println!("{wrong}\n  {}", replay(seed, Profile::Ci, defect, watch));
@@ -61,18 +61,6 @@ fn a_leader_that_counts_its_own_unsynced_entry_is_found_by_what_is_lost() {
 fn sleepers_that_no_verdict_wakes_are_found() {
     let wrong = found(Defect::DeafSleepers, OUTCOMES, 1500);
     assert!(wrong.contains("does not serve within"), "{wrong}");
-}
-
-#[test]
-fn a_queue_without_dedup_is_found() {
-    let wrong = found(Defect::DroppedDedup, INSIDE, 20);
-    assert!(wrong.contains("next is"), "{wrong}");
-}
-
-#[test]
-fn a_queue_without_dedup_is_found_by_what_consumers_get() {
-    let wrong = found(Defect::DroppedDedup, OUTCOMES, 20);
-    assert!(wrong.contains("comes from") || wrong.contains("comes after"), "{wrong}");
 }
 
 #[test]

@@ -5,8 +5,6 @@
 mod defects;
 #[path = "../../../../node/raft/tests/history/mod.rs"]
 mod history;
-mod machine_defects;
-mod queue_defects;
 mod replays;
 mod search;
 mod seeds;

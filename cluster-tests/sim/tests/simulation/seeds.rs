@@ -18,7 +18,7 @@ fn nothing_goes_wrong(profile: Profile, seeds: Range<u64>) -> RunStats {
     });
     assert!(summary.failures.is_empty(), "{} seeds failed", summary.failures.len());
     assert_eq!(summary.runs, count);
-    assert!(summary.stats.confirms > 0 && summary.stats.lives > 3 * count, "{:?}", summary.stats);
+    assert!(summary.stats.requests > 0 && summary.stats.lives > 3 * count, "{:?}", summary.stats);
     summary.stats
 }
 
