@@ -59,7 +59,7 @@ fn a_leader_that_counts_its_own_unsynced_entry_is_found_by_what_is_lost() {
 /// It takes a leader that dies while its group sleeps, and is not back when the others must serve.
 #[test]
 fn sleepers_that_no_verdict_wakes_are_found() {
-    let wrong = found(Defect::DeafSleepers, OUTCOMES, 1500);
+    let wrong = found(Defect::DeafSleepers, OUTCOMES, 4000);
     assert!(wrong.contains("does not serve within"), "{wrong}");
 }
 
