@@ -8,6 +8,7 @@ trap 'echo "repeat with: make test-full SEED=$seed"' EXIT
 for profile in ci swarm wild versions; do
   "$CARGO_TARGET_DIR/debug/warren-sim" run --profile "$profile" --seeds "$seed..$((seed + 2000))"
 done
+"$CARGO_TARGET_DIR/debug/warren-broker-sim" sweep --from "$seed" --count 1000
 make jepsen JEPSEN_SEED="$seed"
 PROPTEST_RNG_SEED=$seed WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 WARREN_TEST_FRAMES=10000000 \
   WARREN_TEST_BACKLOG=5000000 WARREN_TEST_PASSING=5000000 WARREN_TEST_FULL_SIZE=1 WARREN_TEST_CONNECTIONS=10000 \

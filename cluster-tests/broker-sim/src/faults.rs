@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::aim::Aimed;
+use crate::aim;
 use crate::health::{Condition, Incident};
 use crate::node::{HOSTS, Status, Unsynced, ip};
 use crate::plan::pick;
@@ -93,7 +93,7 @@ pub struct Faults {
     /// With the times of their beginning and their repair.
     scheduled: Vec<(u64, Effect, u64)>,
     next_at: Option<u64>,
-    aimed: Option<Aimed>,
+    aimed: Option<(Order, u64)>,
     /// When an operator gives a node up that does not respond, and restarts it.
     fence: Option<(u64, usize)>,
     /// Each directed link's delay without a fault, in ms.
@@ -145,13 +145,15 @@ impl Faults {
             has_changed = true;
         }
         if self.next_at.is_some_and(|at| at <= now()) {
-            self.next_at = Some(now() + self.rng.u64(..world.plan.fault_interval_ms));
+            // Often the next one strikes while the cluster still reacts to this one.
+            let interval = if self.rng.u8(..4) == 0 { 1_000 } else { world.plan.fault_interval_ms };
+            self.next_at = Some(now() + self.rng.u64(..interval));
             if self.active.len() < world.plan.overlap && self.aimed.is_none() {
-                self.aimed = Some(Aimed::draw(&mut self.rng, world));
+                self.aimed = Some(aim::draw(&mut self.rng, world));
             }
         }
-        if let Some(aimed) = self.aimed.take_if(|aimed| aimed.is_due(world)) {
-            world.order.set(Some(aimed.order));
+        if let Some((order, _)) = self.aimed.take_if(|(_, at)| *at <= now()) {
+            world.order.set(Some(order));
         }
         if let Some((_, node)) = self.fence.take_if(|(at, _)| *at <= now()) {
             self.inject(world, Order { fault: Fault::Kill, node, lasts_ms: 500 });

@@ -52,6 +52,8 @@ pub struct Message {
     pub rejected_at: u64,
     deliveries: u32,
     first_deliveries: u32,
+    /// How many of it a queue may rightly hold.
+    copies: u32,
     is_consumed: bool,
 }
 
@@ -98,6 +100,7 @@ impl Ledger {
             sent_at,
             outcome: None,
             rejected_at: 0,
+            copies: 1,
             deliveries,
             first_deliveries,
             is_consumed: false,
@@ -147,7 +150,7 @@ impl Ledger {
             return;
         }
         message.first_deliveries += 1;
-        if self.promises.marks_redeliveries && message.first_deliveries > 1 {
+        if self.promises.marks_redeliveries && message.first_deliveries > message.copies {
             violation!("{name}#{id} came for the first time again");
         }
         let previous = entries.newest.insert((message.publisher, consumer, self.priority(id)), id);
@@ -175,6 +178,11 @@ impl Ledger {
     /// A consumer is done with a message, so the broker may forget it.
     pub fn consume(&self, id: u64) {
         self.entries.borrow_mut().messages[id as usize].is_consumed = true;
+    }
+
+    /// The publisher sends it again, and the broker may not know it for the same.
+    pub fn allow_copy(&self, id: u64) {
+        self.entries.borrow_mut().messages[id as usize].copies += 1;
     }
 
     pub fn reject(&self, id: u64) {

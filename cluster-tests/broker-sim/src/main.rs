@@ -14,6 +14,7 @@ mod losses;
 mod node;
 mod plan;
 mod process;
+mod replicas;
 mod run;
 mod scripts;
 mod sweep;

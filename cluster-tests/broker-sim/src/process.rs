@@ -44,6 +44,10 @@ impl Process {
         let begins = self.started.0 + Duration::from_millis(now() - self.started.1);
         let missed = begins.saturating_duration_since(Instant::now());
         if !missed.is_zero() {
+            // The threads of a real process resume in any order, so input may be handled before any timer is.
+            for _ in 0..warren_env::random::rng().choice([0, 5, 100]).unwrap_or(0) {
+                tokio::task::yield_now().await;
+            }
             tokio::time::advance(missed).await;
         }
         tokio::time::sleep_until(begins + Duration::from_millis(ms)).await;

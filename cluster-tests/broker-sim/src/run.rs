@@ -10,6 +10,7 @@ use crate::faults::Faults;
 use crate::node::{HOSTS, Status};
 use crate::plan::Plan;
 use crate::process::Process;
+use crate::replicas;
 use crate::scripts::Script;
 use crate::system::{self, now};
 use crate::trace::{self, note, violation};
@@ -74,7 +75,10 @@ impl Run {
         note!("all clients leave");
         let tasks = std::mem::take(&mut self.tasks);
         self.clients.run(async { drop(tasks) });
-        self.wait(RELEASE_TIMEOUT_MS, held_memory)
+        self.wait(RELEASE_TIMEOUT_MS, held_memory)?;
+        self.pass(500)?;
+        let compared = self.tasks.spawn_local(replicas::compare(Rc::clone(&self.world)));
+        self.wait(RELEASE_TIMEOUT_MS, |_| (!compared.is_finished()).then(|| "the replicas are not compared".into()))
     }
 
     fn run_workloads(&mut self) -> Option<()> {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use serde_json::json;
 use tokio::time::sleep;
+use warren_broker::operations::Actor;
 use warren_client::Uri;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
@@ -36,6 +38,8 @@ pub enum Script {
     FirstPublishLost,
     /// A stream's consumer starts at its offset on a former leader that does not have that offset yet
     OffsetAtFormerLeader,
+    /// Shovels go on after the home of their classic source queues has restarted
+    ShovelSourceRestarts,
 }
 
 impl Script {
@@ -45,6 +49,7 @@ impl Script {
             Script::ConsumerAwayForLong => consumer_away_for_long(&world).await,
             Script::FirstPublishLost => first_publish_lost(&world).await,
             Script::OffsetAtFormerLeader => offset_at_former_leader(&world).await,
+            Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -167,5 +172,25 @@ async fn offset_at_former_leader(world: &World) -> Attempt {
     let arguments = FieldTable::new().with("x-stream-offset", 3_i64);
     near.call(BasicConsume { queue: short(QUEUE), arguments, ..Default::default() }).await?;
     assert_eq!(delivery(&mut near).await?.body[..], [3]);
+    Ok(())
+}
+
+async fn shovel_source_restarts(world: &World) -> Attempt {
+    let (mut near, mut far) = set_up().await?;
+    // Each node runs one of them.
+    let sources = ["a", "b", "c"];
+    for source in sources {
+        Queue::new(source, QueueKind::Classic, 1).declare(&mut near).await?;
+        let definition = json!({"src-uri": "amqp://", "src-queue": source, "dest-uri": "amqp://", "dest-queue": QUEUE});
+        let set = world.operate(FAR, |broker| async move {
+            broker.parameters().set_parameter(&Actor::Operator, "/", "shovel", source, definition).await
+        });
+        set.await?;
+    }
+    sleep(Duration::from_secs(3)).await;
+    world.order.set(Some(Order { fault: Fault::Kill, node: 0, lasts_ms: 500 }));
+    sleep(Duration::from_secs(10)).await;
+    sources.iter().for_each(|source| publisher::publish(&mut far, "", source, &Bytes::from("later")));
+    assert_eq!(ready(&mut far).await?, 4);
     Ok(())
 }

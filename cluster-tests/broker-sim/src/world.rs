@@ -42,13 +42,6 @@ pub enum Phase {
     Drain,
 }
 
-/// What a fault may be timed to interrupt.
-#[derive(Debug, Clone, Copy)]
-pub enum Action {
-    Publish,
-    Settle,
-}
-
 pub struct World {
     pub plan: Plan,
     pub nodes: Vec<RefCell<Node>>,
@@ -56,8 +49,8 @@ pub struct World {
     pub health: RefCell<Health>,
     pub phase: Cell<Phase>,
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
-    /// When a client last did each [`Action`].
-    pub acted_at: [Cell<u64>; 2],
+    /// Until then clients hurry, because a fault is about to strike.
+    pub rush_ends_at: Cell<u64>,
     /// The fault that a script wants next.
     pub order: Cell<Option<Order>>,
     /// All feature flags are enabled.
@@ -78,7 +71,7 @@ impl World {
             health: RefCell::default(),
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
-            acted_at: Default::default(),
+            rush_ends_at: Cell::new(0),
             order: Cell::new(None),
             duties: Cell::new(0),
             rng: RefCell::new(rng),
@@ -113,8 +106,8 @@ impl World {
         tokio::time::sleep(Duration::from_millis(self.number(ms))).await;
     }
 
-    pub fn act(&self, action: Action) {
-        self.acted_at[action as usize].set(now());
+    pub fn is_rush(&self) -> bool {
+        now() < self.rush_ends_at.get()
     }
 
     pub fn is_publishing(&self) -> bool {

@@ -57,6 +57,11 @@ fn a_stream_consumer_starts_at_its_offset_on_a_node_that_is_behind() {
     passes("run 1 --script offset-at-former-leader");
 }
 
+#[test]
+fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
+    passes("run 1 --script shovel-source-restarts");
+}
+
 /// Checks that some seed shows a defect by one of `signs`, and passes without it.
 ///
 /// A change to the broker changes the runs, so that `known` seeds may stop to show it. Then the test searches, and prints

@@ -3,7 +3,7 @@
 //! A *history* lists what clients asked, what they got, and when. Start at [`total_queue`], which finds lost messages.
 //!
 //! Those of the first table are pure functions of a history, and also structs that are fed one operation after
-//! another, so that a long history need not be kept; the simulation uses them too.
+//! another, so that a long history need not be kept.
 //!
 //! | checker | what must hold |
 //! |---|---|

@@ -21,7 +21,7 @@
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |
 //! | `peer.relay` | when a peer asks this node to relay a connection | it is refused |
 //!
-//! These bring a fault back that was once shipped, so that the simulation can be shown to find it. See [`is_set`].
+//! These put a fault into the broker, so that the simulation can be shown to find it. See [`is_set`].
 //!
 //! | point | `return` |
 //! |---|---|
@@ -29,6 +29,9 @@
 //! | `defect.former_leader` | a session believes a former leader, which ignores its request for missed deliveries |
 //! | `defect.release_dead_letters` | a classic queue removes dead letters before their targets have them |
 //! | `defect.drop_last_copy` | a redelivered QoS 2 message is acknowledged as a duplicate before its PUBREC |
+//! | `defect.unmarked` | a redelivery does not say that it is one |
+//! | `defect.send_refused` | a publish is refused, and sent to its queue all the same |
+//! | `defect.settle_dead_letters` | at-least-once dead letters are settled as soon as they are sent |
 
 /// Whether a test has set a point to `return`. Without the feature it is the constant `false`.
 #[inline(always)]

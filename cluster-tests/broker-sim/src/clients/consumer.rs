@@ -15,7 +15,7 @@ use crate::ledger::Ledger;
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::world::{Action, Attempt, Phase, TICK, World};
+use crate::world::{Attempt, Phase, TICK, World};
 
 /// Consumers take turns, so each with room gets one of so many messages.
 const FAIR_SHARE: usize = 12;
@@ -92,7 +92,6 @@ impl Consumer {
                 let settlement = if world.one_in(15) { Settlement::Requeue } else { self.settlement };
                 note!("{}#{id} {settlement:?} by c{me}", ledger.name);
                 receiver.settle(tag, settlement);
-                world.act(Action::Settle);
                 seats.iter().for_each(|seats| seats.settle(me));
                 match settlement {
                     Settlement::Ack => ledger.consume(id),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
+use warren_metastore::records::QueueKind;
 use warren_net::Socket;
 use warren_proto::mqtt::properties::id::SESSION_EXPIRY;
 use warren_proto::mqtt::{
@@ -14,11 +15,12 @@ use warren_proto::mqtt::{
 };
 
 use super::uri;
+use crate::health::Incident;
 use crate::ledger::{Ledger, Outcome};
 use crate::node::{HOSTS, MQTT_PORT};
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::world::{Action, Attempt, Phase, TICK, World};
+use crate::world::{Attempt, Phase, TICK, World};
 
 pub const VERSION: Version = Version::V5;
 const EXPIRES_IN_A_DAY: [u8; 5] = [SESSION_EXPIRY, 0, 1, 0x51, 0x80];
@@ -174,7 +176,7 @@ impl Session {
             let mut unreleased = BTreeSet::new();
             loop {
                 let result = self.receive(&mut connection, leaves_at, &mut unreleased).await;
-                if result.is_ok() && self.world.one_in(3) {
+                if result.is_ok() && (self.world.is_rush() || self.world.one_in(3)) {
                     // A client that hangs before it goes has messages in its socket that it never sees.
                     self.world.sleep(0..6_000).await;
                 }
@@ -190,7 +192,8 @@ impl Session {
     /// `unreleased` has the packet identifiers between PUBREC and PUBREL, whose messages the application has had.
     async fn receive(&self, connection: &mut Connection, leaves_at: u64, unreleased: &mut BTreeSet<u16>) -> Attempt {
         let (ledger, me) = (&self.ledger, self.world.new_id());
-        while now() < leaves_at {
+        let hangs_in_a_rush = self.world.one_in(2);
+        while now() < leaves_at && !(hangs_in_a_rush && self.world.is_rush()) {
             let Some(frame) = connection.next(TICK).await? else { continue };
             match frame.packet(VERSION)? {
                 Packet::Publish(Publish { qos, packet_id, payload, .. }) => {
@@ -199,7 +202,6 @@ impl Session {
                         note!("{} gets packet {packet_id}", self.client_id);
                         ledger.deliver(id, me, qos != Qos::Two);
                         ledger.consume(id);
-                        self.world.act(Action::Settle);
                     }
                     connection.ack(if qos == Qos::Two { Ack::Pubrec } else { Ack::Puback }, packet_id);
                 }
@@ -230,9 +232,17 @@ impl Session {
     async fn send(&self, connection: &mut Connection, node: usize, leaves_at: u64, flows: &mut Flows) -> Attempt {
         let Session { world, ledger, qos, .. } = self;
         let publish = Publish { qos: *qos, topic: &ledger.name, ..Publish::default() };
+        let incidents = [Incident::Down, Incident::Paused, Incident::BadLink];
+        let was_disturbed = |since| world.health.borrow().had(&incidents, None, since, now());
         for (&packet_id, flow) in &flows.open {
             match flow {
-                Some((_, payload)) => connection.publish(&Publish { dup: true, packet_id, payload, ..publish }),
+                Some((id, payload)) => {
+                    // It may have been rejected for a classic queue that was away and still got it.
+                    if world.plan.mqtt_queue_type == QueueKind::Classic && was_disturbed(ledger.sent_at(*id)) {
+                        ledger.allow_copy(*id);
+                    }
+                    connection.publish(&Publish { dup: true, packet_id, payload, ..publish });
+                }
                 None => connection.ack(Ack::Pubrel, packet_id),
             }
         }
@@ -246,12 +256,11 @@ impl Session {
             if now() >= next_at {
                 if world.is_publishing() && flows.open.len() < Flows::WINDOW {
                     let (id, body) = ledger.send(me, world.number(0..200) as usize);
-                    world.act(Action::Publish);
                     flows.last_packet_id += 1;
                     connection.publish(&Publish { packet_id: flows.last_packet_id, payload: &body, ..publish });
                     flows.open.insert(flows.last_packet_id, Some((id, body)));
                 }
-                next_at = now() + world.number(1..300);
+                next_at = now() + world.number(1..if world.is_rush() { 40 } else { 300 });
             }
             let Some(frame) = connection.next(Duration::from_millis(next_at - now())).await? else { continue };
             let Packet::Ack { kind, packet_id, reason } = frame.packet(VERSION)? else { return Err("no reply".into()) };

@@ -11,7 +11,10 @@ use crate::ledger::{Ledger, Outcome};
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::world::{Action, Attempt, TICK, World};
+use crate::world::{Attempt, TICK, World};
+
+/// The longest pause between two publishes during a rush.
+const RUSH_INTERVAL_MS: u64 = 14;
 
 struct Publisher {
     world: Rc<World>,
@@ -32,8 +35,8 @@ pub fn spawn(world: &Rc<World>, queue: &Queue, ledger: &Rc<Ledger>) {
             world: Rc::clone(world),
             queue: queue.clone(),
             ledger: Rc::clone(ledger),
-            window: world.pick(&[1, 8, 100]),
-            interval_ms: world.pick(&[150, 400, 400]),
+            window: world.pick(&[1, 8, 100, 400]),
+            interval_ms: world.pick(&[200, 500, 500]),
             // A disk that raises its alarm has no room for them.
             is_heavy: world.one_in(25) && !world.plan.faults.contains(&Fault::DiskAlarm),
         };
@@ -88,15 +91,15 @@ impl Publisher {
             if is_leaving && (sender.pending().len() == 0 || world.one_in(10)) {
                 return Ok(());
             }
-            if now() >= next_at {
-                for length in (0..world.number(1..5)).map(|_| self.length()) {
+            let is_rush = world.is_rush() && !self.is_heavy;
+            if now() >= next_at || is_rush && next_at > now() + RUSH_INTERVAL_MS {
+                for length in (0..if is_rush { 1 } else { world.number(1..5) }).map(|_| self.length()) {
                     if !is_leaving && sender.pending().len() < self.window && sender.can_send(length) {
                         let (id, body) = ledger.send(me, length);
-                        world.act(Action::Publish);
                         sender.send(id, &body, ledger.priority(id));
                     }
                 }
-                next_at = now() + world.number(1..self.interval_ms);
+                next_at = now() + world.number(1..if is_rush { RUSH_INTERVAL_MS } else { self.interval_ms });
             }
             let wait = Duration::from_millis(next_at - now()).min(TICK);
             let oldest = sender.pending().next();
