@@ -349,10 +349,14 @@ impl Sessions {
         self.connections.lock().len()
     }
 
-    /// Tells every connection that a node is back.
+    /// Tells every session that a node is back, also those without a connection, such as a shovel's. Sessions that share an
+    /// event channel get one event together.
     pub fn node_up(&self, node: NodeId) {
-        for connection in self.connections.lock().values() {
-            connection.send(SessionEvent::NodeUp(node));
+        let mut senders: Vec<EventSender> = self.connections.lock().values().cloned().collect();
+        self.shards.iter().for_each(|shard| senders.extend(shard.lock().values().cloned()));
+        let mut told = FxHashSet::default();
+        for sender in senders.iter().filter(|sender| told.insert(Arc::as_ptr(&sender.inbox))) {
+            sender.send(SessionEvent::NodeUp(node));
         }
     }
 
