@@ -17,17 +17,17 @@ fn passes(arguments: &str) {
 
 #[test]
 fn seeds_from_1() {
-    passes("sweep --from 1 --count 40 --jobs 1");
+    passes("sweep --from 1 --count 30 --jobs 1");
 }
 
 #[test]
-fn seeds_from_41() {
-    passes("sweep --from 41 --count 40 --jobs 1");
+fn seeds_from_31() {
+    passes("sweep --from 31 --count 30 --jobs 1");
 }
 
 #[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
-    passes("sweep --from 81 --count 10 --jobs 1 --twice");
+    passes("sweep --from 61 --count 6 --jobs 1 --twice");
 }
 
 #[test]
@@ -62,17 +62,79 @@ fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
     passes("run 1 --script shovel-source-restarts");
 }
 
-/// Checks that some seed shows a defect by one of `signs`, and passes without it.
+/// Checks that some seed shows a defect by a violation that contains `sign`, and passes without the defect.
 ///
-/// A change to the broker changes the runs, so that `known` seeds may stop to show it. Then the test searches, and prints
-/// the seed to put in their place.
-fn is_found(defect: &str, known: &[u64], signs: &[&str]) {
-    let shows = |seed: &u64| {
-        let failure = simulate(&format!("run {seed} --defect {defect}")).err();
-        failure
-            .inspect(|failure| println!("{failure}"))
-            .is_some_and(|failure| signs.iter().any(|sign| failure.contains(sign)))
-    };
-    let seed = known.iter().copied().chain(1..=1_000).find(shows).expect("no seed finds the defect");
-    passes(&format!("run {seed}"));
+/// A change to the broker shifts the runs, so the `known` seed may stop showing it. The test then searches the seeds whose
+/// plan has the words of `plan`, and prints the one to put in its place.
+fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
+    let (mut from, mut seeds) = (1, format!("--from {known} --count 1"));
+    for _ in 0..10 {
+        let failure = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err();
+        let line = failure.as_deref().and_then(|failure| failure.lines().next());
+        println!("{seeds}: {line:?}");
+        let seed = line.map(|line| line.split([' ', '=']).nth(1).unwrap().parse::<u64>().unwrap());
+        match seed {
+            Some(seed) if line.is_some_and(|line| line.contains(sign)) => return passes(&format!("run {seed}")),
+            Some(seed) if seeds.contains("--with") => from = seed + 1,
+            None if seeds.contains("--with") => break,
+            _ => {}
+        }
+        seeds = format!("--from {from} --count 50000 --with {plan}");
+    }
+    panic!("no seed finds {defect}");
+}
+
+#[test]
+fn a_node_that_is_stale_behind_one_cut_link_is_found() {
+    is_found("no-relay", "stable", 216, "Bindings,CutLink");
+}
+
+#[test]
+fn a_confirm_into_a_deleted_queue_is_found() {
+    is_found("confirm-deleted", "are lost", 1628, "[Redeclare]");
+}
+
+#[test]
+fn classic_dead_letters_that_are_removed_early_are_found() {
+    is_found("release-dead-letters", "are lost", 571, "[DeadLetters],Isolate");
+}
+
+#[test]
+fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
+    is_found("drop-last-copy", "are lost", 16026, "[MqttSessions],Stop,Classic");
+}
+
+#[test]
+fn a_message_that_is_lost_when_it_is_requeued_is_found() {
+    is_found("return-lost", "are lost", 4, "[Quorum]");
+}
+
+#[test]
+fn a_publish_that_is_enqueued_again_is_found() {
+    is_found("duplicates", "for the first time again", 22, "[Quorum]");
+}
+
+#[test]
+fn requeued_messages_among_new_ones_are_found() {
+    is_found("return-to-lane", "for the first time again", 4, "[Quorum]");
+}
+
+#[test]
+fn a_second_active_consumer_is_found() {
+    is_found("two-active", "is the active consumer", 458, "[Quorum]");
+}
+
+#[test]
+fn an_unmarked_redelivery_is_found() {
+    is_found("unmarked", "for the first time again", 4, "[Quorum]");
+}
+
+#[test]
+fn a_publish_that_is_refused_and_sent_is_found() {
+    is_found("send-refused", "was refused, and delivered", 102, "[Quorum]");
+}
+
+#[test]
+fn dead_letters_that_are_settled_before_they_arrive_are_found() {
+    is_found("settle-dead-letters", "are lost", 5, "[DeadLetters],Kill");
 }

@@ -11,7 +11,7 @@ use crate::trace::violation;
 use crate::world::World;
 
 /// Deliveries that were on their way when a consumer subscribed have arrived after this time.
-const HANDOVER_MS: u64 = 1_000;
+const HANDOVER_MS: u64 = 500;
 
 struct Seat {
     priority: i64,
