@@ -95,8 +95,7 @@ impl Disk {
         let stored = pairs.iter().find(|(key, _)| key == HEADER_KEY).map_or(FORMAT, |(_, value)| value);
         let newer = || StoreError::Newer(format!("{} has an unknown format", path.display()));
         let mut header = Header::decode(stored.strip_prefix(FORMAT).ok_or_else(newer)?).map_err(|e| corrupt(&e))?;
-        let row =
-            |(key, value): Pair| Some(Row { key: key.strip_prefix(ROW_PREFIX)?.to_vec(), value: Some(value.into()) });
+        let row = |(key, value): Pair| Some(Row { key: key.strip_prefix(ROW_PREFIX)?.to_vec(), value: Some(value) });
         let rows: Vec<Row> = pairs.into_iter().filter_map(row).collect();
         let mut tables = Tables::default();
         tables.load(&rows).map_err(|error| corrupt(&error))?;
