@@ -130,6 +130,9 @@ async fn consumer_away_for_long(world: &World) -> Attempt {
     assert_eq!((again.method.redelivered, count("x-acquired-count"), count("x-delivery-count")), (true, Some(1), None));
 
     far.send(BasicAck { delivery_tag: held.method.delivery_tag, multiple: false });
+    far.flush()?;
+    // Until the node has resumed.
+    sleep(Duration::from_secs(15)).await;
     assert_eq!(ready(&mut far).await?, 0);
     near.send(BasicReject { delivery_tag: again.method.delivery_tag, requeue: true });
     assert_eq!(ready(&mut near).await?, 1, "the late acknowledgement removed nothing");
