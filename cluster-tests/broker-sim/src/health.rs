@@ -11,6 +11,8 @@ pub enum Incident {
     Paused,
     /// Some link of the node is cut or slow, or was reset.
     BadLink,
+    /// An operator moved a leader to the node, or changed its membership.
+    LeaderMoved,
     PowerLoss,
     DiskLoss,
 }

@@ -25,7 +25,7 @@ pub enum Loss {
     CutOff,
     /// Dead letters are not retried, and the classic queue that was to take them could not be reached.
     TargetAway(Option<usize>),
-    /// A quorum queue dead-letters at most once, and a node died.
+    /// A quorum queue dead-letters at most once, and its leader may have changed.
     AtMostOnce,
 }
 
@@ -63,7 +63,7 @@ impl Loss {
                         .any(|(begin, end)| *begin <= confirmed_at && around(&[BadLink], None, *begin, *end))
             }
             Loss::TargetAway(home) => on_its_way(&[Down, Paused], home) || on_its_way(&[BadLink], None),
-            Loss::AtMostOnce => on_its_way(&[Down], None),
+            Loss::AtMostOnce => on_its_way(&[Down, Paused, BadLink, LeaderMoved], None),
         }
     }
 }

@@ -10,7 +10,7 @@ use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 
 use crate::faults::Fault;
-use crate::health::Needs;
+use crate::health::{Incident, Needs};
 use crate::node::{HOSTS, name};
 use crate::system::now;
 use crate::trace::{note, violation};
@@ -80,7 +80,7 @@ enum Change {
 
 async fn change(world: &World, queue: String, change: Change, node: usize) -> Attempt {
     note!("{change:?} {} of {queue}", HOSTS[node]);
-    world.health.borrow_mut().disturb();
+    world.health.borrow_mut().note(Incident::LeaderMoved, node);
     let changed = world.operate(world.any_node(), |broker| async move {
         let target = broker.metadata().queue_target("/", &queue).ok_or(MemberError::NotFound)?;
         match change {
