@@ -8,8 +8,8 @@ use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::Definition;
-use warren_proto::amqp091::{FieldTable, FieldValue};
 use warren_proto::ids::NodeId;
+use warren_proto::table::{FieldTable, FieldValue};
 
 use super::members::{MemberError, Part, Replicas};
 
