@@ -58,7 +58,8 @@ pub fn record(text: fmt::Arguments<'_>) {
         let _ = write!(line, "{:4}.{:03} {:7} {text}", now / 1000, now % 1000, SOURCE.get());
         hasher.write(line.as_bytes());
         if *prints {
-            println!("{line}");
+            // The reader may have gone, as `head` does.
+            let _ = io::Write::write_fmt(&mut io::stdout(), format_args!("{line}\n"));
         }
     });
 }

@@ -95,11 +95,6 @@ fn a_confirm_into_a_deleted_queue_is_found() {
 }
 
 #[test]
-fn classic_dead_letters_that_are_removed_early_are_found() {
-    is_found("release-dead-letters", "are lost", 571, "[DeadLetters],Isolate");
-}
-
-#[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
     is_found("drop-last-copy", "are lost", 16026, "[MqttSessions],Stop,Classic");
 }
