@@ -123,7 +123,7 @@ impl Session {
     pub(super) fn strand_pending(&mut self, group: GroupId) {
         let Some(client) = self.clients.get_mut(&group) else { return };
         let (target, enqueuer) = (Arc::clone(&client.target), client.enqueuer);
-        for (seq, publish) in Vec::from_iter(client.take_pending()) {
+        for (seq, publish) in client.take_pending() {
             self.strand(&target, Some((enqueuer, seq)), publish);
         }
     }
