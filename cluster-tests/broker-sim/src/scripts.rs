@@ -40,6 +40,8 @@ pub enum Script {
     OffsetAtFormerLeader,
     /// Shovels go on after the home of their classic source queues has restarted
     ShovelSourceRestarts,
+    /// A consumer on another node is served as soon as its classic queue's home has booted
+    HomeRestarts,
 }
 
 impl Script {
@@ -50,6 +52,7 @@ impl Script {
             Script::FirstPublishLost => first_publish_lost(&world).await,
             Script::OffsetAtFormerLeader => offset_at_former_leader(&world).await,
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
+            Script::HomeRestarts => home_restarts(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -195,5 +198,20 @@ async fn shovel_source_restarts(world: &World) -> Attempt {
     sleep(Duration::from_secs(10)).await;
     sources.iter().for_each(|source| publisher::publish(&mut far, "", source, &Bytes::from("later")));
     assert_eq!(ready(&mut far).await?, 4);
+    Ok(())
+}
+
+async fn home_restarts(world: &World) -> Attempt {
+    let (mut near, mut far) = (connect(0).await?, connect(FAR).await?);
+    Queue::new(QUEUE, QueueKind::Classic, 1).declare(&mut near).await?;
+    near.call(ConfirmSelect::default()).await?;
+    publish_confirmed(&mut near, b"held").await?;
+    far.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+    delivery(&mut far).await?;
+    // The consumer's node asks for its deliveries when it hears the home again, which is before that serves its queues.
+    world.order.set(Some(Order { fault: Fault::Kill, node: 0, lasts_ms: 500 }));
+    let killed_at = now();
+    assert!(delivery(&mut far).await?.method.redelivered);
+    assert!(now() - killed_at < 3_000, "served again after {} ms", now() - killed_at);
     Ok(())
 }

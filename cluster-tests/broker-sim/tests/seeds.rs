@@ -62,26 +62,33 @@ fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
     passes("run 1 --script shovel-source-restarts");
 }
 
+#[test]
+fn a_consumer_is_served_soon_after_its_classic_queues_home_has_restarted() {
+    passes("run 1 --script home-restarts");
+}
+
+/// The first of `seeds` that fails with a defect, and the line that says why.
+fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
+    let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;
+    let line = output.lines().next()?;
+    println!("{line}");
+    Some((line.split([' ', '=']).nth(1).unwrap().parse().unwrap(), line.to_owned()))
+}
+
 /// Checks that some seed shows a defect by a violation that contains `sign`, and passes without the defect.
 ///
 /// A change to the broker shifts the runs, so the `known` seed may stop showing it. The test then searches the seeds whose
 /// plan has the words of `plan`, and prints the one to put in its place.
 fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
-    let (mut from, mut seeds) = (1, format!("--from {known} --count 1"));
-    for _ in 0..10 {
-        let failure = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err();
-        let line = failure.as_deref().and_then(|failure| failure.lines().next());
-        println!("{seeds}: {line:?}");
-        let seed = line.map(|line| line.split([' ', '=']).nth(1).unwrap().parse::<u64>().unwrap());
-        match seed {
-            Some(seed) if line.is_some_and(|line| line.contains(sign)) => return passes(&format!("run {seed}")),
-            Some(seed) if seeds.contains("--with") => from = seed + 1,
-            None if seeds.contains("--with") => break,
-            _ => {}
-        }
-        seeds = format!("--from {from} --count 50000 --with {plan}");
-    }
-    panic!("no seed finds {defect}");
+    let mut from = 1;
+    let search = std::iter::from_fn(|| {
+        let failure = first_failure(defect, &format!("--from {from} --count 50000 --with {plan}"))?;
+        from = failure.0 + 1;
+        Some(failure)
+    });
+    let mut failures = first_failure(defect, &format!("--from {known} --count 1")).into_iter().chain(search.take(9));
+    let (seed, _) = failures.find(|(_, line)| line.contains(sign)).unwrap_or_else(|| panic!("no seed finds {defect}"));
+    passes(&format!("run {seed}"));
 }
 
 #[test]
