@@ -69,8 +69,9 @@ dist: release ## a tarball and a Debian package with the stripped binary, in dis
 image: $(if $(BINARY),,release) ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BINARY, RABBITMQADMIN, ENGINE)
 	@node/packaging/image.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)"
 
-run: release ## three nodes on loopback, until Ctrl-C
-	@$(CARGO_TARGET_DIR)/release/warren local-cluster
+run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
+	$(CARGO) build --locked --profile quick -p warren
+	@$(CARGO_TARGET_DIR)/quick/warren local-cluster
 
 QUEUES ?= 20000
 BINDINGS ?= 100000
