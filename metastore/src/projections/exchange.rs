@@ -13,7 +13,7 @@ use super::headers::{HeaderLookup, Headers};
 use super::hop_limit;
 use super::policies::Policies;
 use super::topic::Topic;
-use crate::records::{BindingNode, Exchange, ExchangeKind, Stored};
+use crate::records::{BindingChange, Exchange, ExchangeKind, Stored};
 use crate::tree::Tree;
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
@@ -77,20 +77,12 @@ impl ExchangeView {
         self.alternate = alternate(&self.record, policies);
     }
 
-    /// The bindings of one destination and key: their tables of arguments before and after. `known` where the
-    /// destination is only replaced by a newer target of the same name.
-    pub(super) fn bind(
-        &mut self,
-        tree: &Tree,
-        of: &BindingNode,
-        destination: Destination,
-        old: &[Arc<[u8]>],
-        new: &[Arc<[u8]>],
-    ) {
-        let (key, was, is) = (&of.key, !old.is_empty(), !new.is_empty());
+    /// Takes in a change of the bindings of one destination and key. The destination replaces an older one of its name.
+    pub(super) fn bind(&mut self, tree: &Tree, destination: Destination, change: &BindingChange) {
+        let (of, key, was, is) = (&change.of, &change.of.key, change.was_bound, change.is_bound);
         match &mut self.table {
             Table::Balancer(balancer) => balancer.set(key, destination, of.created(tree).filter(|_| is)),
-            Table::Headers(headers) => headers.set(key, destination, new),
+            Table::Headers(headers) => headers.change(destination, change),
             Table::Direct(direct) if is => direct.insert(key, destination),
             Table::Direct(direct) => direct.remove(key, &destination),
             Table::Topic(topic) if is => topic.insert(key, destination),

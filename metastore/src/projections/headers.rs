@@ -6,6 +6,7 @@ use warren_proto::amqp091::{FieldValue, PropertiesRef, Property, TableRef, Value
 use warren_proto::message::Message;
 
 use super::destinations::Destination;
+use crate::records::BindingChange;
 use crate::tree::ordered_map::OrderedMap;
 
 /// Where a message's headers are found by name.
@@ -77,14 +78,17 @@ type Place = (Destination, Arc<[u8]>);
 
 /// The bindings, by destination and key; each holds one matcher for each table of arguments.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Headers(OrderedMap<Place, Arc<[Matcher]>>);
+pub(super) struct Headers(OrderedMap<Place, OrderedMap<Arc<[u8]>, Arc<Matcher>>>);
 
 impl Headers {
-    pub(super) fn set(&mut self, key: &Arc<[u8]>, destination: Destination, arguments: &[Arc<[u8]>]) {
-        let place = (destination, key.clone());
-        self.0.remove(&place);
-        if !arguments.is_empty() {
-            self.0.insert(place, arguments.iter().map(|table| Matcher::of(table)).collect());
+    pub(super) fn change(&mut self, destination: Destination, change: &BindingChange) {
+        let place = (destination, change.of.key.clone());
+        // A map keeps the key that it has, so the old destination has to go first.
+        let mut matchers = self.0.remove(&place).unwrap_or_default();
+        if change.is_bound {
+            change.removed.iter().for_each(|table| drop(matchers.remove(table)));
+            change.added.iter().for_each(|table| drop(matchers.insert(Arc::clone(table), Matcher::of(table).into())));
+            self.0.insert(place, matchers);
         }
     }
 
@@ -95,7 +99,7 @@ impl Headers {
     ) {
         let headers = headers.unwrap_or(&NoHeaders);
         for ((destination, _), matchers) in self.0.iter() {
-            if matchers.iter().any(|matcher| matcher.matches(headers)) {
+            if matchers.values().any(|matcher| matcher.matches(headers)) {
                 found(destination);
             }
         }

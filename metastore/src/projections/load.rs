@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::View;
-use crate::records::{self, Binding, BindingNode};
+use crate::records::{self, Binding, BindingChange, BindingNode};
 use crate::tree::Tree;
 
 impl View {
@@ -21,10 +21,9 @@ impl View {
         let mut of: Vec<BindingNode> = bindings.iter().map(Binding::node).collect();
         of.dedup();
         for of in of {
-            let arguments = of.arguments(tree);
             let destination = vhost_view.destination(of.destination_kind, &of.destination);
             if let (Some(destination), Some(exchange)) = (destination, vhost_view.exchanges.get_mut(&**source)) {
-                Arc::make_mut(exchange).bind(tree, &of, destination, &[], &arguments);
+                Arc::make_mut(exchange).bind(tree, destination, &BindingChange::adding_all(of, tree, false));
             }
         }
     }

@@ -46,15 +46,38 @@ pub use topic_permission::TopicPermissionView;
 pub use vhost::VhostView;
 
 use crate::records::{Node, Stored, User, Vhost};
-use crate::tree::{Changes, Tree};
+use crate::tree::{Changes, NodeInfo, Tree};
 
 /// A persistent hash map. Its hasher is seeded at random: keys come from clients.
 pub(crate) type Map<K, V> = imbl::GenericHashMap<K, V, hasher::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
+
+/// How large a tree is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TreeSize {
+    /// Its nodes, other than the root.
+    pub nodes: u64,
+    /// The bytes of their names and payloads.
+    pub bytes: u64,
+}
+
+impl TreeSize {
+    fn apply(&mut self, changes: &Changes) {
+        for (path, change) in changes.iter() {
+            let name = path.last().and_then(|name| name.as_name()).map_or(0, <[u8]>::len);
+            let bytes =
+                |node: &NodeInfo| (name + node.payload.as_ref().map_or(0, |payload| payload.bytes.len())) as u64;
+            self.nodes = (self.nodes + u64::from(change.new.is_some())).saturating_sub(change.old.is_some().into());
+            self.bytes = (self.bytes + change.new.as_ref().map_or(0, bytes))
+                .saturating_sub(change.old.as_ref().map_or(0, bytes));
+        }
+    }
+}
 
 /// The read models at one point of the log.
 #[derive(Clone, Default)]
 pub struct View {
     tree: Tree,
+    size: TreeSize,
     applied: Reference,
     generation: u64,
     vhosts: Map<Arc<str>, Arc<VhostView>>,
@@ -67,6 +90,11 @@ impl View {
     /// The tree that this view was made from.
     pub fn tree(&self) -> &Tree {
         &self.tree
+    }
+
+    /// The size of that tree.
+    pub fn size(&self) -> TreeSize {
+        self.size
     }
 
     /// The last command that it reflects.
@@ -184,6 +212,7 @@ impl Projections {
     /// reply, in log order.
     pub fn apply(&self, changes: &Changes, tree: Tree, applied: Reference) {
         let mut view = View::clone(&self.view.load());
+        view.size.apply(changes);
         if view.update(changes, &tree) {
             view.generation += 1;
         }
@@ -193,7 +222,9 @@ impl Projections {
     /// Replaces the tree, as after a snapshot was installed: readers keep the old view until the new one is complete.
     pub fn install(&self, tree: Tree, applied: Reference) {
         let mut view = View::clone(&self.view.load());
-        view.update(&tree.changes_since(&view.tree), &tree);
+        let changes = tree.changes_since(&view.tree);
+        view.size.apply(&changes);
+        view.update(&changes, &tree);
         view.generation += 1;
         self.store(view, tree, applied);
     }

@@ -11,19 +11,17 @@ use super::queue_target::QueueTarget;
 use super::topic_permission::TopicPermissionView;
 use super::vhost::VhostView;
 use crate::records::{
-    BindingNode, Delta, DestinationKind, Exchange, Queue, RecordChange, TopicPermission, Vhost, record_changes,
+    BindingChange, BindingNode, Delta, DestinationKind, Exchange, Queue, RecordChange, RetainedUsage, TopicPermission,
+    Vhost, binding_changes, object_changes,
 };
 use crate::tree::{Changes, Tree};
-
-/// The tables of arguments of the bindings of one source, destination and key.
-type Tables = Vec<Arc<[u8]>>;
 
 /// What must be looked at once more when all changes are in.
 #[derive(Default)]
 struct Rest {
     /// Vhosts whose whole content is read from the tree.
     reloaded: Vec<Arc<str>>,
-    bindings: Vec<(BindingNode, Tables, Tables)>,
+    bindings: Vec<BindingChange>,
     /// Queues with a new target, whose older bindings lead to the old one.
     retargeted: Vec<(Arc<str>, Arc<str>)>,
     /// Exchanges with a new, empty routing table.
@@ -39,7 +37,7 @@ impl View {
     pub(super) fn update(&mut self, changes: &Changes, tree: &Tree) -> bool {
         let mut rest = Rest::default();
         let mut routes_changed = false;
-        for change in record_changes(changes) {
+        for change in object_changes(changes) {
             routes_changed |= !matches!(
                 change,
                 RecordChange::Node(_)
@@ -49,6 +47,17 @@ impl View {
                     | RecordChange::FeatureFlags(_)
             );
             self.take(change, &mut rest);
+        }
+        for change in binding_changes(changes) {
+            routes_changed = true;
+            if !rest.reloaded.contains(&change.of.vhost) {
+                rest.bindings.push(change);
+            }
+        }
+        for (vhost, before, after) in RetainedUsage::changes(changes) {
+            if let Some(vhost) = self.vhost_mut(&vhost.into(), &rest) {
+                vhost.retained = vhost.retained.plus(after).minus(before);
+            }
         }
         self.finish(rest, tree);
         routes_changed
@@ -67,7 +76,10 @@ impl View {
                 Some(node) => drop(self.nodes.insert(node.name.clone(), Arc::new(node))),
                 None => drop(delta.old.and_then(|node| self.nodes.remove(&node.name))),
             },
-            RecordChange::Parameter(_) | RecordChange::Maintenance(_) | RecordChange::FeatureFlags(_) => {}
+            RecordChange::Bindings { .. }
+            | RecordChange::Parameter(_)
+            | RecordChange::Maintenance(_)
+            | RecordChange::FeatureFlags(_) => {}
             RecordChange::TopicPermission(delta) => self.take_topic_permission(delta, rest),
             RecordChange::Policy(delta) => {
                 let Some((vhost, name)) = named(&delta, |policy| (policy.vhost.clone(), policy.name.clone())) else {
@@ -95,11 +107,6 @@ impl View {
             }
             RecordChange::Exchange(delta) => self.take_exchange(delta, rest),
             RecordChange::Queue(delta) => self.take_queue(delta, rest),
-            RecordChange::Bindings { of, old, new } => {
-                if !rest.reloaded.contains(&of.vhost) {
-                    rest.bindings.push((of, old, new));
-                }
-            }
         }
     }
 
@@ -206,8 +213,8 @@ impl View {
     }
 
     fn finish(&mut self, rest: Rest, tree: &Tree) {
-        for (of, old, new) in &rest.bindings {
-            self.bind(tree, of, old, new);
+        for change in &rest.bindings {
+            self.bind(tree, change);
         }
         for (vhost, source) in rest.rerouted {
             self.reload_routes(&vhost, &source, tree);
@@ -237,7 +244,8 @@ impl View {
         }
     }
 
-    fn bind(&mut self, tree: &Tree, of: &BindingNode, old: &[Arc<[u8]>], new: &[Arc<[u8]>]) {
+    fn bind(&mut self, tree: &Tree, change: &BindingChange) {
+        let of = &change.of;
         let Some(vhost) = self.vhosts.get_mut(&*of.vhost).map(Arc::make_mut) else {
             return;
         };
@@ -249,14 +257,14 @@ impl View {
             Some(Destination::Queue(queue)) => &queue.name,
             _ => &of.destination,
         };
-        if new.is_empty() {
+        if !change.is_bound {
             vhost.bindings.remove(of.destination_kind, name, &origin);
         } else {
             vhost.bindings.insert(of.destination_kind, name, origin);
         }
         let Some(destination) = destination else { return };
         if let Some(exchange) = vhost.exchanges.get_mut(&*of.source) {
-            Arc::make_mut(exchange).bind(tree, of, destination, old, new);
+            Arc::make_mut(exchange).bind(tree, destination, change);
         }
     }
 
@@ -274,8 +282,7 @@ impl View {
                 destination: queue.clone(),
                 key,
             };
-            let arguments = of.arguments(tree);
-            self.bind(tree, &of, &arguments, &arguments);
+            self.bind(tree, &BindingChange::adding_all(of, tree, true));
         }
     }
 }

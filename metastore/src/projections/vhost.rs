@@ -10,7 +10,7 @@ use super::permission::PermissionView;
 use super::policies::Policies;
 use super::queue_target::QueueTarget;
 use super::topic_permission::TopicPermissionView;
-use crate::records::{Binding, BindingNode, DestinationKind, Invalid, Permission, Stored, Vhost};
+use crate::records::{Binding, BindingNode, DestinationKind, Invalid, Permission, RetainedUsage, Stored, Vhost};
 use crate::tree::Tree;
 
 /// A vhost's exchanges, queues, bindings, permissions and policies at one point of the log.
@@ -25,6 +25,7 @@ pub struct VhostView {
     /// By user, then by exchange: hardly anybody has one, so the first look-up ends most questions.
     pub(super) topic_permissions: Map<Arc<str>, Map<Arc<str>, Arc<TopicPermissionView>>>,
     pub(super) policies: Arc<Policies>,
+    pub(super) retained: RetainedUsage,
 }
 
 impl VhostView {
@@ -46,6 +47,21 @@ impl VhostView {
     /// Number of queues.
     pub fn queue_count(&self) -> usize {
         self.queues.len()
+    }
+
+    /// Number of bindings, not counting those that differ only in their arguments. Visits every destination.
+    pub fn binding_count(&self) -> usize {
+        self.bindings.len()
+    }
+
+    /// Number of exchanges.
+    pub fn exchange_count(&self) -> usize {
+        self.exchanges.len()
+    }
+
+    /// The number and size of the retained messages.
+    pub fn retained(&self) -> RetainedUsage {
+        self.retained
     }
 
     /// An exchange by name.

@@ -9,7 +9,7 @@ use super::{
     Exchange, FeatureFlags, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Policy, Queue,
     TopicPermission, User, Vhost,
 };
-use crate::tree::{Change, Changes};
+use crate::tree::{Change, Changes, Payload, set};
 
 /// A record before and after a command; at least one is there.
 #[derive(Clone, PartialEq, Debug)]
@@ -91,6 +91,50 @@ pub enum RecordChange {
 /// this binary cannot read.
 pub fn record_changes(changes: &Changes) -> impl Iterator<Item = RecordChange> {
     changes.iter().filter_map(|(path, change)| record_change(Place::of(path.components())?, change))
+}
+
+/// [`record_changes`] without the bindings, each change of which would list all that share its destination and key.
+pub fn object_changes(changes: &Changes) -> impl Iterator<Item = RecordChange> {
+    let objects = changes.iter().filter_map(|(path, change)| Some((Place::of(path.components())?, change)));
+    objects
+        .filter(|(place, _)| !matches!(place, Place::Binding { .. }))
+        .filter_map(|(place, change)| record_change(place, change))
+}
+
+/// What became of the bindings of one source, destination and key.
+#[derive(Clone, PartialEq, Debug)]
+pub struct BindingChange {
+    /// Which.
+    pub of: BindingNode,
+    /// The argument tables of those that are gone.
+    pub removed: Vec<Arc<[u8]>>,
+    /// The argument tables of the new ones.
+    pub added: Vec<Arc<[u8]>>,
+    /// Whether there was any before.
+    pub was_bound: bool,
+    /// Whether there is any now.
+    pub is_bound: bool,
+}
+
+impl BindingChange {
+    /// Adds all the bindings that the tree has at `of`.
+    pub(crate) fn adding_all(of: BindingNode, tree: &crate::tree::Tree, was_bound: bool) -> Self {
+        let added = of.arguments(tree);
+        BindingChange { of, removed: Vec::new(), is_bound: !added.is_empty(), added, was_bound }
+    }
+}
+
+/// The bindings that changed, in path order.
+pub fn binding_changes(changes: &Changes) -> impl Iterator<Item = BindingChange> {
+    fn tables(payload: Option<&Payload>) -> &[u8] {
+        payload.filter(|payload| payload.kind == binding::KIND).map_or(&[], |payload| &payload.bytes)
+    }
+    changes.iter().filter_map(|(path, change)| {
+        let of = BindingNode::of_place(Place::of(path.components())?)?;
+        let (old, new) = (tables(change.old_payload()), tables(change.new_payload()));
+        let [removed, added] = (old != new).then(|| set::difference(old, new))?;
+        Some(BindingChange { of, removed, added, was_bound: !old.is_empty(), is_bound: !new.is_empty() })
+    })
 }
 
 fn record_change(place: Place<'_>, change: &Change) -> Option<RecordChange> {

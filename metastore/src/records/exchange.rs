@@ -166,6 +166,11 @@ pub enum DeleteExchange {
 }
 
 impl Exchange {
+    /// Aborts with `LIMIT_REACHED` if it is new and its vhost has `limit` exchanges.
+    pub fn require_room(&self, limit: usize) -> Write {
+        stored::require_room(layout::exchange(&self.vhost, &self.name), limit)
+    }
+
     /// A durable exchange without arguments.
     pub fn named(vhost: &str, name: &str, kind: ExchangeKind) -> Self {
         Exchange { vhost: vhost.into(), name: name.into(), kind, durable: true, ..Exchange::default() }

@@ -166,6 +166,13 @@ pub(crate) fn mqtt_retained(vhost: &str) -> Path {
     self::vhost(vhost).child(word(MQTT_RETAINED))
 }
 
+/// The vhost among whose retained messages a path lies.
+pub(crate) fn retained_in(path: &Path) -> Option<&str> {
+    let [root, vhosts, vhost, retained, ..] = path.components() else { return None };
+    let symbols = [root, vhosts, retained].map(Component::as_symbol);
+    text(vhost).filter(|_| symbols == [ROOT, VHOSTS, MQTT_RETAINED].map(Some))
+}
+
 pub(crate) fn mqtt_takeovers() -> Path {
     path([word(ROOT), word(MQTT_TAKEOVERS)])
 }

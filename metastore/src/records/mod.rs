@@ -30,7 +30,7 @@ mod vhost;
 
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
-pub use event::{Delta, RecordChange, record_changes};
+pub use event::{BindingChange, Delta, RecordChange, binding_changes, object_changes, record_changes};
 pub use exchange::{Balancing, DeleteExchange, Exchange, ExchangeKind};
 pub use feature_flags::FeatureFlags;
 pub use fields::{Fields, described};
@@ -39,7 +39,7 @@ pub(crate) use layout::{Place, SCHEMA_WORDS};
 pub use legacy::{Legacy, LegacyKey, LegacyTable};
 pub use maintenance::{MaintenanceStatus, NodeMaintenance};
 pub use mqtt_assignment::MqttAssignment;
-pub use mqtt_retained::MqttRetained;
+pub use mqtt_retained::{MqttRetained, RetainedUsage};
 pub use mqtt_session::{MqttSession, MqttShare};
 pub use mqtt_takeover::MqttTakeover;
 pub use node::Node;

@@ -96,7 +96,7 @@ impl MqttSession {
 
     /// The number of sessions in a vhost.
     pub fn count(tree: &Tree, vhost: &str) -> usize {
-        tree.node(&layout::mqtt_sessions(vhost)).map_or(0, |all| all.children().count())
+        tree.node(&layout::mqtt_sessions(vhost)).map_or(0, |all| all.children.len())
     }
 
     /// When it expires, in ms since 1970.
@@ -107,6 +107,11 @@ impl MqttSession {
     /// Sets the record; aborts with `NoSuchVhost`.
     pub fn put(&self) -> Write {
         put_in_vhost(&self.vhost, path(&self.vhost, &self.client_id), Record::encode(self))
+    }
+
+    /// Aborts with `LIMIT_REACHED` if it is new and its vhost has `limit` sessions.
+    pub fn require_room(&self, limit: usize) -> Write {
+        stored::require_room(path(&self.vhost, &self.client_id), limit)
     }
 
     /// Deletes the record.
@@ -136,7 +141,7 @@ impl MqttShare {
 
     /// The number of shared subscriptions in a vhost.
     pub fn count(tree: &Tree, vhost: &str) -> usize {
-        tree.node(&layout::mqtt_shares(vhost)).map_or(0, |all| all.children().count())
+        tree.node(&layout::mqtt_shares(vhost)).map_or(0, |all| all.children.len())
     }
 
     /// Adds a member.

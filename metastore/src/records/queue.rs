@@ -275,6 +275,11 @@ impl Queue {
         Op::If(vhost::exists(&self.vhost), create, vec![Op::Abort(AbortCode::NoSuchVhost)]).into()
     }
 
+    /// Aborts with `LIMIT_REACHED` if it is new and its vhost has `limit` queues.
+    pub fn require_room(&self, limit: usize) -> Write {
+        stored::require_room(layout::queue(&self.vhost, &self.name), limit)
+    }
+
     /// Replaces the record if it has not changed since it was read.
     pub fn update(&self, mod_revision: Reference) -> Write {
         let condition = Condition::ModRevision(Comparison::Eq, mod_revision);

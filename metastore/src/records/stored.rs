@@ -7,8 +7,10 @@ use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use warren_proto::ids::Reference;
 
-use crate::machine::Reply;
-use crate::tree::{Component, MetaError, Node, NodeInfo, Path, Payload, Tree};
+use crate::machine::{Reply, Write};
+use crate::tree::{
+    AbortCode, Comparison, Component, Condition, Guard, MetaError, Node, NodeInfo, Op, Path, Payload, Tree,
+};
 
 /// Stored bytes are not a record that this binary can read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -138,4 +140,13 @@ pub(super) fn decode<R: Record, M: Message + Default>(
         }
     }
     Ok((known, Unknown(unknown)))
+}
+
+/// Aborts with `LIMIT_REACHED` if the record at `path` would be new and has `limit` siblings. It is decided in log order, so
+/// that concurrent writes cannot pass the limit together.
+pub(crate) fn require_room(path: Path, limit: usize) -> Write {
+    let at_limit = Condition::ChildListLength(Comparison::Ge, limit as u64);
+    let siblings = path.parent().filter(|_| limit > 0).map(|parent| Guard::Test(parent, at_limit));
+    let is_full = Guard::All([Guard::Absent(path.into())].into_iter().chain(siblings).collect());
+    Op::If(is_full, vec![Op::Abort(AbortCode::LIMIT_REACHED)], Vec::new()).into()
 }

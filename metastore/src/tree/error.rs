@@ -43,6 +43,9 @@ impl MetaError {
 }
 
 impl AbortCode {
+    /// A collection has as many records as it may. Releases that have no name for it pass it on unchanged.
+    pub const LIMIT_REACHED: AbortCode = AbortCode::Other(7);
+
     pub(crate) fn number(self) -> u32 {
         match self {
             AbortCode::NoSuchVhost => 1,

@@ -5,7 +5,7 @@ mod change;
 mod condition;
 mod defect;
 mod each;
-mod edit;
+pub(crate) mod edit;
 mod error;
 mod inspect;
 mod keep_while;
@@ -18,6 +18,7 @@ mod predicate;
 mod raw;
 mod read;
 mod report;
+pub(crate) mod set;
 #[cfg(test)]
 mod tests;
 mod text;

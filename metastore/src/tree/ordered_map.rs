@@ -121,6 +121,15 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         }
     }
 
+    /// Entries in key order, from `first` on.
+    pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
+        let (small, large) = match &self.0 {
+            Inner::Small(list) => (&list[list.partition_point(|(key, _)| *key < first)..], None),
+            Inner::Large(map) => (&[][..], Some(map.range(first..))),
+        };
+        small.iter().map(|(key, value)| (key, value)).chain(large.into_iter().flatten())
+    }
+
     /// Values in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)

@@ -1,6 +1,5 @@
 //! Declarative transactions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::Message;
@@ -17,6 +16,7 @@ use super::path::Path;
 use super::pattern::Pattern;
 use super::predicate::FieldValue;
 use super::report::Touched;
+use super::set;
 use crate::records;
 
 /// Operations in one command, at most, branches not taken included.
@@ -183,15 +183,6 @@ pub enum OpResult {
     Touched(Vec<Touched>),
 }
 
-type Elements = BTreeSet<Vec<u8>>;
-
-/// A set as a payload: elements sorted, each once.
-#[derive(Clone, PartialEq, prost::Message)]
-struct StoredSet {
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    elements: Vec<Vec<u8>>,
-}
-
 #[derive(Clone, PartialEq, prost::Message)]
 struct StoredCounter {
     #[prost(sint64, tag = "1")]
@@ -203,7 +194,7 @@ const COUNTER_KIND: u16 = 2;
 
 /// The elements of a set's payload.
 pub(crate) fn set_elements(payload: &Payload) -> Result<Vec<Vec<u8>>, prost::DecodeError> {
-    StoredSet::decode(&payload.bytes[..]).map(|set| set.elements)
+    set::elements(&payload.bytes)
 }
 
 /// Does the operations in order. On an error the caller drops the edit.
@@ -453,19 +444,10 @@ fn payload_of(edit: &Edit, path: &Path, kind: u16) -> Result<Option<Payload>, Me
     }
 }
 
-fn elements_of(edit: &Edit, path: &Path, kind: u16) -> Result<Option<(u16, Elements)>, MetaError> {
-    let Some(payload) = payload_of(edit, path, kind)? else {
-        return Ok(None);
-    };
-    match set_elements(&payload) {
-        Ok(elements) => Ok(Some((payload.schema, elements.into_iter().collect()))),
-        Err(_) => Err(MetaError::WrongKind { path: path.clone() }),
-    }
-}
-
-fn set_payload((kind, schema): (u16, u16), elements: BTreeSet<Vec<u8>>) -> Payload {
-    let set = StoredSet { elements: elements.into_iter().collect() };
-    Payload { kind, schema, bytes: set.encode_to_vec().into() }
+/// The payload of a set in which `element` is `present` or not; `None` if it is so already.
+fn edited_set(path: &Path, stored: Payload, element: &[u8], present: bool) -> Result<Option<Payload>, MetaError> {
+    let bytes = set::edit(&stored.bytes, element, present).map_err(|_| MetaError::WrongKind { path: path.clone() })?;
+    Ok(bytes.map(|bytes| Payload { bytes, ..stored }))
 }
 
 fn set_add(
@@ -475,11 +457,10 @@ fn set_add(
     element: &[u8],
     keep_while: Option<&[Watch]>,
 ) -> Result<OpResult, MetaError> {
-    let (stored, mut elements) = elements_of(edit, path, kind)?.unwrap_or((schema, BTreeSet::new()));
-    if !elements.insert(element.to_vec()) {
+    let stored = payload_of(edit, path, kind)?.unwrap_or_else(|| Payload { kind, schema, bytes: Arc::default() });
+    let Some(payload) = edited_set(path, stored, element, true)? else {
         return Ok(OpResult::Set { changed: false });
-    }
-    let payload = set_payload((kind, stored), elements);
+    };
     edit.put(path, &Condition::always(), Some(payload), keep_while)?;
     Ok(OpResult::Set { changed: true })
 }
@@ -491,16 +472,16 @@ fn set_remove(
     element: &[u8],
     delete_if_empty: bool,
 ) -> Result<OpResult, MetaError> {
-    let Some((schema, mut elements)) = elements_of(edit, path, kind)? else {
+    let Some(stored) = payload_of(edit, path, kind)? else {
         return Ok(OpResult::Set { changed: false });
     };
-    if !elements.remove(element) {
+    let Some(payload) = edited_set(path, stored, element, false)? else {
         return Ok(OpResult::Set { changed: false });
-    }
-    if elements.is_empty() && delete_if_empty {
+    };
+    if payload.bytes.is_empty() && delete_if_empty {
         edit.delete(&Pattern::from(path.clone()));
     } else {
-        edit.put(path, &Condition::always(), Some(set_payload((kind, schema), elements)), None)?;
+        edit.put(path, &Condition::always(), Some(payload), None)?;
     }
     Ok(OpResult::Set { changed: true })
 }

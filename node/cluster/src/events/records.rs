@@ -96,7 +96,7 @@ impl Command<'_> {
     }
 
     fn bindings(&self, kind: EventKind, of: &BindingNode, these: &[Arc<[u8]>], except: &[Arc<[u8]>]) {
-        for arguments in these.iter().filter(|arguments| !except.contains(arguments)) {
+        for arguments in these.iter().filter(|arguments| except.binary_search(arguments).is_err()) {
             self.emit(kind, || binding(of).with("arguments", table(arguments)));
         }
     }

@@ -1,7 +1,7 @@
 //! Shows applied changes to the rest of the node, whichever store they come from.
 
 use warren_metastore::machine::Outcome;
-use warren_metastore::records::{RecordChange, record_changes};
+use warren_metastore::records::{RecordChange, object_changes};
 use warren_metastore::tree::{Changes, Tree};
 use warren_proto::ids::Reference;
 
@@ -62,7 +62,7 @@ impl Shared {
 
     fn notify(&self, changes: &Changes, absent: Absent) {
         let (mut policies, mut nodes) = (false, false);
-        for change in record_changes(changes) {
+        for change in object_changes(changes) {
             match change {
                 RecordChange::Queue(mut delta) => {
                     if absent == Absent::Unknown {
