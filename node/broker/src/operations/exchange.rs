@@ -36,14 +36,11 @@ pub struct ExchangeSpec {
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
 impl Topology {
-    fn check_exchange_limit(&self, name: &str) -> Result<(), BrokerError> {
-        let Some(limit) = self.config.limits.exchanges else { return Ok(()) };
-        let view = self.metadata.projections().load();
-        let vhosts = view.vhosts().filter_map(|vhost| view.vhost(&vhost.name));
-        if vhosts.map(|vhost| vhost.exchanges().count()).sum::<usize>() < limit {
-            return Ok(());
-        }
-        Err(Precondition::ExchangeLimit { exchange: name.to_string(), limit }.into())
+    /// How many exchanges the virtual host may have, by what the others leave of the cluster's limit.
+    fn exchange_limit(&self, vhost: &str) -> Option<usize> {
+        let (limit, view) = (self.config.limits.exchanges?, self.metadata.projections().peek());
+        let others = view.vhosts().filter(|other| &*other.name != vhost).filter_map(|other| view.vhost(&other.name));
+        Some(limit.saturating_sub(others.map(|other| other.exchange_count()).sum()))
     }
 
     /// Declares an exchange, or checks that it exists.
@@ -92,8 +89,12 @@ impl Topology {
             self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
             self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
         }
-        self.check_exchange_limit(&name)?;
-        let reply = match self.metadata.write(wanted.create_or_get()).by(&cx.user.name).await {
+        self.sessions.budget().check_room("an exchange")?;
+        let create = match self.exchange_limit(&cx.vhost) {
+            Some(limit) => wanted.require_room(limit).and(wanted.create_or_get()),
+            None => wanted.create_or_get(),
+        };
+        let reply = match self.metadata.write(create).by(&cx.user.name).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring exchange", &name)),
@@ -101,6 +102,10 @@ impl Topology {
         match Exchange::created(reply) {
             Ok(CreateOrGet::Created) => Ok(()),
             Ok(CreateOrGet::Exists(existing)) => equivalent(&existing, &wanted),
+            Err(MetaError::Aborted { code: AbortCode::LIMIT_REACHED }) => {
+                let limit = self.config.limits.exchanges.unwrap_or_default();
+                Err(Precondition::ExchangeLimit { exchange: name.to_string(), limit }.into())
+            }
             Err(error) => Err(super::refused(&error, "declaring exchange", &name)),
         }
     }
