@@ -178,7 +178,7 @@ impl EntryReader for EntryCache {
         if missing.is_empty() {
             return Ok(out);
         }
-        let entries = self.store.read(group, &missing).map_err(|e| ReadError(e.to_string()))?;
+        let entries = self.store.read(group, &missing)?;
         let mut entries = entries.into_iter();
         for slot in out.iter_mut().filter(|b| b.is_none()) {
             *slot =

@@ -14,6 +14,9 @@ use crate::machine::{State, StateMachine};
 
 /// Bytes of state for which a group waits a millisecond longer between two snapshots.
 const STATE_PER_MS: u64 = 1024;
+/// A snapshot is due only if it frees this many times its own size, so that what is written grows with the log and not with
+/// the state.
+const MIN_GAIN: u64 = 2;
 /// A snapshot skips the pause only if it frees this many times its own size.
 const EAGER_GAIN: u64 = 32;
 
@@ -88,7 +91,8 @@ impl<M: StateMachine> Group<M> {
             // written less often, so that all its snapshots together cost a fraction of what the log does.
             let config = &shared.config;
             let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
-            let worth = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0) || long;
+            let frees_enough = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0);
+            let worth = (frees_enough && reclaimable >= MIN_GAIN * self.snapshots.state_len) || long;
             let eager = reclaimable.min(self.snapshots.replayed)
                 >= config.snapshot_eager_bytes.max(EAGER_GAIN * self.snapshots.state_len)
                 && !self.has_follower_below(self.snapshots.at, shared);
