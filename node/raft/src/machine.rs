@@ -8,6 +8,8 @@ use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 
+use crate::log_store::StoreError;
+
 /// A member's part in its group, as the machine sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -59,9 +61,9 @@ pub trait EntryReader: Send + Sync {
 }
 
 /// The log could not be read.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error("reading the log failed: {0}")]
-pub struct ReadError(pub String);
+pub struct ReadError(#[from] pub StoreError);
 
 /// A committed entry that reaches the machine.
 pub struct Applied {
@@ -133,9 +135,16 @@ pub struct MachineSnapshot {
 }
 
 /// The stored state cannot be read by this binary.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error("machine state cannot be decoded: {0}")]
-pub struct RestoreError(pub String);
+pub struct RestoreError(Box<dyn std::error::Error + Send + Sync>);
+
+impl RestoreError {
+    /// Wraps the machine's own error.
+    pub fn new(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        RestoreError(cause.into())
+    }
+}
 
 /// A replicated state machine together with what its leader does about it. Called from one thread at a time.
 ///

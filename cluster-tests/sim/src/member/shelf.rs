@@ -190,7 +190,7 @@ impl StateMachine for ShelfMember {
     }
 
     fn restore(&mut self, state: &[u8], index: u64, _: MachineVersion, cx: &GroupCx<'_>) -> Result<(), RestoreError> {
-        self.shelf = Shelf::decode(state).ok_or_else(|| RestoreError("not a shelf".into()))?;
+        self.shelf = Shelf::decode(state).ok_or_else(|| RestoreError::new("not a shelf"))?;
         self.reclaimable = 0;
         self.desk.judge.lock().state(self.desk.node, cx.group, index, self.shelf.digest());
         Ok(())

@@ -140,7 +140,7 @@ impl StateMachine for TreeMember {
     }
 
     fn restore(&mut self, state: &[u8], index: u64, _: MachineVersion, cx: &GroupCx<'_>) -> Result<(), RestoreError> {
-        self.machine = Machine::restore(state).map_err(|e| RestoreError(e.to_string()))?;
+        self.machine = Machine::restore(state).map_err(RestoreError::new)?;
         if self.desk.defect != Defect::StaleProjections {
             self.projections.install(self.machine.tree(), self.machine.applied());
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::registry::{Callback, Entry, Phase, Properties, Run, Running};
+use super::registry::{Callback, CallbackError, Entry, Phase, Properties, Run, Running};
 
 /// Largest file that is read.
 const MAX_FILE: u64 = 1 << 20;
@@ -61,15 +61,22 @@ struct Script {
 /// How often a callback looks for its file.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+#[derive(Debug, thiserror::Error)]
+#[error("the callback of {flag} fails on {node}")]
+struct ScriptedFailure {
+    flag: String,
+    node: String,
+}
+
 impl Script {
-    async fn play(&self, run: &Run) -> Result<(), String> {
+    async fn play(&self, run: &Run) -> Result<(), CallbackError> {
         tokio::time::sleep(Duration::from_millis(self.sleep_ms)).await;
         while self.while_exists.as_ref().is_some_and(|path| path.exists()) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         assert!(!self.panics_on.contains(&run.node), "the definition of {} says so", run.flag.name);
         match self.fails_on.contains(&run.node) {
-            true => Err(format!("the callback of {} fails on {}", run.flag.name, run.node)),
+            true => Err(ScriptedFailure { flag: run.flag.name.clone(), node: run.node.clone() }.into()),
             false => Ok(()),
         }
     }

@@ -437,7 +437,7 @@ impl Member {
         let outcome = tokio::select! {
             biased;
             outcome = running => match outcome {
-                Ok(outcome) => outcome.map_err(AskError::Failed),
+                Ok(outcome) => outcome.map_err(|error| AskError::Failed(error.to_string())),
                 Err(_) => Err(AskError::Failed("the callback panicked".to_owned())),
             },
             () = lost => Err(AskError::LeaseLost),
@@ -457,7 +457,7 @@ impl Member {
         let outcome = AssertUnwindSafe(callback.post_enable(&run, enabled)).catch_unwind().await;
         let error = match outcome {
             Ok(Ok(())) => return Ok(AskReply::Done),
-            Ok(Err(error)) => error,
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "the callback panicked".to_owned(),
         };
         // The flag is decided: nothing depends on it any more.

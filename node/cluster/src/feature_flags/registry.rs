@@ -213,8 +213,11 @@ pub struct Run {
     pub nodes: Vec<String>,
 }
 
+/// Why a callback failed: the error of whichever component it belongs to.
+pub type CallbackError = Box<dyn std::error::Error + Send + Sync>;
+
 /// What a callback comes to.
-pub type Running<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+pub type Running<'a> = Pin<Box<dyn Future<Output = Result<(), CallbackError>> + Send + 'a>>;
 
 /// Code of a flag. It can be run again, on some of the nodes only, and on all of them at once; it takes what locks it needs.
 pub trait Callback: Send + Sync + fmt::Debug {

@@ -116,7 +116,7 @@ impl Callback for Recorded {
             sleep(CALLBACK).await;
             let mut inner = world.inner.lock();
             if inner.fails_on.as_ref() == Some(&key) {
-                return Err("as the test wants it".to_owned());
+                return Err("as the test wants it".into());
             }
             inner.completed.insert(key);
             Ok(())

@@ -166,7 +166,7 @@ impl fmt::Debug for LegacyService {
 
 impl Callback for LegacyService {
     fn enable<'a>(&'a self, _: &'a Run) -> Running<'a> {
-        Box::pin(async { self.store.migrate().await.map_err(|error| error.to_string()) })
+        Box::pin(async { Ok(self.store.migrate().await?) })
     }
 
     fn post_enable<'a>(&'a self, _: &'a Run, _: bool) -> Running<'a> {

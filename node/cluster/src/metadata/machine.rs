@@ -172,7 +172,7 @@ impl StateMachine for MetaMachine {
         _version: MachineVersion,
         _cx: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
-        (self.migration, self.machine) = Migration::restore(state).map_err(|e| RestoreError(e.to_string()))?;
+        (self.migration, self.machine) = Migration::restore(state).map_err(RestoreError::new)?;
         self.reclaimable = 0;
         self.shared.restore(self.migration.attempt(), &self.machine);
         Ok(())

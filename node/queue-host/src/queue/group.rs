@@ -329,7 +329,7 @@ impl StateMachine for QuorumMachine {
         cx: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
         self.version = version;
-        self.queue = Queue::decode_state(state).map_err(|e| RestoreError(e.to_string()))?;
+        self.queue = Queue::decode_state(state).map_err(RestoreError::new)?;
         self.fx.clear();
         // Handed out between the last entry applied here and the snapshot.
         self.queue.redeliver(self.context.me, &mut self.fx);

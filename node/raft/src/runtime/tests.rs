@@ -73,7 +73,7 @@ impl StateMachine for Counter {
     }
 
     fn restore(&mut self, state: &[u8], _: u64, _: MachineVersion, _: &GroupCx<'_>) -> Result<(), RestoreError> {
-        let bytes = state.try_into().map_err(|_| RestoreError("length".into()))?;
+        let bytes = state.try_into().map_err(|_| RestoreError::new("length"))?;
         self.total = u64::from_le_bytes(bytes);
         self.applied.store(self.total, Ordering::Release);
         Ok(())
@@ -484,7 +484,7 @@ impl StateMachine for Keeper {
 
     fn restore(&mut self, state: &[u8], _: u64, _: MachineVersion, _: &GroupCx<'_>) -> Result<(), RestoreError> {
         let mut numbers = state.chunks_exact(8).map(|c| u64::from_le_bytes(c.try_into().unwrap_or_default()));
-        self.seen = numbers.next().ok_or_else(|| RestoreError("empty".into()))?;
+        self.seen = numbers.next().ok_or_else(|| RestoreError::new("empty"))?;
         self.kept = numbers.collect();
         self.show();
         Ok(())

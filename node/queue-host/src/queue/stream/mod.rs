@@ -187,7 +187,7 @@ impl StateMachine for StreamMachine {
     }
 
     fn restore(&mut self, state: &[u8], _: u64, _: MachineVersion, cx: &GroupCx<'_>) -> Result<(), RestoreError> {
-        self.stream = Stream::decode(state).map_err(|error| RestoreError(error.to_string()))?;
+        self.stream = Stream::decode(state).map_err(RestoreError::new)?;
         let replica = self.replica(cx);
         replica.store.restore(self.stream.segments()).unwrap_or_else(|error| (self.streams.write_failed)(error));
         self.streams.trim(&replica, self.stream.extent().first_offset);

@@ -179,7 +179,7 @@ impl StateMachine for TestMachine {
         _: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
         if state.len() < 16 || !state.len().is_multiple_of(16) {
-            return Err(RestoreError("length".into()));
+            return Err(RestoreError::new("length"));
         }
         self.digest = state.get_u64_le();
         self.pushed = state.get_u64_le();
