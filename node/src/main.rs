@@ -20,6 +20,7 @@ mod admin;
 mod allocator;
 mod app;
 mod boot_definitions;
+mod boot_error;
 mod cli;
 mod config;
 mod data_dir;

@@ -1,6 +1,5 @@
 //! `warren server`: the boot order, and the orderly stop.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,12 +10,11 @@ use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use warren_amqp091::AnonymousLogin;
 use warren_broker::alarms::AlarmSettings;
-use warren_broker::definitions::ImportError;
 use warren_broker::feature_flags::first_start::Forced;
-use warren_broker::feature_flags::{FeatureFlags, FlagSettings, FlagsError};
+use warren_broker::feature_flags::{FeatureFlags, FlagSettings};
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::formation::Peer;
-use warren_broker::membership::identity_file::{IdentityError, NodeIdentity};
+use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::membership::{dns, reset_or_join};
 use warren_broker::metadata::WriteLimits;
 use warren_broker::start::StartError;
@@ -25,21 +23,21 @@ use warren_management::{App, Listening, Process, Transition};
 use warren_metastore::records::{Cluster, QueueKind};
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 use warren_proto::ids::{MachineVersion, NodeId};
-use warren_raft::log_store::StoreError;
 use warren_raft::transport::{Introduction, Suspicion, Transport, TransportConfig};
 
 use crate::admin::Admin;
 use crate::admin::state::{NodeState, address};
 use crate::app;
 use crate::boot_definitions::Definitions;
+use crate::boot_error::BootError;
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{Mechanism, QueueType, Settings};
 use crate::config::{self, Configuration, Overrides};
-use crate::data_dir::{self, DataDir, DataDirError};
+use crate::data_dir::{self, DataDir};
 use crate::detach;
 use crate::exit::Exit;
 use crate::first_boot;
-use crate::listeners::{ClientListeners, ListenError, any_address};
+use crate::listeners::{ClientListeners, any_address};
 use crate::logging::{self, LogFile};
 use crate::memory;
 use crate::notify;
@@ -136,15 +134,15 @@ pub fn run(options: Options) -> Exit {
     match Server::prepare(configuration, faults) {
         Ok(server) if options.detached => server.detach(),
         Ok(server) => server.run(),
-        Err(Refused { why, exit }) => {
-            complain!("Error: {why}");
-            exit
+        Err(error) => {
+            complain!("Error: {error}");
+            error.exit()
         }
     }
 }
 
 /// Creates the directory under `stream.data_dir`. Fails if that would leave stored streams behind.
-fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Refused> {
+fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), BootError> {
     let Configuration { node, settings, .. } = configuration;
     if settings.stream_data_dir.is_none() {
         return Ok(());
@@ -154,80 +152,9 @@ fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Refu
     data_dir::create_private(&parent)?;
     let has_streams = old.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     if has_streams && old.canonicalize().ok() != new.canonicalize().ok() {
-        let why = format!("stream.data_dir: move {} to {} first", old.display(), new.display());
-        return Err(Refused::new(Exit::Config, why));
+        return Err(BootError::StreamsLeftBehind { old, new });
     }
     Ok(())
-}
-
-/// Why the node does not run.
-struct Refused {
-    why: String,
-    exit: Exit,
-}
-
-impl Refused {
-    fn new(exit: Exit, why: impl Into<String>) -> Self {
-        Refused { why: why.into(), exit }
-    }
-}
-
-impl From<DataDirError> for Refused {
-    fn from(error: DataDirError) -> Self {
-        let exit = match &error {
-            DataDirError::Io { error, .. } => exit_of(error),
-            DataDirError::InUse { .. } | DataDirError::SecretExposed(_) => Exit::Config,
-        };
-        Refused::new(exit, error.to_string())
-    }
-}
-
-impl From<IdentityError> for Refused {
-    fn from(error: IdentityError) -> Self {
-        let exit = match &error {
-            IdentityError::Io { error, .. } => exit_of(error),
-            _ => Exit::Config,
-        };
-        Refused::new(exit, error.to_string())
-    }
-}
-
-impl From<ListenError> for Refused {
-    fn from(error: ListenError) -> Self {
-        let exit = match &error {
-            ListenError::Unsupported(_) => Exit::Config,
-            ListenError::Unusable(..) => Exit::Unavailable,
-        };
-        Refused::new(exit, error.to_string())
-    }
-}
-
-/// A disk that is full may have room again when the node is started the next time; other errors need somebody.
-fn exit_of(error: &io::Error) -> Exit {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::Io,
-        _ => Exit::Config,
-    }
-}
-
-impl From<StartError> for Refused {
-    fn from(error: StartError) -> Self {
-        let exit = match &error {
-            StartError::Transport(_) => Exit::Unavailable,
-            StartError::Identity(IdentityError::Io { error, .. }) => exit_of(error),
-            StartError::Identity(_) => Exit::Config,
-            // Starting again does not help; somebody has to do what the text says.
-            StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
-            StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
-            StartError::Store(_) => Exit::Io,
-            StartError::Removed | StartError::PartitionHandling => Exit::Config,
-            StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
-            StartError::Flags(_) => Exit::Config,
-            StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
-            StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
-        };
-        Refused::new(exit, error.to_string())
-    }
 }
 
 /// A node whose data directory is locked and whose log is open.
@@ -240,14 +167,14 @@ struct Server {
 }
 
 impl Server {
-    fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, Refused> {
-        first_boot::check_directory(&configuration).map_err(|error| Refused::new(Exit::Config, error.to_string()))?;
+    fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, BootError> {
+        first_boot::check_directory(&configuration)?;
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
         prepare_streams(&configuration, &data.node)?;
-        let log_file = logging::start(&configuration.settings.log, &dir.join("log"), node.as_str())
-            .map_err(|error| Refused::new(exit_of(&error), format!("failed to open the log file: {error}")))?;
+        let log_file =
+            logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
         report_ignored(&configuration);
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
             // On standard error, where no log level hides it.
@@ -290,12 +217,12 @@ impl Server {
                 tracing::error!(%error, "failed to restart the process");
                 Exit::Software
             }
-            Err(Refused { why, exit }) => {
-                tracing::error!("{why}");
+            Err(error) => {
+                tracing::error!("{error}");
                 if !logging::prints_errors(&self.configuration.settings.log) {
-                    complain!("Error: {why}");
+                    complain!("Error: {error}");
                 }
-                exit
+                error.exit()
             }
         };
         self.data.close();
@@ -303,13 +230,12 @@ impl Server {
     }
 
     /// Serves until it is told to end, or to begin anew.
-    async fn serve(&self) -> Result<Transition, Refused> {
+    async fn serve(&self) -> Result<Transition, BootError> {
         let mut signals = Signals::new()?;
         let mut hangup = listen(SignalKind::hangup())?;
         let settings = &self.configuration.settings;
         // Read before there is anything that a mistake in them could leave behind.
-        let definitions = Definitions::read(&settings.definitions)
-            .map_err(|why| Refused::new(Exit::Config, format!("failed to import definitions: {why}")))?;
+        let definitions = Definitions::read(&settings.definitions)?;
         let mut node_config = self.node_config();
         reset_or_join::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
@@ -339,7 +265,7 @@ impl Server {
             return self.serve_operators(&state, node_config, &mut signals, &mut hangup).await;
         }
         if state.identity.cluster.is_none() {
-            first_boot::check(&self.configuration).map_err(|error| Refused::new(Exit::Config, error.to_string()))?;
+            first_boot::check(&self.configuration)?;
         }
         for contact in contacts(&node_config.data) {
             if !node_config.peers.iter().any(|peer| peer.name == contact.name) {
@@ -393,7 +319,7 @@ impl Server {
 
     /// The nodes that a blank node finds by DNS or as pods. What cannot be looked up is tried again, so that a node never
     /// forms a cluster of its own since its resolver did not respond.
-    async fn discover(&self, state: &NodeState) -> Result<Vec<Peer>, Refused> {
+    async fn discover(&self, state: &NodeState) -> Result<Vec<Peer>, BootError> {
         let cluster = &self.configuration.settings.cluster;
         if state.identity.cluster.is_some() {
             return Ok(Vec::new());
@@ -410,7 +336,7 @@ impl Server {
                     return Ok(found);
                 }
                 Err(error) if cluster.retry_limit.is_some_and(|limit| failed >= limit) => {
-                    return Err(Refused::new(Exit::Timeout, format!("peer discovery failed: {error}")));
+                    return Err(BootError::Discovery(error));
                 }
                 Err(error) => tracing::warn!(%error, "peer discovery failed, retrying"),
             }
@@ -426,7 +352,7 @@ impl Server {
         state: &NodeState,
         broker: &Arc<Broker>,
         signals: &mut Signals,
-    ) -> Result<Option<Transition>, Refused> {
+    ) -> Result<Option<Transition>, BootError> {
         let Some(definitions) = definitions else { return Ok(None) };
         state.set_phase("importing definitions");
         notify::tell("STATUS=importing definitions");
@@ -435,8 +361,7 @@ impl Server {
             () = signals.stop() => return Ok(Some(Transition::Exit)),
             transition = state.requested() => return Ok(Some(transition)),
         };
-        let exit = |error: &ImportError| if error.timed_out { Exit::Timeout } else { Exit::Config };
-        imported.map_err(|error| Refused::new(exit(&error), format!("failed to import definitions: {error}")))?;
+        imported?;
         Ok(None)
     }
 
@@ -447,11 +372,9 @@ impl Server {
         broker: &Arc<Broker>,
         signals: &mut Signals,
         hangup: &mut Signal,
-    ) -> Result<Transition, Refused> {
+    ) -> Result<Transition, BootError> {
         let settings = &self.configuration.settings;
-        first_boot::complete(&self.configuration).map_err(|error| {
-            Refused::new(exit_of(&error), format!("failed to mark the node as initialized: {error}"))
-        })?;
+        first_boot::complete(&self.configuration).map_err(BootError::Initialized)?;
         let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let amqp091 = amqp091_settings(settings, broker);
         let mut listeners = ClientListeners::new(settings, &amqp091, broker);
@@ -488,7 +411,7 @@ impl Server {
         config: NodeConfig,
         signals: &mut Signals,
         hangup: &mut Signal,
-    ) -> Result<Transition, Refused> {
+    ) -> Result<Transition, BootError> {
         state.set_phase("its app is stopped");
         let transport = Transport::start(TransportConfig {
             me: NodeId::of_name(&config.name),
@@ -694,7 +617,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> Result<Self, Refused> {
+    fn new() -> Result<Self, BootError> {
         Ok(Signals { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
@@ -707,6 +630,6 @@ impl Signals {
     }
 }
 
-fn listen(kind: SignalKind) -> Result<Signal, Refused> {
-    signal(kind).map_err(|error| Refused::new(Exit::Software, format!("failed to install signal handlers: {error}")))
+fn listen(kind: SignalKind) -> Result<Signal, BootError> {
+    signal(kind).map_err(BootError::Signals)
 }

@@ -1,0 +1,93 @@
+//! Why a node does not run, and the exit status that tells a supervisor whether to try again.
+
+use std::io;
+use std::path::PathBuf;
+
+use warren_broker::definitions::ImportError;
+use warren_broker::feature_flags::FlagsError;
+use warren_broker::membership::identity_file::IdentityError;
+use warren_broker::start::StartError;
+use warren_raft::log_store::StoreError;
+
+use crate::boot_definitions::ReadError;
+use crate::data_dir::DataDirError;
+use crate::exit::Exit;
+use crate::first_boot::FirstBootError;
+use crate::listeners::ListenError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BootError {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error("stream.data_dir: move {} to {} first", old.display(), new.display())]
+    StreamsLeftBehind { old: PathBuf, new: PathBuf },
+    #[error(transparent)]
+    FirstBoot(#[from] FirstBootError),
+    #[error("failed to open the log file: {0}")]
+    LogFile(io::Error),
+    #[error("failed to install signal handlers: {0}")]
+    Signals(io::Error),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("failed to import definitions: {0}")]
+    UnreadableDefinitions(#[from] ReadError),
+    #[error("peer discovery failed: {0}")]
+    Discovery(warren_broker::membership::dns::DnsError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error("failed to import definitions: {0}")]
+    Import(#[from] ImportError),
+    #[error("failed to mark the node as initialized: {0}")]
+    Initialized(io::Error),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+}
+
+impl BootError {
+    pub fn exit(&self) -> Exit {
+        use BootError::*;
+        match self {
+            DataDir(DataDirError::Io { error, .. })
+            | Identity(IdentityError::Io { error, .. })
+            | LogFile(error)
+            | Initialized(error) => exit_of(error),
+            Import(error) if error.timed_out => Exit::Timeout,
+            Discovery(_) => Exit::Timeout,
+            Listen(ListenError::Unusable(..)) => Exit::Unavailable,
+            Signals(_) => Exit::Software,
+            Start(error) => exit_of_start(error),
+            DataDir(DataDirError::InUse { .. } | DataDirError::SecretExposed(_))
+            | StreamsLeftBehind { .. }
+            | FirstBoot(_)
+            | Identity(_)
+            | UnreadableDefinitions(_)
+            | Import(_)
+            | Listen(ListenError::Unsupported(_)) => Exit::Config,
+        }
+    }
+}
+
+/// A disk that is full may have room again when the node is started the next time; other errors need somebody.
+fn exit_of(error: &io::Error) -> Exit {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::Io,
+        _ => Exit::Config,
+    }
+}
+
+fn exit_of_start(error: &StartError) -> Exit {
+    match error {
+        StartError::Transport(_) => Exit::Unavailable,
+        StartError::Identity(IdentityError::Io { error, .. }) => exit_of(error),
+        StartError::Identity(_) => Exit::Config,
+        // Starting again does not help; somebody has to do what the text says.
+        StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
+        StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
+        StartError::Store(_) => Exit::Io,
+        StartError::Removed | StartError::PartitionHandling => Exit::Config,
+        StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
+        StartError::Flags(_) => Exit::Config,
+        StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
+        StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
+    }
+}
