@@ -96,7 +96,6 @@ impl Broker {
         let meta = self.metadata.host();
         match event {
             PeerEvent::Up(node, _) => {
-                tracing::info!(%node, "peer is up");
                 self.flags.peer_up();
                 if let Some(host) = meta {
                     host.peer_up(node);
@@ -108,7 +107,6 @@ impl Broker {
                 self.may_grow.notify_one();
             }
             PeerEvent::Down(node) => {
-                tracing::warn!(%node, "peer is down");
                 self.flags.peer_down(node);
                 if let Some(host) = meta {
                     host.peer_down(node);

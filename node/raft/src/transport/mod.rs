@@ -536,7 +536,7 @@ impl Inner {
                 self.emit(PeerEvent::Up(node, incarnation));
             }
             Change::Down => {
-                info!(peer = %name, node = node.0, "peer is down");
+                tracing::warn!(peer = %name, node = node.0, "peer is down");
                 if let Some(remote) = self.remotes.read().get(&node) {
                     remote.silences.send_modify(|n| *n += 1);
                 }
