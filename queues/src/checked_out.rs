@@ -7,6 +7,9 @@ const MIN_SPAN: usize = 64;
 /// Above that, the ring is at most this many times as long as what is held.
 const MAX_SPARSENESS: usize = 4;
 
+/// A ring that has grown beyond this shrinks again when it is mostly empty.
+const KEPT_CAPACITY: usize = 256;
+
 /// Messages that a consumer holds, by id. Ids count up from the first and are never reused. A ring indexed by
 /// `id - base` holds the recent ones; a few that stay while thousands pass go to a map, so that memory follows what is
 /// held and not how long the oldest has been.
@@ -85,6 +88,9 @@ impl<T> CheckedOut<T> {
             }
         }
         self.trim();
+        if self.ring.capacity() > KEPT_CAPACITY.max(4 * self.ring.len()) {
+            self.ring.shrink_to(2 * self.ring.len());
+        }
     }
 
     /// Takes all, ascending.

@@ -1,8 +1,7 @@
 //! The messages of a classic queue: which are ready in what order, how many there are, and how many bytes.
 
-use std::collections::BTreeMap;
-
 use super::entry::{Entry, Packed};
+use super::returned::Returned;
 
 /// A number of messages, and the bytes of their bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -38,17 +37,17 @@ pub(super) struct Totals {
 struct Lane {
     priority: u8,
     /// Requeued, by position: all of them before the fresh ones.
-    returned: BTreeMap<u64, Entry>,
+    returned: Returned,
     fresh: Packed,
 }
 
 impl Lane {
     fn front(&self) -> Option<&Entry> {
-        self.returned.first_key_value().map(|(_, entry)| entry).or(self.fresh.front())
+        self.returned.front().or(self.fresh.front())
     }
 
     fn pop(&mut self) -> Option<Entry> {
-        self.returned.pop_first().map(|(_, entry)| entry).or_else(|| self.fresh.pop())
+        self.returned.pop().or_else(|| self.fresh.pop())
     }
 }
 
@@ -115,7 +114,7 @@ impl Messages {
         self.release(&entry);
         entry.redelivered = true;
         entry.delivery_count = entry.delivery_count.saturating_add(u32::from(failed));
-        self.admit(&entry).returned.insert(entry.position, entry);
+        self.admit(&entry).returned.insert(entry);
     }
 
     /// When the first head expires.
@@ -125,6 +124,6 @@ impl Messages {
 
     /// Ready messages in the order in which they will leave.
     pub fn iter(&self) -> impl Iterator<Item = Entry> {
-        self.lanes.iter().flat_map(|lane| lane.returned.values().copied().chain(lane.fresh.iter()))
+        self.lanes.iter().flat_map(|lane| lane.returned.iter().chain(lane.fresh.iter()))
     }
 }

@@ -28,6 +28,7 @@ mod messages;
 mod outcome;
 mod overview;
 mod publish;
+mod returned;
 mod session_loss;
 mod state;
 mod subscription;
