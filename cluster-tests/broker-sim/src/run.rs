@@ -154,6 +154,8 @@ fn held_memory(world: &World) -> Option<String> {
             ("connections", if has_shovel { 0 } else { broker.sessions().connection_count() }),
             ("bytes of publishes", budget.publishes.used()),
             ("bytes of deliveries", budget.deliveries.used()),
+            ("bytes of forwarded messages", budget.forwarding.used()),
+            ("bytes of unacknowledged deliveries", budget.unacknowledged.used()),
             ("bytes of intake", budget.intake.used()),
             ("bytes of dead letters", budget.dead_letters.used()),
         ];

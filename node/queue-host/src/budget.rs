@@ -3,11 +3,14 @@
 //! The shares are fixed so that no part can starve another that it depends on: publishes complete only while replication and
 //! the log make progress. A cache that is full evicts, and a buffer that is full makes its source wait.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use warren_cluster::alarms::Exhaustion;
 use warren_raft::meter::Meter;
 
+use crate::error::{BrokerError, Precondition};
 use crate::intake::Intake;
 
 /// The smallest budget. Below it batches are too small to be of use.
@@ -20,6 +23,20 @@ const BASE_BYTES: usize = 192 << 20;
 const WEIGHTS: usize = 48;
 /// Keeps a pool within what a semaphore hands out at once.
 const MAX_POOL: usize = 256 << 20;
+
+/// Channels of a connection, or consumers or links of a channel, that are never refused for lack of memory: it takes some to
+/// drain a queue.
+const ALLOWANCE: usize = 16;
+/// Entries for which a buffer keeps room however few it has.
+const KEPT_CAPACITY: usize = 32;
+
+/// Gives back the memory of a buffer that has become mostly empty. The cost is constant per entry, like that of growing.
+#[inline]
+pub(crate) fn shrink<T>(buffer: &mut VecDeque<T>) {
+    if buffer.capacity() > KEPT_CAPACITY.max(4 * buffer.len()) {
+        buffer.shrink_to(2 * buffer.len());
+    }
+}
 
 /// What draws from the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +144,12 @@ pub struct Budget {
     pub intake: Arc<Intake>,
     /// Dead letters on their way to their targets.
     pub dead_letters: Pools,
+    /// Messages that shovels and federation links have read and not yet handed over.
+    pub forwarding: Meter,
+    /// The records of deliveries that clients have not settled.
+    pub unacknowledged: Meter,
+    /// Set while the process as a whole nears the end of its memory.
+    pub exhaustion: Exhaustion,
 }
 
 impl Budget {
@@ -140,13 +163,32 @@ impl Budget {
             deliveries: meter(Part::Deliveries),
             intake: Intake::new(total),
             dead_letters: Pools::new(total),
+            forwarding: Meter::new(total),
+            unacknowledged: Meter::new(total),
+            exhaustion: Exhaustion::default(),
         }
     }
 
     /// Sizes the room for bursts. It is empty most of the time, so it follows the watermark and takes no share from the caches.
     pub fn with_watermark(self, watermark: u64) -> Self {
         let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
-        Budget { intake: Intake::new(eighth), dead_letters: Pools::new(eighth), ..self }
+        Budget {
+            intake: Intake::new(eighth),
+            dead_letters: Pools::new(eighth),
+            forwarding: Meter::new(eighth),
+            unacknowledged: Meter::new(eighth.saturating_mul(2)),
+            ..self
+        }
+    }
+
+    /// Fails if the node has no memory for another `object`, such as "a queue".
+    pub fn check_room(&self, object: &'static str) -> Result<(), BrokerError> {
+        if self.exhaustion.is_near() { Err(Precondition::MemoryExhausted { object }.into()) } else { Ok(()) }
+    }
+
+    /// The same for what a client needs in order to consume, and of which it `has` so many in that place.
+    pub fn check_room_beyond_allowance(&self, object: &'static str, has: usize) -> Result<(), BrokerError> {
+        if has < ALLOWANCE { Ok(()) } else { self.check_room(object) }
     }
 
     /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.

@@ -35,14 +35,14 @@ impl Meter {
     /// Counts `bytes` until the charge is dropped.
     pub fn charge(&self, bytes: usize) -> Charge {
         self.used.fetch_add(bytes, Ordering::Relaxed);
-        Charge { used: Arc::clone(&self.used), bytes }
+        Charge { meter: self.clone(), bytes }
     }
 }
 
 /// Bytes that count against a [`Meter`].
 #[derive(Debug)]
 pub struct Charge {
-    used: Arc<AtomicUsize>,
+    meter: Meter,
     bytes: usize,
 }
 
@@ -52,10 +52,15 @@ impl Charge {
         self.bytes
     }
 
+    /// Whether its meter's limit is reached.
+    pub fn is_spent(&self) -> bool {
+        self.meter.is_spent()
+    }
+
     /// Counts `bytes` instead.
     pub fn set(&mut self, bytes: usize) {
         // The addition wraps, which subtracts where the charge shrinks.
-        self.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+        self.meter.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         self.bytes = bytes;
     }
 }

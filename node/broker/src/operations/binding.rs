@@ -46,6 +46,7 @@ impl Topology {
         self.check_arguments(&spec.arguments)?;
         fits(&self.metadata, &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
+        self.check_room_for(&binding)?;
         match self.metadata.write(binding.put()).by(&cx.user.name).await {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code })) => Err(match code {
@@ -54,6 +55,12 @@ impl Topology {
             }),
             Err(error) => Err(write_failed(error, "binding", &spec.destination)),
         }
+    }
+
+    /// Fails if the binding is new and the node has no memory for it.
+    pub fn check_room_for(&self, binding: &Binding) -> Result<(), BrokerError> {
+        let room = self.sessions.budget().check_room("a binding");
+        room.or_else(|error| if binding.exists(&self.metadata.tree()) == Ok(true) { Ok(()) } else { Err(error) })
     }
 
     /// Removes a binding. Removing one that is not there is fine.

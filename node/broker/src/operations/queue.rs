@@ -11,6 +11,7 @@ use warren_cluster::feature_flags::Feature;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
 use warren_cluster::metadata::{WriteError, now_ms};
 use warren_cluster::policy;
+use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Member, Queue, QueueKind, Record, SessionOwner, Stored};
 use warren_metastore::tree::{AbortCode, MetaError};
@@ -177,14 +178,16 @@ impl Topology {
             None => self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner),
         };
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
-        let reply = match self.metadata.write(queue.create_or_get()).by(&cx.user.name).await {
+        let create = self.within_queue_limit(&queue, queue.create_or_get());
+        let reply = match self.metadata.write(create).by(&cx.user.name).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring queue", &spec.name)),
         };
         match Queue::created(reply) {
             Ok(CreateOrGet::Created) => {}
-            Ok(CreateOrGet::Exists(_)) => return Ok(None),
+            // The next attempt finds the queue, or the limit that was reached.
+            Ok(CreateOrGet::Exists(_)) | Err(MetaError::Aborted { code: AbortCode::LIMIT_REACHED }) => return Ok(None),
             Err(MetaError::Aborted { code: AbortCode::NoSuchVhost }) => {
                 return Err(Missing::Vhost { vhost: cx.vhost.to_string() }.into());
             }
@@ -237,26 +240,36 @@ impl Topology {
         }
     }
 
-    /// Fails if the virtual host or the cluster may have no further queue.
+    /// Fails if the virtual host or the cluster may have no further queue, or the node has no memory for one.
     pub fn check_queue_limit(&self, vhost: &str, name: &str) -> Result<(), BrokerError> {
-        let view = self.metadata.projections().load();
-        if let Some(vhost) = view.vhost(vhost)
-            && let Some(record) = vhost.record()
-            && let Some(limit) = record.max_queues.and_then(|limit| usize::try_from(limit).ok())
-            && vhost.queue_count() >= limit
-        {
-            return Err(Precondition::VhostQueueLimit {
-                queue: name.to_string(),
-                vhost: record.name.to_string(),
-                limit,
-            }
-            .into());
-        }
-        match self.config.limits.queues {
-            Some(limit) if view.queue_count() >= limit => {
-                Err(Precondition::ClusterQueueLimit { queue: name.to_string(), limit }.into())
-            }
+        self.sessions.budget().check_room("a queue")?;
+        let queues = self.metadata.projections().peek().vhost(vhost).map_or(0, |vhost| vhost.queue_count());
+        match self.queue_limit(vhost, name) {
+            Some((limit, error)) if queues >= limit => Err(error),
             _ => Ok(()),
+        }
+    }
+
+    /// How many queues the virtual host may have, by its own limit or by what the others leave of the cluster's, and the error
+    /// for one more.
+    fn queue_limit(&self, vhost: &str, name: &str) -> Option<(usize, BrokerError)> {
+        let view = self.metadata.projections().peek();
+        let own = view.vhost(vhost)?;
+        let of_vhost = own.record()?.max_queues.and_then(|limit| usize::try_from(limit).ok()).map(|limit| {
+            (limit, Precondition::VhostQueueLimit { queue: name.to_owned(), vhost: vhost.to_owned(), limit }.into())
+        });
+        let of_cluster = self.config.limits.queues.map(|limit| {
+            let left = limit.saturating_sub(view.queue_count() - own.queue_count());
+            (left, Precondition::ClusterQueueLimit { queue: name.to_owned(), limit }.into())
+        });
+        of_vhost.into_iter().chain(of_cluster).min_by_key(|(limit, _)| *limit)
+    }
+
+    /// Makes the `write` that creates a queue abort with `LIMIT_REACHED` if concurrent declares have reached a limit first.
+    pub fn within_queue_limit(&self, queue: &Queue, write: Write) -> Write {
+        match self.queue_limit(&queue.vhost, &queue.name) {
+            Some((limit, _)) => queue.require_room(limit).and(write),
+            None => write,
         }
     }
 

@@ -41,6 +41,9 @@ use warren_queue_host::queue::classic;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::session::registry::{CloseReason, Sessions};
 
+/// Copies of the metadata that a snapshot makes: encoded, in a write batch, and in the memtable.
+const SNAPSHOT_COPIES: u64 = 3;
+
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long shutdown waits for client connections to close.
@@ -122,7 +125,9 @@ impl Broker {
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
         crate::announce::start(&broker).await;
-        alarms::start(&broker.alarms, &broker.tasks).await;
+        let metadata = broker.metadata.clone();
+        let reserve = move || SNAPSHOT_COPIES * metadata.projections().peek().size().bytes;
+        alarms::start(&broker.alarms, broker.sessions.budget().exhaustion.clone(), reserve, &broker.tasks).await;
         broker.metadata.show_to_others(broker.transport.clone(), broker.config.visibility_wait);
         progress("running");
         Ok(broker)

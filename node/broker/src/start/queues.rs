@@ -83,6 +83,7 @@ pub(super) fn start_hosts(
     let context = classic::Context {
         me,
         store: classic_store,
+        sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         metadata: metadata.clone(),
         flags: Arc::clone(&boot.flags),

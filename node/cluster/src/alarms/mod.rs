@@ -9,6 +9,7 @@
 //! [`Alarms::changes`], to wait for the end. What a client is told, and how it is stopped, is up to its protocol.
 
 pub mod disk;
+mod exhaustion;
 mod limits;
 mod memory;
 mod monitor;
@@ -25,6 +26,7 @@ use tokio::sync::{Notify, watch};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::Transport;
 
+pub use exhaustion::Exhaustion;
 pub use limits::{AlarmSettings, DiskLimit, MemoryLimit};
 pub use monitor::start;
 pub use resource::{Resource, Resources};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::{Alarms, disk, memory};
+use super::{Alarms, Exhaustion, disk, exhaustion, memory};
 use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
@@ -12,14 +12,22 @@ const PEER_ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Has a node know all alarms, its own included, before clients may publish, and keeps them true from then on.
-pub async fn start(alarms: &Arc<Alarms>, tasks: &Tasks) {
+/// `reserve` tells how many bytes the node may need at once, beyond those that it has.
+pub async fn start(
+    alarms: &Arc<Alarms>,
+    exhaustion: Exhaustion,
+    reserve: impl Fn() -> u64 + Clone + Send + 'static,
+    tasks: &Tasks,
+) {
     alarms.look_at_memory();
     let _ = tokio::time::timeout(FIRST_CHECK_TIMEOUT, alarms.look_at_disk()).await;
     let _ = tokio::time::timeout(PEER_ALARMS_TIMEOUT, heard_all(alarms)).await;
     alarms.compare();
     tasks.spawn("peer alarms", Arc::downgrade(alarms), hear_others);
     tasks.spawn("memory monitor", Arc::downgrade(alarms), watch_memory);
-    tasks.spawn("memory trimmer", Arc::downgrade(alarms), trim_memory);
+    tasks.spawn("memory trimmer", Arc::downgrade(alarms), move |alarms| {
+        trim_memory(alarms, exhaustion.clone(), reserve.clone())
+    });
     tasks.spawn("disk monitor", Arc::downgrade(alarms), watch_disk);
 }
 
@@ -54,13 +62,18 @@ async fn watch_memory(alarms: Weak<Alarms>) {
 }
 
 /// Keeps its pace during an alarm, which stops neither deliveries nor dead letters.
-async fn trim_memory(alarms: Weak<Alarms>) {
+async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl Fn() -> u64) {
+    let mut watch = exhaustion::Watch::new(exhaustion);
     while let Some(alarms) = alarms.upgrade() {
         let (trim, interval) = (alarms.settings.trim_memory, alarms.settings.memory_interval);
-        let target = memory::trim_target(alarms.stats().memory_limit, memory::available(alarms.settings.total_memory));
+        let (watermark, available) = (alarms.stats().memory_limit, memory::available(alarms.settings.total_memory));
+        let target = memory::trim_target(watermark, available);
         drop(alarms);
         let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
-        tokio::time::sleep(memory::pause(resident.min(target), target).min(interval)).await;
+        let threshold = exhaustion::threshold(watermark, available, reserve());
+        watch.observe(resident, threshold, warren_env::time::Instant::now());
+        let nearest = target.min(threshold);
+        tokio::time::sleep(memory::pause(resident.min(nearest), nearest).min(interval)).await;
     }
 }
 

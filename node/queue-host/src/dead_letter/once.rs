@@ -292,17 +292,23 @@ impl Task<'_> {
             {
                 return Some(lease);
             }
-            tokio::select! {
-                event = events.recv() => match event? {
-                    SessionEvent::Queue(to) => self.session.handle(to, &mut Vec::new()),
-                    SessionEvent::NodeUp(node) => self.session.node_up(node),
-                    _ => {}
-                },
-                () = self.quota.turn() => {}
-                () = tokio::time::sleep(TICK) => self.session.tick(&mut Vec::new()),
-            }
-            self.flush();
+            self.wait(events).await?;
         }
+    }
+
+    /// Waits until something may have changed, and takes the replies.
+    async fn wait(&mut self, events: &mut EventReceiver) -> Option<()> {
+        tokio::select! {
+            event = events.recv() => match event? {
+                SessionEvent::Queue(to) => self.session.handle(to, &mut Vec::new()),
+                SessionEvent::NodeUp(node) => self.session.node_up(node),
+                _ => {}
+            },
+            () = self.quota.turn() => {}
+            () = tokio::time::sleep(TICK) => self.session.tick(&mut Vec::new()),
+        }
+        self.flush();
+        Some(())
     }
 
     async fn publish(&mut self, post: Post, events: &mut EventReceiver) {
@@ -315,6 +321,10 @@ impl Task<'_> {
             let Some((chunk, lease)) = self.source.load(self.shared, rest, lease).await else { break };
             rest = &rest[chunk.len()..];
             for delivery in chunk {
+                if self.session.is_saturated() {
+                    self.flush();
+                    while self.session.is_saturated() && self.wait(events).await.is_some() {}
+                }
                 let Some(rewritten) = stored(&delivery).and_then(|body| self.source.rewritten(body, reason, &to))
                 else {
                     dropped.push(delivery.msg_id);

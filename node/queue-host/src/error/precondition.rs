@@ -65,6 +65,8 @@ pub enum Precondition {
     VhostQueueLimit { queue: String, vhost: String, limit: usize },
     #[error("cannot declare queue '{queue}': queue limit in cluster ({limit}) is reached")]
     ClusterQueueLimit { queue: String, limit: usize },
+    #[error("cannot add {object}: the node's memory is nearly exhausted")]
+    MemoryExhausted { object: &'static str },
     #[error("queue '{queue}' in vhost '{vhost}' not empty")]
     NotEmpty { queue: String, vhost: String },
     #[error("invalid property '{property}' for queue '{queue}' in vhost '{vhost}'")]

@@ -33,6 +33,10 @@ pub enum SessionEvent {
 }
 
 impl SessionEvent {
+    fn body_bytes(&self) -> usize {
+        if let SessionEvent::Queue(to) = self { to.event.body_bytes() } else { 0 }
+    }
+
     /// Whether it is a delivery, or has to stay behind earlier deliveries.
     fn follows_deliveries(&self) -> bool {
         match self {
@@ -63,6 +67,9 @@ const INBOX_BYTES: usize = 8 << 20;
 /// Body bytes that may wait for one connection although the node's budget is spent.
 const INBOX_RESERVE: usize = 256 << 10;
 
+/// Unsent output at which deliveries pause while the node's budget is spent.
+const OUTPUT_RESERVE: usize = 64 << 10;
+
 /// Where a connection's events go. Unbounded as a channel, bounded in content: the bodies of deliveries by
 /// `INBOX_BYTES`, their number by consumers' credit, replies by the sessions' pending limits, one signal per node and
 /// per close.
@@ -80,6 +87,8 @@ struct Inbox {
     bytes: usize,
     /// The same in the budget, once a session is registered.
     charge: Option<Charge>,
+    /// The connection's unsent output, which counts in the budget too.
+    output: usize,
     /// Whose deliveries were dropped since the last `Missed`.
     missed: FxHashSet<(SessionRef, GroupId)>,
 }
@@ -101,8 +110,16 @@ impl Inbox {
     fn set_bytes(&mut self, bytes: usize) {
         self.bytes = bytes;
         if let Some(charge) = &mut self.charge {
-            charge.set(bytes);
+            charge.set(bytes + self.output);
         }
+    }
+
+    fn is_above_reserve(&self) -> bool {
+        self.bytes + self.output >= INBOX_RESERVE
+    }
+
+    fn is_budget_spent(&self) -> bool {
+        self.charge.as_ref().is_some_and(Charge::is_spent)
     }
 
     fn admit(&mut self, bytes: usize, session: SessionRef, group: GroupId) -> bool {
@@ -133,6 +150,10 @@ pub struct EventReceiver {
     deliveries_paused: bool,
     /// Events that were skipped during a pause. They still count against the inbox.
     deferred: VecDeque<SessionEvent>,
+    /// Their body bytes.
+    deferred_bytes: usize,
+    /// What the inbox knows of the unsent output.
+    output: usize,
 }
 
 struct EntriesHandle(Arc<dyn EntryReader>);
@@ -147,6 +168,21 @@ impl EventReceiver {
     /// Pauses or resumes deliveries, for a client that does not read. Confirms and control events overtake them meanwhile.
     pub fn pause_deliveries(&mut self, paused: bool) {
         self.deliveries_paused = paused;
+    }
+
+    /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The mark is
+    /// lower while the budget is spent, so that many clients that do not read cost little each.
+    pub fn pause_for_output(&mut self, unsent: usize, high_water: usize) {
+        // A client that keeps up takes no lock.
+        let counted = if unsent < OUTPUT_RESERVE { 0 } else { unsent };
+        if counted == 0 && self.output == 0 {
+            return self.pause_deliveries(false);
+        }
+        let mut inbox = self.inbox.lock();
+        let bytes = inbox.bytes;
+        (inbox.output, self.output) = (counted, counted);
+        inbox.set_bytes(bytes);
+        self.deliveries_paused = counted >= high_water || (counted > 0 && inbox.is_budget_spent());
     }
 
     /// The next event; `None` once every sender is gone. Cancel safe.
@@ -182,19 +218,38 @@ impl EventReceiver {
     }
 
     fn next_deferred(&mut self) -> Option<SessionEvent> {
-        if self.deliveries_paused { None } else { self.deferred.pop_front() }
+        let event = if self.deliveries_paused { None } else { self.deferred.pop_front() }?;
+        self.deferred_bytes -= event.body_bytes();
+        budget::shrink(&mut self.deferred);
+        Some(event)
+    }
+
+    /// Keeps an event until deliveries resume. Beyond a reserve, bodies are dropped while the budget is spent: those that other
+    /// nodes send cannot be left on disk. Taking the reserve later makes their sessions ask again.
+    fn defer(&mut self, event: SessionEvent) {
+        let bytes = event.body_bytes();
+        if let SessionEvent::Queue(to) = &event
+            && bytes > 0
+            && self.deferred_bytes >= INBOX_RESERVE
+            && let mut inbox = self.inbox.lock()
+            && inbox.is_budget_spent()
+        {
+            let left = inbox.bytes.saturating_sub(bytes);
+            inbox.set_bytes(left);
+            inbox.missed.insert((to.session, to.group));
+            return;
+        }
+        self.deferred_bytes += bytes;
+        self.deferred.push_back(event);
     }
 
     fn prepared(&mut self, event: SessionEvent) -> Option<SessionEvent> {
         if self.deliveries_paused && event.follows_deliveries() {
-            self.deferred.push_back(event);
+            self.defer(event);
             return None;
         }
-        if let SessionEvent::Queue(to) = &event {
-            let bytes = to.event.body_bytes();
-            if bytes > 0 {
-                self.taken(bytes);
-            }
+        if let bytes @ 1.. = event.body_bytes() {
+            self.taken(bytes);
         }
         match event {
             SessionEvent::Queue(mut to) if to.event.needs_bodies() => {
@@ -268,7 +323,7 @@ impl Sessions {
     pub fn is_crowded(&self, session: SessionRef) -> bool {
         self.budget.deliveries.is_spent()
             && session.node == self.me
-            && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.inbox.lock().bytes >= INBOX_RESERVE)
+            && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.inbox.lock().is_above_reserve())
     }
 
     /// This process's start, part of every session's identity.
@@ -293,6 +348,8 @@ impl Sessions {
             loading: None,
             deliveries_paused: false,
             deferred: VecDeque::new(),
+            deferred_bytes: 0,
+            output: 0,
         };
         (EventSender { events: sender, inbox }, receiver)
     }

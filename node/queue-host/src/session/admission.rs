@@ -9,7 +9,12 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Session;
-use super::queue_client::QueueClient;
+
+/// Copies of messages, one for each queue, that a session gathers before it sends them. One read of a socket holds thousands
+/// of messages, and each may go to thousands of queues.
+const MAX_GATHERED: usize = 8192;
+/// Copies without a reply. Those for queues without a leader are not sent, and so count in no budget.
+const MAX_PENDING: usize = 65_536;
 
 /// What a queue client will do once there is room.
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +27,14 @@ pub(super) enum Deferred {
 
 impl Session {
     fn has_room(&self) -> bool {
-        !self.broker.sessions().budget().publishes.is_spent() || !self.clients.values().any(QueueClient::is_charged)
+        !self.broker.sessions().budget().publishes.is_spent() || self.clients.load().charged == 0
+    }
+
+    /// Whether it holds so many copies of messages that it must be flushed before it gets another publish. If that does not
+    /// help, replies of its queues will. It is cheap enough to ask for each message.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.gathered >= MAX_GATHERED || self.clients.counted_publishes() >= MAX_PENDING
     }
 
     /// Whether further publishes would have to wait.
@@ -32,8 +44,10 @@ impl Session {
 
     /// Sends a queue what was gathered for it, now or in its turn.
     pub(super) fn flush_queue(&mut self, group: GroupId, now: Instant) {
+        self.clients.recount();
         let over_budget = self.is_over_budget();
         let Some(client) = self.clients.get_mut(&group) else { return };
+        client.is_dirty = false;
         if !over_budget || !client.has_unsent_publishes() {
             return self.flush_now(group, now);
         }
@@ -73,6 +87,7 @@ impl Session {
             if let Some(Deferred::Resend(leader)) = deferred {
                 self.resend_now(group, leader, now);
             }
+            self.clients.recount();
         }
     }
 

@@ -25,7 +25,8 @@ impl Session {
         self.transaction = None;
         self.by_tag.clear();
         self.report_consumers();
-        self.consumers.clear();
+        self.consumers = Default::default();
+        self.unacked = Default::default();
         let (done, closed) = tokio::sync::oneshot::channel();
         if self.stranded.is_none() && self.clients.values().all(|c| c.gone) {
             self.broker.sessions().unregister(self.me);
@@ -39,13 +40,12 @@ impl Session {
         self.events = events;
         // Replies that were on their way to the connection are lost to the session: ask again soon.
         let now = Instant::now();
-        for client in self.clients.values_mut() {
+        for (_, client) in self.clients.iter_mut() {
             client.hurry(now, &mut self.outbox);
         }
         tokio::spawn(async move {
             let deadline = Instant::now() + LINGER;
             let mut tick = tokio::time::interval(LINGER_TICK);
-            let mut discard = Vec::new();
             let mut done = Some(done);
             loop {
                 self.leave_idle_queues();
@@ -61,18 +61,16 @@ impl Session {
                 }
                 tokio::select! {
                     event = receiver.recv() => match event {
-                        // Goes back with all the rest.
-                        Some(SessionEvent::Queue(ToSession { event: QueueEvent::Deliver { .. }, .. })) => {}
-                        Some(SessionEvent::Queue(to)) => self.handle(to, &mut discard),
-                        Some(SessionEvent::NodeUp(node)) => self.node_up(node),
-                        Some(SessionEvent::Missed { group, .. }) => self.missed(group),
-                        Some(SessionEvent::Close(_)) => {}
+                        Some(event) => self.handle_while_closing(event),
                         None => break,
                     },
-                    _ = tick.tick() => self.tick(&mut discard),
+                    _ = tick.tick() => self.tick(&mut Vec::new()),
                     () = tokio::time::sleep_until(deadline) => break,
                 }
-                discard.clear();
+                // Each round looks at all queues, so it takes all the replies that have come.
+                while let Some(event) = receiver.try_recv() {
+                    self.handle_while_closing(event);
+                }
                 self.flush();
             }
             for session in self.identities() {
@@ -85,19 +83,29 @@ impl Session {
         closed
     }
 
+    fn handle_while_closing(&mut self, event: SessionEvent) {
+        match event {
+            // A delivery goes back with all the rest.
+            SessionEvent::Queue(ToSession { event: QueueEvent::Deliver { .. }, .. }) | SessionEvent::Close(_) => {}
+            SessionEvent::Queue(to) => self.handle(to, &mut Vec::new()),
+            SessionEvent::NodeUp(node) => self.node_up(node),
+            SessionEvent::Missed { group, .. } => self.missed(group),
+        }
+    }
+
     /// Tells queues that have everything that the session ends.
     fn leave_idle_queues(&mut self) {
         // Any of them may yet get a message that is routed again.
         if self.stranded.is_some() {
             return self.flush();
         }
-        for (group, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
+        for (_, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
             client.leaving = true;
             for session in [Some(self.me), Some(client.enqueuer).filter(|e| *e != self.me)].into_iter().flatten() {
                 self.next_correlation += 1;
                 client.command(self.next_correlation, QueueRequest::SessionGone { session });
             }
-            self.dirty.push(*group);
+            client.mark_dirty(&mut self.dirty);
         }
         self.flush();
     }

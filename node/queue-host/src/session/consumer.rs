@@ -46,6 +46,8 @@ pub(super) struct SessionConsumer {
     pub presettled: bool,
     /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
     pub reports_sent: bool,
+    /// What was sent and its queue has not been told of.
+    pub unreported: u32,
     /// Deliveries that the client has not settled. A cancelled consumer is forgotten once there are none.
     pub unsettled: usize,
     /// The next message id that is expected.
@@ -86,6 +88,7 @@ impl SessionConsumer {
         if let Some(feed) = &self.feed {
             return feed.resend();
         }
+        tracing::debug!(group = %self.group, %leader, from = self.next_msg_id, "asking for missed deliveries");
         self.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
         outbox.push((leader, redeliver(self.group, from, self.handle.tag.clone(), self.next_msg_id)));
     }

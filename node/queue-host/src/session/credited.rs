@@ -46,7 +46,7 @@ impl Session {
             self.command_in_order(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
         }
         self.unacked.retain(|_, delivery| self.consumers.get(delivery.consumer as usize).is_some_and(|c| c.tag != tag));
-        self.consumers.retain(|_, consumer| consumer.tag != tag);
+        self.consumers.remove_if(|consumer| consumer.tag == tag);
         self.forget_all_gone();
     }
 
@@ -88,6 +88,7 @@ impl Session {
             let number = self.credit_due[at] as usize;
             if let Some(consumer) = self.consumers.get_mut(number).filter(|c| c.attaching.is_none() && !c.cancelled)
                 && let (Some(credit), group) = (&mut consumer.credit, consumer.group)
+                && !self.overdraft.holds_back(number as u32, consumer.unsettled)
                 && let Some(request) = credit.next_request(consumer.handle.key, consumer.next_msg_id)
                 && let Some(correlation) = self.command_in_order(group, request)
                 && let Some(credit) = &mut self.consumers[number].credit
@@ -108,6 +109,7 @@ impl Session {
 
     pub(super) fn credit_replied(
         &mut self,
+        group: GroupId,
         correlation: u64,
         leader: NodeId,
         reply: &QueueReply,
@@ -115,7 +117,7 @@ impl Session {
     ) {
         let awaits =
             |c: &SessionConsumer| !c.cancelled && c.credit.as_ref().is_some_and(|credit| credit.awaits(correlation));
-        let Some(number) = self.consumers.iter().find_map(|(n, c)| awaits(c).then_some(n as u32)) else { return };
+        let Some(number) = self.consumers.of(group).find_map(|(n, c)| awaits(c).then_some(n as u32)) else { return };
         let QueueReply::Credited(state) = reply else { return self.attach_again(number) };
         self.update_credit(number, |credit| credit.replied(*state, leader));
         self.advance_credit(number, out);

@@ -203,13 +203,12 @@ impl Session {
             // One event does not hold everything.
             consumer.ask(self.me, leader, &mut self.outbox);
         }
-        if consumer.reports_sent && sent > 0 {
-            self.next_correlation += 1;
-            client.command(self.next_correlation, QueueRequest::Sent { key, count: sent });
-            settled = true;
+        if settled {
+            client.mark_dirty(&mut self.dirty);
         }
-        if settled && !self.dirty.contains(&group) {
-            self.dirty.push(group);
+        if consumer.reports_sent {
+            consumer.unreported += sent;
+            self.report_sent(number);
         }
         self.advance_credit(number, out);
     }
@@ -218,8 +217,9 @@ impl Session {
     fn unwanted(&mut self, group: GroupId, leader: NodeId, handle: ConsumerHandle, messages: &[Delivery], again: bool) {
         let Some(client) = self.clients.get_mut(&group) else { return };
         let Some(last) = messages.last() else { return };
-        let consumer = self.consumers.iter_mut().find(|(_, c)| c.group == group && c.handle == handle);
-        let next = consumer.map(|(_, consumer)| {
+        let number = self.consumers.of(group).find_map(|(number, c)| (c.handle == handle).then_some(number));
+        let next = number.map(|number| {
+            let consumer = &mut self.consumers[number];
             let next = consumer.next_msg_id;
             consumer.next_msg_id = next.max(last.msg_id + 1);
             next

@@ -30,14 +30,13 @@ impl Session {
                     let confirms = &mut self.confirms;
                     if let QueueReply::Registered { reject } = reply
                         && client.registered(correlation, reject, &mut confirms.resolver(group, Cause::Full))
-                        && !self.dirty.contains(&group)
                     {
-                        self.dirty.push(group);
+                        client.mark_dirty(&mut self.dirty);
                     }
                 }
                 if !matches!(reply, QueueReply::Done) {
-                    self.attached_again(correlation, leader, &reply, out);
-                    self.credit_replied(correlation, leader, &reply, out);
+                    self.attached_again(group, correlation, leader, &reply, out);
+                    self.credit_replied(group, correlation, leader, &reply, out);
                 }
                 if let QueueReply::Got { key, message, .. } = reply {
                     self.got_in_vain(group, key, &message);
@@ -89,13 +88,13 @@ impl Session {
         self.strand_pending(group);
         let Some(client) = self.clients.get_mut(&group) else { return };
         client.end();
-        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+        self.consumers.update_live(group, |consumer| {
             consumer.cancelled = true;
             self.by_tag.remove(&consumer.tag);
             if !consumer.cancelling {
                 out.push(Output::Cancelled { tag: consumer.tag.clone() });
             }
-        }
+        });
         self.forget_gone(group);
     }
 
@@ -107,10 +106,10 @@ impl Session {
     /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of
     /// queues.
     fn forget_gone(&mut self, group: GroupId) {
-        if self.consumers.iter().any(|(_, consumer)| consumer.group == group && consumer.unsettled > 0) {
+        if self.consumers.of(group).any(|(_, consumer)| consumer.unsettled > 0) {
             return;
         }
-        self.consumers.retain(|_, consumer| consumer.group != group);
+        self.consumers.remove_of(group);
         if let Some(recorder) = &mut self.recorder {
             recorder.forget(group);
         }

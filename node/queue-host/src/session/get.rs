@@ -13,7 +13,7 @@ use super::deliver::{Delivered, counted};
 use super::queue_client::ConsumerHandle;
 use super::reporting::is_traced;
 use super::unacked::Unacked;
-use super::{Session, unexpected};
+use super::{Session, new_client, unexpected};
 use crate::error::{BrokerError, Failure, Lock, no_queue, not_for_streams};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 use crate::stats::Metric;
@@ -27,6 +27,10 @@ impl Session {
     ) -> Result<Option<(Delivered, u64)>, BrokerError> {
         if target.kind == QueueKind::Stream {
             return Err(not_for_streams("basic.get", &target.vhost, &target.name));
+        }
+        if !no_ack {
+            let budget = self.broker.sessions().budget();
+            budget.check_room_beyond_allowance("an unacknowledged message", self.consumers.len())?;
         }
         self.flush();
         let (tag, key, message, ready) = loop {
@@ -71,6 +75,7 @@ impl Session {
                 no_ack: false,
                 presettled: false,
                 reports_sent: false,
+                unreported: 0,
                 unsettled: 1,
                 next_msg_id: message.msg_id + 1,
                 resync: None,
@@ -105,9 +110,9 @@ impl Session {
     /// Asks a queue for a message. If this future is dropped, the queue may still hand one out. The session keeps a
     /// client for it then, so that the queue hears of the session's end and takes the message back.
     async fn dequeue(&mut self, target: &Arc<QueueTarget>, request: QueueRequest) -> Result<QueueReply, BrokerError> {
-        let is_new = !self.clients.contains_key(&target.group);
+        let is_new = self.clients.get(&target.group).is_none();
         if is_new {
-            let _ = Self::client(&self.broker, &mut self.clients, &mut Vec::new(), self.me, target);
+            self.clients.get_or_insert(target.group, || new_client(&self.broker, self.me, target));
         }
         let outcome = self.broker.call_queue_waiting(self.me, target, request, self.waits_for_homes).await;
         if is_new {
@@ -118,7 +123,7 @@ impl Session {
 
     /// A reply to `basic.get` that came late or twice: unless the client has its message, that goes back.
     pub(super) fn got_in_vain(&mut self, group: GroupId, key: Reference, message: &Delivery) {
-        let has_it = self.consumers.iter().any(|(_, c)| c.group == group && c.handle.key == key);
+        let has_it = self.consumers.of(group).any(|(_, c)| c.handle.key == key);
         let Some(client) = self.clients.get_mut(&group).filter(|_| !has_it) else { return };
         let handle = ConsumerHandle { tag: Bytes::new(), key };
         client.settle(&handle, Settlement::Requeue { failed: false }, message.msg_id);

@@ -100,6 +100,7 @@ impl Session {
 
     /// Repeats to a new leader all that its predecessor has left pending.
     pub(super) fn change_leader(&mut self, group: GroupId, leader: NodeId, now: Instant) {
+        tracing::debug!(%group, %leader, "session follows another leader");
         self.resend(group, Some(leader), now);
         self.ask_again(group, leader);
     }

@@ -6,9 +6,11 @@
 
 mod admission;
 mod barrier;
+mod clients;
 mod close;
 pub mod confirms;
 mod consumer;
+mod consumers;
 mod counting;
 mod credit;
 mod credited;
@@ -19,6 +21,7 @@ mod get;
 mod leadership;
 mod mail;
 mod outstanding;
+mod overdraft;
 mod prefetch;
 mod publish;
 pub mod queue_client;
@@ -37,7 +40,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use slab::Slab;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
@@ -46,8 +48,10 @@ use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, ToQueue};
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;
+use clients::Clients;
 use confirms::{Confirms, Token};
-use consumer::SessionConsumer;
+use consumers::Consumers;
+use overdraft::Overdraft;
 use queue_client::QueueClient;
 use registry::EventSender;
 use transaction::Transaction;
@@ -67,8 +71,11 @@ pub struct Session {
     broker: Arc<QueueRouter>,
     me: SessionRef,
     events: EventSender,
-    clients: FxHashMap<GroupId, QueueClient>,
+    clients: Clients,
+    /// Queues for the next flush.
     dirty: Vec<GroupId>,
+    /// Copies of messages, one for each queue, that were gathered since all were last sent.
+    gathered: usize,
     /// Queues whose publishes wait for room in the node's budget.
     deferred: VecDeque<GroupId>,
     confirms: Confirms,
@@ -83,7 +90,8 @@ pub struct Session {
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
     unacked: UnackedDeliveries,
-    consumers: Slab<SessionConsumer>,
+    overdraft: Overdraft,
+    consumers: Consumers,
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
     reporting: reporting::Reporting,
@@ -104,8 +112,9 @@ impl Session {
             broker: Arc::clone(broker),
             me: broker.sessions().register(events.clone()),
             events,
-            clients: FxHashMap::default(),
+            clients: Clients::default(),
             dirty: Vec::new(),
+            gathered: 0,
             deferred: VecDeque::new(),
             confirms: Confirms::default(),
             mail: mail::Mail::default(),
@@ -115,7 +124,8 @@ impl Session {
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),
-            consumers: Slab::new(),
+            overdraft: Overdraft::new(broker.sessions().budget()),
+            consumers: Consumers::default(),
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
             recorder: None,
@@ -154,20 +164,14 @@ impl Session {
     /// The session's client of a queue, which is then flushed by the next [`flush`](Self::flush).
     fn client<'a>(
         broker: &QueueRouter,
-        clients: &'a mut FxHashMap<GroupId, QueueClient>,
+        clients: &'a mut Clients,
         dirty: &mut Vec<GroupId>,
         me: SessionRef,
         target: &Arc<QueueTarget>,
     ) -> &'a mut QueueClient {
-        if dirty.last() != Some(&target.group) && !dirty.contains(&target.group) {
-            dirty.push(target.group);
-        }
-        clients.entry(target.group).or_insert_with(|| {
-            let mut client =
-                QueueClient::new(Arc::clone(target), me, broker.may_refuse_publishes(target), Instant::now());
-            client.set_away(broker.home_is_lost(target));
-            client
-        })
+        let client = clients.get_or_insert(target.group, || new_client(broker, me, target));
+        client.mark_dirty(dirty);
+        client
     }
 
     /// Adds an idempotent command to the next flush and returns its correlation. `None` if the queue is gone.
@@ -185,20 +189,21 @@ impl Session {
 
     /// Includes a queue in the next flush.
     fn mark_dirty(&mut self, group: GroupId) {
-        if !self.dirty.contains(&group) {
-            self.dirty.push(group);
+        if let Some(client) = self.clients.get_mut(&group) {
+            client.mark_dirty(&mut self.dirty);
         }
     }
 
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
         self.reroute();
+        self.review_overdraft();
         self.request_credit();
         self.flush_counts();
         self.mail.flush(self.broker.queue_transport());
         self.report_consumers();
         if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
-            return;
+            return self.send();
         }
         let now = Instant::now();
         let mut dirty = std::mem::take(&mut self.dirty);
@@ -212,7 +217,17 @@ impl Session {
         for (node, to) in self.outbox.drain(..) {
             self.broker.queue_transport().to_queue(node, to);
         }
+        self.clients.recount();
+        if self.deferred.is_empty() && self.dirty.is_empty() {
+            self.gathered = 0;
+        }
     }
+}
+
+fn new_client(broker: &QueueRouter, me: SessionRef, target: &Arc<QueueTarget>) -> QueueClient {
+    let mut client = QueueClient::new(Arc::clone(target), me, broker.may_refuse_publishes(target), Instant::now());
+    client.set_away(broker.home_is_lost(target));
+    client
 }
 
 fn unexpected(reply: &QueueReply) -> BrokerError {

@@ -8,6 +8,9 @@ const MIN_HOLES: usize = 64;
 /// Above that, they are at most this many times as many as what waits.
 const MAX_SPARSENESS: usize = 3;
 
+/// A ring up to this size does not shrink: it would grow again with the next batch.
+const KEPT_CAPACITY: usize = 1024;
+
 /// Numbers things from 1 on, and keeps each until it is taken. They are mostly taken in about that order, which costs one
 /// move into a ring and one out of it. A few that stay while thousands pass go to a map, so that memory follows what
 /// waits and not how long the oldest has.
@@ -154,6 +157,9 @@ impl<T> Outstanding<T> {
             self.ring.pop_front();
             self.base += 1;
             self.holes -= 1;
+        }
+        if self.ring.capacity() > KEPT_CAPACITY {
+            crate::budget::shrink(&mut self.ring);
         }
     }
 }

@@ -8,7 +8,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::Session;
 use super::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
-use super::queue_client::{PendingPublish, QueueClient};
+use super::queue_client::PendingPublish;
 use super::reroute::Addressing;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueuedMessage};
@@ -152,6 +152,7 @@ impl Session {
         } else if client.takes_publishes() {
             client.waits_for_leader = self.waits_for_leaders;
             client.publish(publish);
+            self.gathered += 1;
         } else if let Some(number) = publish.confirm {
             let cause = if client.is_away() { Cause::Unavailable } else { Cause::Full };
             self.confirms.resolver(target.group, cause)(number, false);
@@ -164,9 +165,10 @@ impl Session {
     /// Whether the connection should stop reading publishes: some queue has not replied to enough, or the node's budget
     /// is spent.
     pub fn is_blocked(&self) -> bool {
-        self.is_over_budget()
+        self.is_saturated()
+            || self.is_over_budget()
             || self.stranded.as_ref().is_some_and(|stranded| stranded.is_full())
-            || self.clients.values().any(QueueClient::is_blocked)
+            || self.clients.load().blocked > 0
     }
 
     /// Publishes that were resolved since the last call; `None` if none was.

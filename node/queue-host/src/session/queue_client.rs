@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::batch::FULL_COMMANDS;
@@ -14,6 +15,7 @@ use warren_raft::meter::{Charge, Meter};
 
 use super::admission::Deferred;
 use super::reroute::Addressing;
+use crate::budget::shrink;
 use crate::capabilities::Capabilities;
 use crate::queue_rpc::protocol::{
     EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
@@ -24,6 +26,8 @@ use crate::queue_rpc::protocol::{
 pub const REQUESTS_SOFT_LIMIT: usize = 32;
 /// Bytes of bodies without a reply after which the session reports itself blocked.
 pub const BYTES_SOFT_LIMIT: usize = 2 << 20;
+/// What a publish costs for each of its queues besides its content: it is pending here, and is an item of a request.
+const PUBLISH_OVERHEAD: usize = size_of::<PendingPublish>() + size_of::<QueuedMessage>();
 /// Messages and bytes of one request; a long backlog of pending publishes goes out in several.
 const RESEND_CHUNK: usize = 2048;
 const CHUNK_BYTES: usize = 512 << 10;
@@ -117,6 +121,10 @@ pub struct QueueClient {
     commands: VecDeque<PendingCommand>,
     commands_unsent: usize,
     settlements: Vec<PendingSettlement>,
+    /// Where in `settlements` the consumers have their acknowledgements, other than in the first place.
+    ack_runs: FxHashMap<Reference, usize>,
+    /// It is listed for its session's next flush.
+    pub(super) is_dirty: bool,
     /// The queue has applied something of this enqueuer.
     registered: bool,
     registration: Registration,
@@ -167,6 +175,8 @@ impl QueueClient {
             commands: VecDeque::new(),
             commands_unsent: 0,
             settlements: Vec::new(),
+            ack_runs: FxHashMap::default(),
+            is_dirty: false,
             registered: false,
             registration: if may_refuse { Registration::Needed } else { Registration::ByPublishing },
             rejecting: false,
@@ -188,6 +198,14 @@ impl QueueClient {
     /// The queue's group.
     pub fn group(&self) -> GroupId {
         self.target.group
+    }
+
+    /// Lists it for its session's next flush, once.
+    #[inline]
+    pub(super) fn mark_dirty(&mut self, dirty: &mut Vec<GroupId>) {
+        if !std::mem::replace(&mut self.is_dirty, true) {
+            dirty.push(self.group());
+        }
     }
 
     /// The leader this client last heard of. Of a classic queue there is only one that can be.
@@ -312,7 +330,9 @@ impl QueueClient {
         // Acknowledgements commute, so they may join an earlier run; the order of requeues is the client's.
         let joins = |p: &&mut PendingSettlement| p.settlement == settlement && p.consumer == *consumer;
         let run = match settlement {
-            Settlement::Ack => self.settlements.iter_mut().rev().find(joins),
+            Settlement::Ack => {
+                self.settlements.get_mut(self.ack_runs.get(&consumer.key).map_or(0, |at| *at)).filter(joins)
+            }
             Settlement::Requeue { .. } | Settlement::Discard { .. } => self.settlements.last_mut().filter(joins),
         };
         match run {
@@ -320,6 +340,9 @@ impl QueueClient {
             None => {
                 let mut ids = MsgIds::default();
                 ids.push(msg_id);
+                if settlement == Settlement::Ack && !self.settlements.is_empty() {
+                    self.ack_runs.insert(consumer.key, self.settlements.len());
+                }
                 self.settlements.push(PendingSettlement { consumer: consumer.clone(), settlement, ids });
             }
         }
@@ -358,6 +381,16 @@ impl QueueClient {
         !self.pending.is_empty()
     }
 
+    /// The number of publishes without an outcome.
+    pub(super) fn pending_publishes(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The memory that they take once they are sent.
+    fn pending_cost(&self) -> usize {
+        self.pending_bytes + self.pending.len() * PUBLISH_OVERHEAD
+    }
+
     /// Whether the queue's only node has been unreachable for a while.
     pub fn is_away(&self) -> bool {
         self.away
@@ -391,7 +424,8 @@ impl QueueClient {
     /// Counts the pending publishes against the budget, if all of them were just sent.
     pub(super) fn charge(&mut self, meter: &Meter) {
         if self.unsent == 0 && self.retry_at.is_none() && self.pending_bytes > 0 {
-            self.in_flight.get_or_insert_with(|| meter.charge(0)).set(self.pending_bytes);
+            let cost = self.pending_cost();
+            self.in_flight.get_or_insert_with(|| meter.charge(0)).set(cost);
         }
     }
 
@@ -417,6 +451,7 @@ impl QueueClient {
 
     /// Turns the settlements so far into commands.
     pub fn seal_settlements(&mut self, next_correlation: &mut dyn FnMut() -> u64) {
+        self.ack_runs = FxHashMap::default();
         for run in std::mem::take(&mut self.settlements) {
             let request = QueueRequest::Settle { key: run.consumer.key, settlement: run.settlement, ids: run.ids };
             self.command(next_correlation(), request);
@@ -535,7 +570,7 @@ impl QueueClient {
                     // Known already: a late word of whoever led then says nothing about now.
                     return false;
                 }
-                let before = self.pending_bytes;
+                let before = self.pending_cost();
                 let mut resend = false;
                 if first > self.first_seq {
                     // A reply to later publishes while earlier ones have none: theirs was lost on the way, and they
@@ -552,8 +587,10 @@ impl QueueClient {
                         }
                     }
                 }
+                shrink(&mut self.pending);
+                let freed = before - self.pending_cost();
                 if let Some(charge) = &mut self.in_flight {
-                    charge.set(charge.bytes().saturating_sub(before - self.pending_bytes));
+                    charge.set(charge.bytes().saturating_sub(freed));
                 }
                 while self.requests.front().is_some_and(|last| *last < self.first_seq) {
                     self.requests.pop_front();
@@ -600,6 +637,7 @@ impl QueueClient {
         if let Some(at) = self.commands.iter().position(|c| c.correlation == correlation) {
             self.commands.remove(at);
             self.commands_unsent = self.commands_unsent.min(self.commands.len());
+            shrink(&mut self.commands);
         }
         if self.is_idle() {
             self.waiting_since = None;

@@ -130,6 +130,9 @@ impl Session {
 
     /// The same for all queues that this node knows to be deleted.
     pub(super) fn strand_deleted(&mut self) {
+        if self.clients.load().publishes == 0 {
+            return;
+        }
         let waiting = self.clients.iter().filter(|(_, client)| client.has_pending_publishes()).map(|(group, _)| *group);
         let deleted: Vec<GroupId> = waiting.filter(|group| !self.broker.metadata().has_queue(*group)).collect();
         deleted.into_iter().for_each(|group| self.strand_pending(group));

@@ -30,24 +30,25 @@ impl Session {
         }
         // Asked for once somebody is known to lead.
         let resync = Resync { asked: Instant::now(), node: None, passed_over: true };
-        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+        self.consumers.update_live(group, |consumer| {
             consumer.resync.get_or_insert(resync);
-        }
+        });
     }
 
     /// Asks a new or regained leader for what its predecessor may have sent in vain.
     pub(super) fn ask_again(&mut self, group: GroupId, leader: NodeId) {
-        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.group == group && !c.cancelled) {
+        self.consumers.update_live(group, |consumer| {
             consumer.ask(self.me, leader, &mut self.outbox);
-        }
+        });
     }
 
     /// A node has refused a request. If consumers asked it for missed deliveries, the next tick asks again.
     pub(super) fn asked_in_vain(&mut self, group: GroupId, node: NodeId) {
-        let consumers = self.consumers.iter_mut().filter(|(_, consumer)| consumer.group == group);
-        for resync in consumers.filter_map(|(_, consumer)| consumer.resync.as_mut()) {
-            resync.node.take_if(|asked| *asked == node);
-        }
+        self.consumers.update_live(group, |consumer| {
+            if let Some(resync) = &mut consumer.resync {
+                resync.node.take_if(|asked| *asked == node);
+            }
+        });
     }
 
     /// A node is reachable again.
@@ -102,7 +103,7 @@ impl Session {
             self.recheck(group, now);
         }
         let mut again = Vec::new();
-        for (group, client) in &mut self.clients {
+        for (group, client) in self.clients.iter_mut() {
             let confirms = &mut self.confirms;
             let is_up = |node: &NodeId| self.broker.queue_transport().is_up(*node);
             let likely_leader = |client: &QueueClient| {
@@ -128,7 +129,7 @@ impl Session {
     /// back.
     fn look_for_homes(&mut self) {
         let mut broken = Vec::new();
-        for (group, client) in &mut self.clients {
+        for (group, client) in self.clients.iter_mut() {
             let away = self.broker.home_is_lost(&client.target);
             let confirms = &mut self.confirms;
             if client.set_away(away) && client.lose_pending(&mut confirms.resolver(*group, Cause::Unavailable)) {
@@ -168,13 +169,11 @@ impl Session {
 
     /// Whether something waits for a reply.
     pub fn is_waiting(&self) -> bool {
-        self.stranded.is_some() || self.clients.values().any(|c| !c.is_idle())
+        self.stranded.is_some() || self.clients.load().busy > 0
     }
 
     /// Whether something waits for a reply, or for messages.
     pub fn needs_tick(&self) -> bool {
-        !self.by_tag.is_empty()
-            || self.stranded.is_some()
-            || self.clients.values().any(|c| !c.is_idle() || c.is_rejecting())
+        !self.by_tag.is_empty() || self.is_waiting() || self.clients.load().rejecting > 0
     }
 }

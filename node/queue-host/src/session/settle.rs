@@ -1,13 +1,11 @@
 //! Settles deliveries: acknowledges, requeues or discards them.
 
-use rustc_hash::FxHashMap;
-use slab::Slab;
 use warren_proto::ids::GroupId;
 
 use super::Session;
-use super::consumer::SessionConsumer;
+use super::clients::Clients;
+use super::consumers::Consumers;
 use super::counting::count;
-use super::queue_client::QueueClient;
 use super::unacked::{Unacked, UnknownTag};
 use super::window::SharedWindow;
 use crate::queue_rpc::protocol::Settlement;
@@ -46,9 +44,9 @@ impl Session {
 }
 
 pub(super) fn settle_one(
-    clients: &mut FxHashMap<GroupId, QueueClient>,
+    clients: &mut Clients,
     dirty: &mut Vec<GroupId>,
-    consumers: &mut Slab<SessionConsumer>,
+    consumers: &mut Consumers,
     window: &mut SharedWindow,
     recorder: &mut Option<Box<Recorder>>,
     delivery: Unacked,
@@ -70,9 +68,7 @@ pub(super) fn settle_one(
         if acknowledged {
             count(recorder, &client.target, Metric::Ack, false);
         }
-        if dirty.last() != Some(&delivery.group) && !dirty.contains(&delivery.group) {
-            dirty.push(delivery.group);
-        }
+        client.mark_dirty(dirty);
     }
     if consumer.cancelled && consumer.unsettled == 0 {
         consumers.remove(delivery.consumer as usize);

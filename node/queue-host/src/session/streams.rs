@@ -86,7 +86,7 @@ impl Session {
 
     /// Has the feeds of a stream send their last batch again. Returns whether there are any.
     pub(super) fn resend_feeds(&self, group: GroupId) -> bool {
-        let feeds = self.consumers.iter().filter(|(_, c)| c.group == group).filter_map(|(_, c)| c.feed.as_ref());
+        let feeds = self.consumers.of(group).filter_map(|(_, c)| c.feed.as_ref());
         feeds.inspect(|feed| feed.resend()).count() > 0
     }
 

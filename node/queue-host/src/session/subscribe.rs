@@ -45,6 +45,7 @@ impl Session {
                 Unsupported::GlobalQos { queue: target.name.to_string(), vhost: target.vhost.to_string() }.into()
             );
         }
+        self.broker.sessions().budget().check_room_beyond_allowance("a consumer", self.consumers.len())?;
         if target.kind == QueueKind::Stream {
             return Box::pin(self.consume_stream(target, spec)).await;
         }
@@ -111,6 +112,7 @@ impl Session {
             no_ack: spec.no_ack && !credited,
             presettled: spec.no_ack,
             reports_sent,
+            unreported: 0,
             unsettled: 0,
             next_msg_id: 0,
             resync: None,
@@ -187,6 +189,7 @@ impl Session {
             tag: old.tag.clone(),
             handle: old.handle.clone(),
             unsettled: 0,
+            unreported: std::mem::take(&mut old.unreported),
             resync: None,
             attach: old.attach.take(),
             credit: old.credit.take(),
@@ -197,19 +200,22 @@ impl Session {
         let tag = new.tag.clone();
         let number = self.consumers.insert(new) as u32;
         self.by_tag.insert(tag, number);
+        self.report_sent(number);
         number
     }
 
     /// Perhaps the queue's reply to that. A consumer that it does not take ends.
     pub(super) fn attached_again(
         &mut self,
+        group: GroupId,
         correlation: u64,
         leader: NodeId,
         reply: &QueueReply,
         out: &mut Vec<Output>,
     ) {
         let waits = |c: &SessionConsumer| c.attaching == Some(correlation) && !c.cancelled;
-        let Some((number, consumer)) = self.consumers.iter_mut().find(|(_, c)| waits(c)) else { return };
+        let Some((number, _)) = self.consumers.of(group).find(|(_, c)| waits(c)) else { return };
+        let consumer = &mut self.consumers[number];
         consumer.attaching = None;
         let QueueReply::Attached { key, .. } = reply else {
             let consumer = self.consumers.remove(number);

@@ -134,6 +134,7 @@ impl Session {
         while !tx.publishes.is_empty() && !self.is_blocked() {
             let rest = tx.bytes.saturating_sub(COMMIT_CHUNK_BYTES);
             while tx.bytes > rest
+                && !self.is_saturated()
                 && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
             {
                 // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
@@ -164,10 +165,10 @@ impl Session {
                     delivery,
                     settlement,
                 );
-                if !tx.settling.contains(&delivery.group) {
-                    tx.settling.push(delivery.group);
-                }
+                tx.settling.push(delivery.group);
             }
+            tx.settling.sort_unstable();
+            tx.settling.dedup();
             self.serve_waiting();
             self.flush();
             tx.last_settlement = self.next_correlation;

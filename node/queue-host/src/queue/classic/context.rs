@@ -11,6 +11,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use crate::dead_letter::DeadLetters;
 use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::registry::Sessions;
 
 /// What the classic queues of this node share.
 pub struct Context {
@@ -18,6 +19,8 @@ pub struct Context {
     pub me: NodeId,
     /// Holds the messages of all of them.
     pub store: Store,
+    /// This node's sessions.
+    pub sessions: Arc<Sessions>,
     /// The way to sessions.
     pub queue_transport: Arc<QueueTransport>,
     /// Holds their records and policies.

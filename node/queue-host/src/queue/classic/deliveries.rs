@@ -46,7 +46,7 @@ impl ClassicQueue {
     }
 
     pub(super) fn deliver(&self, deliver: Deliver<Assigned>, bodies: &mut Bodies<'_>) {
-        if self.cx.queue_transport.is_crowded(deliver.session.node) {
+        if self.cx.queue_transport.is_crowded(deliver.session.node) || self.cx.sessions.is_crowded(deliver.session) {
             bodies.budget = 0;
         }
         let mut rest = &deliver.messages[..];

@@ -1,0 +1,72 @@
+//! Bounds the unacknowledged deliveries of consumers that set no limit of their own.
+//!
+//! Such a consumer gets more when the session tells its queue what was sent, or renews its credit. While the node's budget for
+//! unacknowledged deliveries is spent, the session withholds that from those that hold many, until they settle some.
+
+use warren_raft::meter::Charge;
+
+use super::Session;
+use crate::budget::Budget;
+use crate::queue_rpc::protocol::QueueRequest;
+
+/// What an unacknowledged delivery costs in its session and its queue, with the spare room of their buffers.
+const UNACKNOWLEDGED_BYTES: usize = 128;
+/// Deliveries that any consumer may hold: as many as a quorum queue gives to one without a prefetch limit.
+const RESERVE: usize = 2000;
+
+pub(super) struct Overdraft {
+    charge: Charge,
+    /// Consumers from whose queues something is withheld.
+    waiting: Vec<u32>,
+    is_logged: bool,
+}
+
+impl Overdraft {
+    pub fn new(budget: &Budget) -> Self {
+        Overdraft { charge: budget.unacknowledged.charge(0), waiting: Vec::new(), is_logged: false }
+    }
+
+    /// Whether a consumer with so many `unsettled` deliveries must wait for more. It is then looked at with every flush.
+    pub fn holds_back(&mut self, number: u32, unsettled: usize) -> bool {
+        if unsettled < RESERVE || !self.charge.is_spent() {
+            return false;
+        }
+        if !self.waiting.contains(&number) {
+            self.waiting.push(number);
+        }
+        if !std::mem::replace(&mut self.is_logged, true) {
+            tracing::warn!(
+                unsettled,
+                "no memory for more unacknowledged deliveries: a consumer waits until it settles some"
+            );
+        }
+        true
+    }
+}
+
+impl Session {
+    /// Counts the unacknowledged deliveries in the budget, and lets the consumers go on that need not wait any more.
+    pub(super) fn review_overdraft(&mut self) {
+        let bytes = (self.unacked.len() + self.uncommitted().1) * UNACKNOWLEDGED_BYTES;
+        if bytes != self.overdraft.charge.bytes() {
+            self.overdraft.charge.set(bytes);
+        }
+        for number in std::mem::take(&mut self.overdraft.waiting) {
+            match self.consumers.get(number as usize).map(|consumer| consumer.credit.is_some()) {
+                Some(true) => self.credit_due.push(number),
+                Some(false) => self.report_sent(number),
+                None => {}
+            }
+        }
+    }
+
+    /// Tells the queue of a consumer without a prefetch limit how many deliveries were sent, unless it has to wait.
+    pub(super) fn report_sent(&mut self, number: u32) {
+        let consumer = &mut self.consumers[number as usize];
+        if consumer.unreported > 0 && !self.overdraft.holds_back(number, consumer.unsettled) {
+            let (key, count) = (consumer.handle.key, std::mem::take(&mut consumer.unreported));
+            let group = consumer.group;
+            self.command(group, QueueRequest::Sent { key, count });
+        }
+    }
+}
