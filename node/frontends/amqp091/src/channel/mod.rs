@@ -135,6 +135,12 @@ impl Channel {
         self.wait.is_none() && self.session.is_blocked()
     }
 
+    /// Whether the batch has to end before the next publish.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.session.is_saturated()
+    }
+
     /// Bytes that have arrived of an incomplete message.
     pub fn incomplete_bytes(&self) -> usize {
         self.assembly.received()

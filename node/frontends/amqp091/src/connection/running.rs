@@ -29,7 +29,7 @@ use warren_proto::amqp091::{
 use warren_proto::ids::SessionRef;
 
 use super::blocked::{self, Blocked};
-use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, Wake};
+use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, HIGH_WATER, Wake};
 use super::handshake::Opened;
 use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
@@ -210,7 +210,7 @@ impl Running {
                 return Err(error.into());
             }
             self.throttle()?;
-            self.events.pause_deliveries(self.framed.is_clogged());
+            self.events.pause_for_output(self.framed.transport.output.len(), HIGH_WATER);
             let may_reply = !self.framed.is_full();
             tokio::select! {
                 wake = self.framed.wait() => match wake {
@@ -304,6 +304,7 @@ impl Running {
             self.arena.reserve(ARENA);
         }
         match channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output) {
+            Ok(Step::Done) if channel.is_saturated() && !self.holding => self.end_batch(),
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }
@@ -382,6 +383,11 @@ impl Running {
                 "number of channels opened on node '{node}' has reached the maximum allowed limit of ({limit})"
             );
             let error = ProtocolError::new(ReplyCode::NotAllowed, text).on_connection();
+            return Err(error.in_method(ChannelOpen::IDS).into());
+        }
+        let budget = self.context.broker.sessions().budget();
+        if let Err(error) = budget.check_room_beyond_allowance("a channel", self.channels.len()) {
+            let error = ProtocolError::new(ReplyCode::ResourceError, error.to_string()).on_connection();
             return Err(error.in_method(ChannelOpen::IDS).into());
         }
         let channel = Channel::open(number, &self.context, self.sender.clone(), self.registration.connection());

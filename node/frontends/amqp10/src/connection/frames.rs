@@ -1,7 +1,7 @@
 //! Dispatches the client's frames, and begins and ends sessions.
 
 use bytes::Bytes;
-use warren_proto::amqp10::{self, Begin, Frame, FrameKind, Performative, condition};
+use warren_proto::amqp10::{self, Begin, Frame, FrameError, FrameKind, Performative, condition};
 
 use super::End;
 use super::running::Running;
@@ -9,22 +9,59 @@ use super::transport::take_frames;
 use crate::fault::Fault;
 use crate::session::Session;
 
+/// Frames that wait until a session has sent its publishes on. Nothing is read meanwhile.
+pub struct Unhandled {
+    buffer: Bytes,
+    /// What is wrong with the input behind them.
+    framing: Result<(), FrameError>,
+    channel: u16,
+}
+
+/// Why the handling of frames stopped.
+enum Stop {
+    End,
+    Begin,
+    Saturated(u16),
+}
+
 impl Running {
-    /// Handles every complete frame that has arrived.
+    /// Handles the complete frames that have arrived, until a session can take no more publishes.
     pub(super) async fn handle_frames(&mut self) -> Result<(), End> {
         self.note_activity();
-        let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
+        let Unhandled { buffer, framing, .. } = self.unhandled.take().map_or_else(
+            || {
+                let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
+                Unhandled { buffer, framing, channel: 0 }
+            },
+            |unhandled| *unhandled,
+        );
         let mut rest = &buffer[..];
-        while self.handle_until_begin(&mut rest, &buffer)? {
-            // Waits for other nodes only if the user has a limit on channels.
-            let admitted = Box::pin(self.cx.broker.admit_channel(&self.cx.caller.user.name)).await;
-            admitted.map_err(|error| self.cx.fault(error))?;
+        loop {
+            match self.handle_some(&mut rest, &buffer)? {
+                Stop::End => return Ok(framing?),
+                Stop::Begin => {
+                    // Waits for other nodes only if the user has a limit on channels.
+                    let admitted = Box::pin(self.cx.broker.admit_channel(&self.cx.caller.user.name)).await;
+                    admitted.map_err(|error| self.cx.fault(error))?;
+                }
+                Stop::Saturated(channel) => {
+                    self.unhandled = Some(Box::new(Unhandled { buffer: buffer.slice_ref(rest), framing, channel }));
+                    return Ok(());
+                }
+            }
         }
-        Ok(framing?)
     }
 
-    /// Returns true if it stopped after a `begin`.
-    fn handle_until_begin(&mut self, rest: &mut &[u8], buffer: &Bytes) -> Result<bool, End> {
+    /// Whether frames wait for a session that can take them now.
+    pub(super) fn can_resume(&self) -> bool {
+        self.unhandled.as_ref().is_some_and(|unhandled| !self.is_saturated(unhandled.channel))
+    }
+
+    fn is_saturated(&self, channel: u16) -> bool {
+        matches!(self.sessions.get(&channel), Some(Some(session)) if session.is_saturated())
+    }
+
+    fn handle_some(&mut self, rest: &mut &[u8], buffer: &Bytes) -> Result<Stop, End> {
         let channel_max = self.cx.connection.info.channel_max;
         while let Some(Frame { channel, body }) = Frame::read(rest, FrameKind::Amqp, u32::MAX)? {
             if body.is_empty() {
@@ -40,16 +77,26 @@ impl Running {
                 }
                 Performative::Begin(begin) => {
                     self.begin_session(channel, begin)?;
-                    return Ok(true);
+                    return Ok(Stop::Begin);
                 }
                 Performative::End(_) => {
                     self.end_session(channel, None);
                     self.sessions.remove(&channel);
                 }
-                _ => self.with_session(channel, |session, io| session.frame(&performative, payload, buffer, io)),
+                _ => {
+                    let mut is_saturated = false;
+                    self.with_session(channel, |session, io| {
+                        let handled = session.frame(&performative, payload, buffer, io);
+                        is_saturated = matches!(performative, Performative::Transfer(_)) && session.is_saturated();
+                        handled
+                    });
+                    if is_saturated {
+                        return Ok(Stop::Saturated(channel));
+                    }
+                }
             }
         }
-        Ok(false)
+        Ok(Stop::End)
     }
 
     fn begin_session(&mut self, channel: u16, begin: &Begin<'_>) -> Result<(), Fault> {
@@ -64,6 +111,8 @@ impl Running {
                 format!("node channel limit ({limit}) is reached"),
             ));
         }
+        let room = self.cx.broker.sessions().budget().check_room_beyond_allowance("a session", self.sessions.len());
+        room.map_err(|error| Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error))?;
         let session = Session::begin(&self.cx, channel, begin, self.alarm, &mut self.io);
         self.sessions.insert(channel, Some(Box::new(session)));
         if begin.remote_channel.is_some() {

@@ -16,6 +16,7 @@ use warren_proto::egress::FrameSink as _;
 use warren_proto::ids::SessionRef;
 
 use super::End;
+use super::frames::Unhandled;
 use super::open::Opened;
 use crate::context::Context;
 use crate::fault::Fault;
@@ -49,6 +50,7 @@ pub struct Running {
     pub(super) sessions: FxHashMap<u16, Option<Box<Session>>>,
     /// Channels to flush at the end of the batch.
     touched: Vec<u16>,
+    pub(super) unhandled: Option<Box<Unhandled>>,
     pub(super) alarm: bool,
     events: EventReceiver,
     idle_timeout: Option<Duration>,
@@ -79,6 +81,7 @@ impl Running {
             io: Io::new(transport),
             sessions: FxHashMap::default(),
             touched: Vec::new(),
+            unhandled: None,
             alarm: false,
             events,
             idle_timeout,
@@ -95,6 +98,7 @@ impl Running {
         loop {
             self.check_access()?;
             self.flush()?;
+            let resumes = self.can_resume();
             let (reading, due) = (self.apply_back_pressure(), self.next_tick());
             self.io
                 .transport
@@ -107,7 +111,8 @@ impl Running {
             self.io.transport.cooperate().await;
             let transport = &self.io.transport;
             tokio::select! {
-                ready = transport.readable(reading) => {
+                () = std::future::ready(()), if resumes => self.handle_frames().await?,
+                ready = transport.readable(reading), if self.unhandled.is_none() => {
                     ready.map_err(End::Lost)?;
                     self.io.transport.try_read().map_err(End::Lost)?;
                     self.handle_frames().await?;
@@ -120,7 +125,7 @@ impl Running {
                 Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
                 () = transport.intake_retry() => {}
                 () = &mut timer => {
-                    if is_due(self.deadlines()[1]) {
+                    if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
                         // After a stall of this process, the timer can win against frames that wait in the socket.
                         self.io.transport.try_read().map_err(End::Lost)?;
                         self.handle_frames().await?;
@@ -211,12 +216,13 @@ impl Running {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.transport.output.len();
-        self.events.pause_deliveries(unsent >= HIGH_WATER);
+        self.events.pause_for_output(unsent, HIGH_WATER);
         let assembling = self.cx.partial_bytes.load(Relaxed);
         let admitted = self.io.transport.admit_input(&self.cx.broker.sessions().budget().intake, assembling, true);
         // Credit counts messages, so it is no bound on memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted
+            || self.unhandled.is_some()
             || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
         self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });

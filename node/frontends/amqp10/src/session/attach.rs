@@ -70,6 +70,11 @@ impl Session {
                 io,
             );
         }
+        if let Err(error) =
+            self.cx.broker.sessions().budget().check_room_beyond_allowance("a link", self.links.len() - 1)
+        {
+            return self.fail(handle, Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error), io);
+        }
         if let Some(node) = self.join_pair(attach) {
             return self.resolved(id, node.map(Terminus::from), io);
         }

@@ -64,6 +64,12 @@ impl Session {
         self.check_links(false, io)
     }
 
+    /// Whether it must be flushed, and perhaps hear from its queues, before it gets another transfer.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.queues.is_saturated()
+    }
+
     /// Frees the caches of idle links.
     pub fn shrink(&mut self) {
         for link in self.links.values_mut() {
