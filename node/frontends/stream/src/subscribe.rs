@@ -111,6 +111,8 @@ impl Connection {
         if all.by_id.contains_key(&id) {
             return Err(Code::SubscriptionIdAlreadyExists);
         }
+        let room = cx.broker.sessions().budget().check_room_beyond_allowance("a subscription", all.by_id.len());
+        room.map_err(|_| Code::PreconditionFailed)?;
         let consumer = consumer(cx, id, stream, &properties)?;
         all.last_serial = all.last_serial.wrapping_add(1);
         let (serial, active, credit) =
