@@ -58,6 +58,8 @@ impl From<WriteError> for Fault {
     fn from(error: WriteError) -> Self {
         if is_fenced(&error) {
             Fault::new(Reason::SESSION_TAKEN_OVER, "the connection no longer owns its session")
+        } else if matches!(error, WriteError::Refused(MetaError::Aborted { code: AbortCode::LIMIT_REACHED })) {
+            Fault::new(Reason::QUOTA_EXCEEDED, "the limit on queues is reached, which also bounds stored sessions")
         } else {
             Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, error)
         }

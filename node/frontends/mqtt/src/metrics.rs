@@ -4,22 +4,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::Broker;
 use warren_broker::stats::MetricFamily;
-use warren_metastore::records::{MqttRetained, MqttSession, MqttShare};
+use warren_metastore::records::{MqttSession, MqttShare};
 
 use crate::stats::MqttStats;
 
-/// The counters of this node's connections, and the sizes of what the cluster stores. Visits every retained message.
+/// The counters of this node's connections, and the sizes of what the cluster stores.
 pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
-    let (stats, tree) = (broker.stats().totals::<MqttStats>(), broker.metadata().tree());
-    let vhosts: Vec<_> = broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
+    let (stats, view) = (broker.stats().totals::<MqttStats>(), broker.metadata().projections().load());
     let (mut sessions, mut shares, mut messages, mut bytes) = (0, 0, 0, 0);
-    for vhost in &vhosts {
-        sessions += MqttSession::count(&tree, vhost) as u64;
-        shares += MqttShare::count(&tree, vhost) as u64;
-        MqttRetained::visit(&tree, vhost, "", &mut |retained| {
-            messages += 1;
-            bytes += retained.container.len() as u64;
-        });
+    for (vhost, vhost_view) in view.vhosts().filter_map(|vhost| Some((&vhost.name, view.vhost(&vhost.name)?))) {
+        sessions += MqttSession::count(view.tree(), vhost) as u64;
+        shares += MqttShare::count(view.tree(), vhost) as u64;
+        messages += vhost_view.retained().messages as u64;
+        bytes += vhost_view.retained().bytes as u64;
     }
     let totals = [
         ("warren_mqtt_connections", "MQTT connections here.", stats.connections.load(Relaxed)),

@@ -7,12 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_broker::metadata::WriteError;
-use warren_env::time::Instant;
 use warren_metastore::machine::Write;
-use warren_metastore::records::MqttRetained;
+use warren_metastore::records::{MqttRetained, RetainedUsage};
 use warren_metastore::tree::{MAX_PAYLOAD, Tree};
 use warren_proto::message::Message;
-use warren_proto::mqtt::topic;
 
 use crate::service::Mqtt;
 
@@ -20,57 +18,49 @@ use crate::service::Mqtt;
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages in one metadata command. Their bytes are bounded by one message plus one read of the socket.
 const WRITES_PER_COMMAND: usize = 500;
-/// Age at which a count is stale. It includes this node's later writes, but not those of other nodes.
-const RECOUNT_AFTER: Duration = Duration::from_secs(1);
+/// Steps of a search after which other tasks get a turn.
+const STEPS_PER_TURN: usize = 1024;
 
 /// Retained publishes by routing key. One without a payload deletes.
 pub type Updates = BTreeMap<String, Message>;
 
-struct Usage {
-    messages: usize,
-    bytes: usize,
-    counted: Instant,
-}
-
-impl Usage {
-    fn count(tree: &Tree, vhost: &str) -> Self {
-        let mut usage = Usage { messages: 0, bytes: 0, counted: Instant::now() };
-        MqttRetained::visit(tree, vhost, "", &mut |retained| {
-            usage.messages += 1;
-            usage.bytes += retained.container.len();
-        });
-        usage
-    }
-}
-
-/// What the virtual hosts have retained.
+/// What this node's writes that are under way add to the virtual hosts' retained messages.
 #[derive(Default)]
 pub struct Quotas {
-    usage: Mutex<HashMap<Arc<str>, Usage>>,
+    reserved: Mutex<HashMap<Arc<str>, RetainedUsage>>,
+}
+
+/// Keeps room for one write, so that concurrent ones cannot pass a limit together.
+struct Reservation<'a> {
+    quotas: &'a Quotas,
+    vhost: &'a Arc<str>,
+    growth: RetainedUsage,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut reserved = self.quotas.reserved.lock();
+        let rest = reserved.remove(self.vhost).unwrap_or_default().minus(self.growth);
+        reserved.extend((rest != RetainedUsage::default()).then(|| (Arc::clone(self.vhost), rest)));
+    }
 }
 
 pub fn parse(container: &Arc<[u8]>) -> Option<Message> {
     Message::parse(Bytes::from_owner(Arc::clone(container))).ok()
 }
 
-/// The stored messages that match a pattern.
-pub fn matching(tree: &Tree, vhost: &str, pattern: &str) -> Vec<Arc<[u8]>> {
-    let Some(wildcard) = pattern.find(['+', '#']) else {
-        return MqttRetained::get(tree, vhost, pattern).into_iter().map(|retained| retained.container).collect();
-    };
-    let mut found = Vec::new();
-    let mut add = |retained: MqttRetained| {
-        if parse(&retained.container).is_some_and(|message| topic::matches(pattern, message.routing_key())) {
-            found.push(retained.container);
+/// Calls `found` for the stored messages that may match a pattern. Other tasks run meanwhile.
+pub async fn search(tree: &Tree, vhost: &str, pattern: &str, mut found: impl FnMut(MqttRetained, Message)) {
+    for (step, candidate) in MqttRetained::search(tree, vhost, pattern).enumerate() {
+        if let Some((message, stored)) = candidate.and_then(|stored| Some((parse(&stored.container)?, stored))) {
+            found(stored, message);
         }
-    };
-    MqttRetained::visit(tree, vhost, &pattern[..wildcard], &mut add);
-    // `a/#` matches `a`, which may lie outside the directory of `a/`.
-    let parent = pattern.strip_suffix(".#").and_then(|key| MqttRetained::get(tree, vhost, key));
-    if let Some(parent) = parent.filter(|parent| !found.iter().any(|other| Arc::ptr_eq(other, &parent.container))) {
-        found.push(parent.container);
+        if step % STEPS_PER_TURN == STEPS_PER_TURN - 1 {
+            tokio::task::yield_now().await;
+        }
     }
-    found
+    // A client may ask for thousands of short searches.
+    tokio::task::consume_budget().await;
 }
 
 impl Mqtt {
@@ -84,25 +74,39 @@ impl Mqtt {
     ) -> Result<(), WriteError> {
         let updates: Vec<_> = updates.into_iter().collect();
         for chunk in updates.chunks(WRITES_PER_COMMAND) {
-            let tree = self.broker.metadata().tree();
-            let writes = chunk.iter().map(|(key, message)| match self.reserve(&tree, vhost, key, message) {
-                true => MqttRetained::put(vhost, key, [&message.head()[..], message.body()].concat().into()),
-                false => MqttRetained::delete(vhost, key),
-            });
-            let write = writes.fold(guard(), Write::and);
+            let (writes, _reservation) = self.plan(vhost, chunk);
+            let write = writes.into_iter().fold(guard(), Write::and);
             self.broker.metadata().write_within(write, STORE_TIMEOUT).await?;
         }
         Ok(())
     }
 
+    /// The writes for some updates, and the room that they need.
+    fn plan<'a>(&'a self, vhost: &'a Arc<str>, updates: &[(String, Message)]) -> (Vec<Write>, Reservation<'a>) {
+        let mut all = self.quotas.reserved.lock();
+        // Under the lock, since a reservation ends only after its write is in the view.
+        let view = self.broker.metadata().projections().load();
+        let reserved = all.entry(Arc::clone(vhost)).or_default();
+        let before = view.vhost(vhost).map(|vhost| vhost.retained()).unwrap_or_default().plus(*reserved);
+        let mut usage = before;
+        let stored: Vec<bool> = updates
+            .iter()
+            .map(|(key, message)| self.admit_update(view.tree(), vhost, key, message, &mut usage))
+            .collect();
+        let growth = usage.minus(before);
+        *reserved = reserved.plus(growth);
+        drop(all);
+        let writes = updates.iter().zip(stored).map(|((key, message), is_stored)| match is_stored {
+            true => MqttRetained::put(vhost, key, [&message.head()[..], message.body()].concat().into()),
+            false => MqttRetained::delete(vhost, key),
+        });
+        (writes.collect(), Reservation { quotas: &self.quotas, vhost, growth })
+    }
+
     /// Counts an update against the limits, and returns whether its message is to be stored.
-    fn reserve(&self, tree: &Tree, vhost: &Arc<str>, key: &str, message: &Message) -> bool {
-        let mut all = self.quotas.usage.lock();
-        all.retain(|_, usage| usage.counted.elapsed() < RECOUNT_AFTER);
-        let usage = all.entry(Arc::clone(vhost)).or_insert_with(|| Usage::count(tree, vhost));
+    fn admit_update(&self, tree: &Tree, vhost: &str, key: &str, message: &Message, usage: &mut RetainedUsage) -> bool {
         let old = MqttRetained::get(tree, vhost, key).map(|old| old.container.len());
-        usage.messages = usage.messages.saturating_sub(old.is_some().into());
-        usage.bytes = usage.bytes.saturating_sub(old.unwrap_or(0));
+        *usage = usage.minus(RetainedUsage::of(old));
         if message.body().is_empty() {
             return false;
         }
@@ -111,13 +115,12 @@ impl Mqtt {
             && (old.is_some() || usage.messages < self.settings.max_retained_messages)
             && (Some(size) <= old || usage.bytes + size <= self.settings.max_retained_bytes);
         if fits {
-            usage.messages += 1;
-            usage.bytes += size;
+            *usage = usage.plus(RetainedUsage::of(Some(size)));
             return true;
         }
         if self.warnings.retained_limit.is_due() {
             tracing::warn!(
-                vhost = &**vhost,
+                vhost,
                 key,
                 size,
                 usage.messages,

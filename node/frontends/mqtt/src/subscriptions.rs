@@ -1,5 +1,6 @@
 //! A session's subscriptions, and the bindings that store them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use warren_metastore::records::{Binding, MqttShare};
@@ -103,46 +104,44 @@ pub fn shared_queue(filter: &str) -> Option<String> {
     (topic::is_name(name) && topic::is_filter(filter)).then(|| format!("{}{name}/{filter}", MqttShare::QUEUE_PREFIX))
 }
 
-/// The unshared subscriptions of a session, each with the stored arguments of its binding.
+/// A subscription with the stored arguments of its binding.
+type Bound = (Subscription, Arc<[u8]>);
+
+/// The unshared subscriptions of a session.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    /// Those without wildcards and those with, each sorted by pattern.
-    lists: [Vec<(Subscription, Arc<[u8]>)>; 2],
+    /// Those without wildcards and those with, each by pattern.
+    lists: [BTreeMap<Arc<str>, Box<Bound>>; 2],
+}
+
+fn list_of(pattern: &str) -> usize {
+    pattern.contains(['+', '#', '*']).into()
 }
 
 impl Subscriptions {
-    fn find(&self, pattern: &str) -> (usize, Result<usize, usize>) {
-        let list = usize::from(pattern.contains(['+', '#', '*']));
-        (list, self.lists[list].binary_search_by(|(other, _)| (*other.pattern).cmp(pattern)))
-    }
-
     pub fn is_empty(&self) -> bool {
-        self.lists.iter().all(Vec::is_empty)
+        self.lists.iter().all(BTreeMap::is_empty)
     }
 
-    pub fn get(&self, pattern: &str) -> Option<&(Subscription, Arc<[u8]>)> {
-        let (list, at) = self.find(pattern);
-        Some(&self.lists[list][at.ok()?])
+    pub fn get(&self, pattern: &str) -> Option<&Bound> {
+        self.lists[list_of(pattern)].get(pattern).map(Box::as_ref)
     }
 
     pub fn insert(&mut self, subscription: Subscription, arguments: Arc<[u8]>) {
-        match self.find(&subscription.pattern) {
-            (list, Ok(at)) => self.lists[list][at] = (subscription, arguments),
-            (list, Err(at)) => self.lists[list].insert(at, (subscription, arguments)),
-        }
+        let pattern = Arc::clone(&subscription.pattern);
+        self.lists[list_of(&pattern)].insert(pattern, Box::new((subscription, arguments)));
     }
 
     pub fn remove(&mut self, pattern: &str) {
-        if let (list, Ok(at)) = self.find(pattern) {
-            self.lists[list].remove(at);
-        }
+        self.lists[list_of(pattern)].remove(pattern);
     }
 
     /// Those whose bindings route `key` to `queue`. Not all of them need to match it by the rules of MQTT.
     pub fn routing(&self, key: &[u8], queue: SessionQueue) -> impl Iterator<Item = &Subscription> + Clone {
         let [exact, wildcards] = &self.lists;
-        let exact = exact.binary_search_by(|(other, _)| other.pattern.as_bytes().cmp(key)).ok().map(|at| &exact[at]);
-        let wildcards = wildcards.iter().filter(move |(other, _)| topic::routes(&other.pattern, key));
+        let exact = std::str::from_utf8(key).ok().and_then(|key| exact.get(key)).map(Box::as_ref);
+        let wildcards =
+            wildcards.values().map(Box::as_ref).filter(move |(other, _)| topic::routes(&other.pattern, key));
         exact
             .into_iter()
             .chain(wildcards)

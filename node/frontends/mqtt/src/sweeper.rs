@@ -12,7 +12,7 @@ use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{Publisher, Session};
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Invalid, MqttAssignment, MqttRetained, MqttSession, Stored};
+use warren_metastore::records::{Invalid, MqttAssignment, MqttSession, Stored};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::NodeId;
 use warren_proto::message::Message;
@@ -67,14 +67,16 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         for vhost in vhosts {
             let tree = broker.metadata().tree();
             let mut writes = Vec::new();
-            for record in MqttSession::list(&tree, &vhost).filter(needs_work) {
+            for record in MqttSession::list(&tree, &vhost) {
+                tokio::task::consume_budget().await;
                 match record.disconnected_ms {
+                    _ if !needs_work(&record) => {}
                     Some(_) => mqtt.schedule(&record),
                     None => writes.push(mark_disconnected(record)),
                 }
             }
             if leads && round.is_multiple_of(RETAINED_SWEEPS) {
-                expire_retained(&tree, &vhost, &mut writes);
+                expire_retained(&tree, &vhost, &mut writes).await;
             }
             // What fails is found again.
             futures_util::stream::iter(writes)
@@ -99,13 +101,14 @@ fn mark_disconnected(Stored { record, mod_revision, .. }: Stored<MqttSession>) -
     record.require_unchanged(mod_revision).and(MqttSession { disconnected_ms: Some(now_ms()), ..record }.put())
 }
 
-fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
+async fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
     let now = now_ms();
-    MqttRetained::visit(tree, vhost, "", &mut |stored| {
-        let expired =
-            retained::parse(&stored.container).filter(|message| message.expires_at_ms().is_some_and(|at| at <= now));
-        writes.extend(expired.map(|message| stored.expire(vhost, message.routing_key_str())));
-    });
+    retained::search(tree, vhost, "#", |stored, message| {
+        if message.expires_at_ms().is_some_and(|at| at <= now) {
+            writes.push(stored.expire(vhost, message.routing_key_str()));
+        }
+    })
+    .await;
 }
 
 impl Mqtt {

@@ -13,6 +13,9 @@ use super::Connection;
 use crate::fault::{Fault, is_fenced};
 use crate::retained::Updates;
 
+/// Copies of staged publishes, one for each queue, at which the batch ends.
+const MAX_STAGED_COPIES: usize = 8192;
+
 /// What waits for the next commit: the work of one read of the socket, at most.
 #[derive(Default)]
 pub struct Staged {
@@ -20,12 +23,18 @@ pub struct Staged {
     /// The publishes that fail if `retained` cannot be stored.
     retaining: Vec<Token>,
     publishes: Vec<(Route, QueuedMessage, PublishOptions)>,
+    /// The sum of their routes' queues.
+    copies: usize,
     settlements: Vec<(u64, Settlement)>,
     /// The session's record is to be saved even if it is unchanged, which fails if another connection has taken it.
     pub needs_owner: bool,
 }
 
 impl Staged {
+    pub fn is_full(&self) -> bool {
+        self.copies >= MAX_STAGED_COPIES
+    }
+
     pub fn retain(&mut self, message: Message, token: Option<Token>) {
         self.retained.insert(message.routing_key_str().to_owned(), message);
         self.retaining.extend(token);
@@ -54,6 +63,7 @@ impl Connection {
         if !self.needs_commit() {
             return self.session.submit(route, message, options);
         }
+        self.staged.copies += route.queues.len();
         self.staged.publishes.push((route.clone(), message, options));
         Ok(())
     }

@@ -76,6 +76,8 @@ struct Connection {
 
     publisher: Publisher,
     has_published: bool,
+    /// Complete packets wait in the input until the session has sent its publishes on.
+    has_unhandled_input: bool,
     /// The client's topic aliases, from 1.
     aliases: Vec<Option<Arc<str>>>,
     last_publish: Option<Box<publish::Prepared>>,

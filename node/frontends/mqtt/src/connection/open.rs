@@ -101,7 +101,9 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
                     connection.greet(connect, present, Properties(&properties));
                     return Some(connection);
                 }
-                Err(fault) if fault.reason == Reason::NOT_AUTHORIZED => (fault, connection.release().await),
+                Err(fault) if [Reason::NOT_AUTHORIZED, Reason::QUOTA_EXCEEDED].contains(&fault.reason) => {
+                    (fault, connection.release().await)
+                }
                 Err(fault) => (Fault { reason: Reason::SERVER_UNAVAILABLE, ..fault }, connection.release().await),
             }
         }
@@ -138,7 +140,7 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
     Ok(Admitted { login, admission, claim })
 }
 
-fn will_delay(connect: &Connect<'_>) -> u32 {
+pub(super) fn will_delay(connect: &Connect<'_>) -> u32 {
     connect.will.and_then(|will| will.properties.number(id::WILL_DELAY)).unwrap_or(0)
 }
 
@@ -229,6 +231,7 @@ impl Connection {
             session,
             events,
             has_published: false,
+            has_unhandled_input: false,
             aliases: Vec::new(),
             last_publish: None,
             acks: Default::default(),

@@ -3,13 +3,13 @@
 //! A topic's newest value must come last. Live messages wait while retained ones are sent directly. Those that go through
 //! a persistent session's queue mix with live ones there, and are dropped if a newer value has overtaken them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use warren_broker::clock::now_ms;
 use warren_metastore::records::MqttRetained;
 use warren_proto::message::{Message, MqttAttributes};
-use warren_proto::mqtt::{Publish, Qos};
+use warren_proto::mqtt::{Publish, Qos, topic};
 
 use super::{Connection, queued};
 use crate::encoder::Template;
@@ -21,6 +21,8 @@ use crate::subscriptions::Subscription;
 #[derive(Default)]
 pub struct Replay {
     patterns: VecDeque<Arc<str>>,
+    /// The same as a set.
+    requested: BTreeSet<Arc<str>>,
     /// The pattern that `messages` were found for.
     current: Arc<str>,
     messages: VecDeque<Arc<[u8]>>,
@@ -30,35 +32,48 @@ pub struct Replay {
 
 impl Replay {
     pub fn request(&mut self, pattern: Arc<str>) {
-        if !self.patterns.contains(&pattern) {
+        if self.requested.insert(Arc::clone(&pattern)) {
             self.patterns.push_back(pattern);
         }
     }
 }
 
 impl Connection {
-    /// Leaves `replay` set if it has to wait.
+    /// Sends what was found. Leaves `replay` set if that has to wait, or another pattern is to be searched.
     pub(super) fn replay_retained(&mut self) {
         let Some(mut replay) = self.replay.take() else { return };
         if let Some(mailbox) = &self.mailbox {
             mailbox.messages.hold_back();
         }
-        loop {
-            let subscription = self.subscriptions.get(&replay.current).map(|(subscription, _)| subscription.clone());
-            while let (Some(subscription), Some(container)) = (&subscription, replay.messages.front()) {
-                let live =
-                    retained::parse(container).filter(|message| message.expires_at_ms().is_none_or(|at| at > now_ms()));
-                if live.is_some_and(|message| !self.replay_one(&message, subscription, &mut replay.last_identity)) {
-                    self.replay = Some(replay);
-                    return;
-                }
-                replay.messages.pop_front();
+        let subscription = self.subscriptions.get(&replay.current).map(|(subscription, _)| subscription.clone());
+        while let (Some(subscription), Some(container)) = (&subscription, replay.messages.front()) {
+            let live =
+                retained::parse(container).filter(|message| message.expires_at_ms().is_none_or(|at| at > now_ms()));
+            if live.is_some_and(|message| !self.replay_one(&message, subscription, &mut replay.last_identity)) {
+                self.replay = Some(replay);
+                return;
             }
-            let Some(pattern) = replay.patterns.pop_front() else { return };
-            replay.messages =
-                retained::matching(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &pattern).into();
-            replay.current = pattern;
+            replay.messages.pop_front();
         }
+        replay.messages = VecDeque::new();
+        self.replay = Some(replay).filter(|replay| !replay.patterns.is_empty());
+    }
+
+    /// Whether the replay goes on after [`search_retained`](Self::search_retained).
+    pub(super) fn needs_search(&self) -> bool {
+        self.replay.as_ref().is_some_and(|replay| replay.messages.is_empty() && !replay.patterns.is_empty())
+    }
+
+    /// Finds the messages of the next pattern.
+    pub(super) async fn search_retained(&mut self) {
+        let Some(Replay { patterns, requested, current, messages, .. }) = self.replay.as_deref_mut() else { return };
+        let Some(pattern) = patterns.pop_front() else { return };
+        requested.remove(&pattern);
+        *current = pattern;
+        retained::search(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, current, |stored, message| {
+            messages.extend(topic::matches(current, message.routing_key()).then_some(stored.container));
+        })
+        .await;
     }
 
     /// Whether the client gets a newer value than this retained message from its queue.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use warren_broker::access::Permission;
+use warren_broker::alarms::Resource;
 use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
@@ -77,6 +78,7 @@ impl Connection {
         }
 
         let mut record = MqttSession { queues: queues.iter().flatten().count() as u32, ..self.new_record() };
+        writes.extend(self.admit_session(connect, &record, same_session.is_none() && !survived)?);
         let intact = previous.as_ref().is_none_or(|previous| self.inherit(previous, &mut record, &mut writes));
         self.flows = Flows::decode(&record.flows).ok_or(Invalid { what: MqttSession::WHAT })?;
         let shared = mqtt.shared_queues(&record);
@@ -97,6 +99,22 @@ impl Connection {
             self.consume(queue).await?;
         }
         Ok(survived && intact)
+    }
+
+    /// Checks that the cluster can store the session. A new one counts against the limit on queues, also before it has any.
+    /// Returns what enforces that limit in the write.
+    fn admit_session(&self, connect: &Connect<'_>, record: &MqttSession, is_new: bool) -> Result<Option<Write>, Fault> {
+        let broker = &self.mqtt.broker;
+        let stores_will = super::open::will_delay(connect) > 0;
+        if is_new && stores_will && broker.alarms().now().contains(Resource::Memory) {
+            return Err(Fault::new(Reason::QUOTA_EXCEEDED, "cannot store a delayed will during a memory alarm"));
+        }
+        if is_new || stores_will {
+            let room = broker.sessions().budget().check_room(if is_new { "a session" } else { "a delayed will" });
+            room.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
+        }
+        let limit = broker.metadata().vhost(&record.vhost).and_then(|vhost| usize::try_from(vhost.max_queues?).ok());
+        Ok(limit.filter(|_| is_new).map(|limit| record.require_room(limit)))
     }
 
     /// Writes what a clean start had to leave for later. That must precede any other change of the session.

@@ -54,7 +54,8 @@ impl Connection {
                 (throttled || self.transport.has_output(), !self.has_room() || self.replay.is_some());
             let (transport, mailbox) = (&self.transport, &self.mailbox);
             let wake = tokio::select! {
-                ready = transport.readable(reading) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
+                () = std::future::ready(()), if self.has_unhandled_input && reading => Wake::Read,
+                ready = transport.readable(reading), if !self.has_unhandled_input => ready.map(|()| Wake::Read).map_err(End::Lost)?,
                 ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
@@ -89,17 +90,30 @@ impl Connection {
 
     async fn read(&mut self) -> Result<(), End> {
         self.pause = Duration::ZERO;
+        if self.has_unhandled_input {
+            // The end of the stream must not be seen before the packets that precede it.
+            self.transport.last_read = tokio::time::Instant::now();
+            return self.handle_input().await;
+        }
         let result = self.transport.try_read();
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
         result.map(drop).map_err(End::Lost)
     }
 
+    /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
+        self.has_unhandled_input = false;
         while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
-                Packet::Publish(publish) => self.publish(&publish, &frame.body)?,
+                Packet::Publish(publish) => {
+                    self.publish(&publish, &frame.body)?;
+                    if self.session.is_saturated() || self.staged.is_full() {
+                        self.has_unhandled_input = true;
+                        break;
+                    }
+                }
                 Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
                 Packet::Subscribe { packet_id, subscription_id, filters } => {
                     let user = self.caller.user.clone();
@@ -188,8 +202,12 @@ impl Connection {
         }
         self.write_acks();
         self.deliver();
-        while self.needs_commit() {
-            Box::pin(self.commit()).await?;
+        while self.needs_commit() || self.needs_search() {
+            if self.needs_commit() {
+                Box::pin(self.commit()).await?;
+            } else {
+                Box::pin(self.search_retained()).await;
+            }
             self.write_acks();
             self.deliver();
         }
@@ -204,7 +222,8 @@ impl Connection {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self, alarm: bool) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
-        let admitted = self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, true);
+        let admitted =
+            self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, !self.has_unhandled_input);
         let hold = match self.has_published {
             true if alarm => Hold::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,

@@ -105,7 +105,8 @@ impl Connection {
                 self.plan_queue(name, QueueKind::Classic, lifetime)?
             }
         };
-        let declare = queue.create_if_absent().and(binding.put());
+        let declare =
+            self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_if_absent()).and(binding.put());
         Ok(match self.queue_of(share).filter(|queue| self.must_replace(queue, share)) {
             Some(replaced) => sessions::delete_queue(&replaced).and(declare),
             None => declare,

@@ -97,6 +97,8 @@ impl Connection {
         let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments())?;
         let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
         if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
+            let room = self.mqtt.broker.topology().check_room_for(&binding);
+            room.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
             let replaced = self.stored_binding(&new.pattern)?.filter(|old| *old != binding);
             self.require_session_queue(new.queue(), changes)?;
             changes.writes.push(binding.put());
@@ -114,7 +116,8 @@ impl Connection {
     pub(super) fn require_session_queue(&mut self, which: SessionQueue, changes: &mut Changes) -> Result<(), Fault> {
         let name: Arc<str> = which.name(&self.client_id).into();
         if self.queues[which as usize].is_none() && !changes.queues.contains(&name) {
-            changes.writes.push(self.plan_session_queue(which)?.create_or_get());
+            let queue = self.plan_session_queue(which)?;
+            changes.writes.push(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_or_get()));
             changes.queues.push(name);
             self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
         }
