@@ -8,14 +8,18 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout};
+use warren_broker::meter::Charge;
 use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
 use crate::error::Result;
 use crate::status::{Flow, Progress};
+use crate::worker::Worker;
 
 /// Bytes of messages in memory above which the source is not read.
 const MAX_HELD_BYTES: usize = 32 << 20;
+/// The same while the node's budget for all pumps is spent.
+const RESERVE_BYTES: usize = 128 << 10;
 /// Pause in publishing after a rejection.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a stopping pump waits for confirms, and a resuming one for the failed end to close.
@@ -48,6 +52,8 @@ pub struct Pump {
     /// By the destination's sequence number.
     unconfirmed: BTreeMap<u64, Held>,
     held_bytes: usize,
+    /// The same in the node's budget, with the cost of keeping each message.
+    charge: Charge,
     acks: Vec<u64>,
     retry_at: Option<Instant>,
     forwarded: u64,
@@ -55,7 +61,13 @@ pub struct Pump {
 }
 
 impl Pump {
-    pub fn new(source: Box<dyn End>, destination: Box<dyn End>, mode: AckMode, transform: Transform) -> Self {
+    pub fn new(
+        worker: &Worker,
+        source: Box<dyn End>,
+        destination: Box<dyn End>,
+        mode: AckMode,
+        transform: Transform,
+    ) -> Self {
         Pump {
             source,
             destination,
@@ -66,6 +78,7 @@ impl Pump {
             pending: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
             held_bytes: 0,
+            charge: worker.broker.sessions().budget().forwarding.charge(0),
             acks: Vec::new(),
             retry_at: None,
             forwarded: 0,
@@ -96,9 +109,17 @@ impl Pump {
         }
     }
 
+    /// Pauses the source while the pump holds its share of the node's memory.
+    fn limit_intake(&mut self) {
+        let held = self.held_bytes + (self.pending.len() + self.unconfirmed.len()) * size_of::<Held>();
+        self.charge.set(held);
+        let limit = if self.charge.is_spent() { RESERVE_BYTES } else { MAX_HELD_BYTES };
+        self.source.pause(held > limit || self.destination.is_draining());
+    }
+
     /// Waits for either end, and handles one batch. Cancel safe.
     pub async fn turn(&mut self) -> Result {
-        self.source.pause(self.held_bytes > MAX_HELD_BYTES);
+        self.limit_intake();
         self.source.flush()?;
         self.destination.flush().inspect_err(|_| self.destination_failed = true)?;
         tokio::task::coop::consume_budget().await;
@@ -128,7 +149,7 @@ impl Pump {
     /// Keeps the source's connection alive, and returns only its error. Cancel safe.
     pub async fn hold(&mut self) -> Result {
         loop {
-            self.source.pause(self.held_bytes > MAX_HELD_BYTES);
+            self.limit_intake();
             self.source.flush()?;
             let mut deliveries = Vec::new();
             self.source.wait(&mut deliveries).await?;

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
-use warren_broker::alarms::Resources;
+use warren_broker::alarms::{Resource as Alarm, Resources};
 use warren_broker::error::Refusal;
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::session::confirms::Cause;
@@ -314,7 +314,7 @@ impl End for Local {
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
-        if self.is_blocked() || self.session.is_blocked() {
+        if self.broker.alarms().now().contains(Alarm::Disk) || self.session.is_blocked() {
             return Ok(None);
         }
         if message.body_size() > self.max_message_size {
@@ -333,6 +333,10 @@ impl End for Local {
 
     fn is_blocked(&self) -> bool {
         !self.broker.alarms().now().is_empty()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.broker.alarms().now().contains(Alarm::Memory)
     }
 
     fn flush(&mut self) -> Result {
@@ -355,7 +359,8 @@ impl End for Local {
                     self.session.tick(&mut self.outputs);
                 }
             }
-            for _ in 1..BATCH {
+            // Each event can bring an eighth of a megabyte.
+            for _ in 1..if self.broker.sessions().budget().forwarding.is_spent() { 1 } else { BATCH } {
                 let Some(event) = self.receiver.try_recv() else { break };
                 self.handle(event);
             }

@@ -105,6 +105,11 @@ pub trait End: Send {
     /// Whether a resource alarm holds publishes back.
     fn is_blocked(&self) -> bool;
 
+    /// Whether it takes only what the pump holds already. That frees memory, and so may end a memory alarm.
+    fn is_draining(&self) -> bool {
+        false
+    }
+
     fn flush(&mut self) -> Result;
 
     /// Waits until something may have changed, and appends the events. Cancel safe.

@@ -50,7 +50,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let mut mirror = Mirror { worker, uri: &uri, hop, queue: queue_name(worker, &uri), view, bindings };
     mirror.declare(&mut *source, upstream).await?;
     let internal = mirror.rebuild(&mut *source).await?;
-    let pump = slot.insert(Pump::new(source, end::downstream(worker)?, upstream.ack_mode, transform));
+    let pump = slot.insert(Pump::new(worker, source, end::downstream(worker)?, upstream.ack_mode, transform));
     let tag = upstream.tag(&worker.key.upstream);
     pump.source
         .subscribe(&Subscription {

@@ -55,7 +55,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let mut destination = end::downstream(worker)?;
     destination.start_publishing(Sink::Put(&key.name)).await?;
     let transform: Transform = Box::new(|delivery| Ok(Some(adopt_deaths(delivery.message)?)));
-    let pump = slot.insert(Pump::new(Box::new(source), destination, upstream.ack_mode, transform));
+    let pump = slot.insert(Pump::new(worker, Box::new(source), destination, upstream.ack_mode, transform));
     let arguments = FieldTable::new().with("x-priority", PRIORITY);
     let subscription =
         Subscription { queue: &key.source, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };

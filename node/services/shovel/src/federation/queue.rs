@@ -36,7 +36,8 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     ensure_queue(&mut *source, declare).await?;
     let mut destination = end::downstream(worker)?;
     destination.start_publishing(Sink::Queue).await?;
-    let pump = slot.insert(Pump::new(source, destination, upstream.ack_mode, transform(worker, upstream, &uri)));
+    let pump =
+        slot.insert(Pump::new(worker, source, destination, upstream.ack_mode, transform(worker, upstream, &uri)));
     let (tag, arguments) = (upstream.tag(&key.upstream), FieldTable::new().with("x-priority", PRIORITY));
     let subscription =
         Subscription { queue: &key.source, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };

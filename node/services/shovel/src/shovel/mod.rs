@@ -31,7 +31,8 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
     let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
-    let pump = slot.insert(Pump::new(source, destination, shovel.ack_mode, transform(worker, shovel, &from, &to)));
+    let pump =
+        slot.insert(Pump::new(worker, source, destination, shovel.ack_mode, transform(worker, shovel, &from, &to)));
     pump.quota = match shovel.delete_after {
         _ if remaining.is_some() => remaining,
         DeleteAfter::Never => None,
