@@ -77,7 +77,13 @@ pub fn stats() -> [(&'static str, u64); 5] {
     ]
 }
 
-/// A value of type `size_t`.
+/// The number of allocations so far: a measure of work that does not depend on the machine's load. Threads report theirs
+/// with some delay. Call [`stats`] first.
+pub fn allocations() -> u64 {
+    stat(c"stats.arenas.4096.small.nrequests") + stat(c"stats.arenas.4096.large.nrequests")
+}
+
+/// A value of type `size_t` or `uint64_t`.
 fn stat(name: &CStr) -> u64 {
     let mut value: usize = 0;
     let mut size = size_of::<usize>();

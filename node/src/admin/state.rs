@@ -229,6 +229,10 @@ impl Process for NodeState {
         allocator::stats().to_vec()
     }
 
+    fn allocations(&self) -> u64 {
+        allocator::allocations()
+    }
+
     fn require_client_listeners(&self) -> Result<(), Error> {
         self.clients().map(drop)
     }

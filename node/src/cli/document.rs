@@ -161,6 +161,10 @@ fn memory_breakdown(value: &Value, (unit, size): &Unit) -> String {
         let [used, limit] = ["used", "limit"].map(|key| part[key].as_f64().unwrap_or_default() / size);
         let _ = writeln!(out, "budget.{name}: {used:.4} {unit} ({:.2}%) of {limit:.4} {unit}", used * 100.0 / limit);
     }
+    for (name, bytes) in value["objects"].as_object().into_iter().flatten() {
+        let bytes = bytes.as_f64().unwrap_or_default();
+        let _ = writeln!(out, "objects.{name}: {:.4} {unit} ({:.2}%)", bytes / size, bytes * 100.0 / total);
+    }
     out
 }
 

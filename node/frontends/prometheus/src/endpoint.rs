@@ -104,7 +104,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     let (broker, mut page) = (Arc::clone(process.broker()?), Page::new("rabbitmq_"));
     node::write_identity(&mut page, &broker, selection.registry);
     if selection.registry == Registry::Memory {
-        node::write_memory(&mut page, &warren_management::node::memory_breakdown(&*process).await?);
+        node::write_memory(&mut page, &warren_management::node::memory_categories(&*process).await?);
         return Ok(page.text);
     }
     let led = broker.local_queue_stats(None).await;

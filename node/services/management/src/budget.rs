@@ -1,10 +1,22 @@
-//! How much of its memory budget this node uses.
+//! How much of its memory budget this node uses, and what the rest of its memory is for.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use warren_broker::Broker;
 use warren_broker::budget::Part;
+
+// What objects cost in bytes, from the growth of a node in the test `growth`.
+const EMPTY_NODE: u64 = 8 << 20;
+const TREE_NODE: u64 = 300;
+const QUEUE: u64 = 600;
+const CLASSIC_QUEUE: u64 = 1500;
+const REPLICA: u64 = 9000;
+const BINDING: u64 = 400;
+const CONNECTION: u64 = 6000;
+const CHANNEL: u64 = 2500;
+const CONSUMER: u64 = 1000;
+const READY_MESSAGE: u64 = 8;
 
 /// One part of the budget.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -35,8 +47,40 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     let bursts = [
         ("intake", budget.intake.used(), budget.intake.limit()),
         ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
+        ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
+        ("unacknowledged", budget.unacknowledged.used(), budget.unacknowledged.limit()),
         ("peer_lanes", waiting, budget.peer_lanes()),
     ];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
     shares.into_iter().chain(bursts).collect()
+}
+
+/// Estimates the memory outside the budget from the numbers of objects. `unaccounted` is what that and the `budget` leave of
+/// the `allocated` bytes.
+pub async fn objects(
+    broker: &Broker,
+    budget: &BTreeMap<&'static str, Usage>,
+    allocated: u64,
+) -> BTreeMap<&'static str, u64> {
+    let ([metadata, _], host) = (broker.store_stats().await, broker.queues().runtime_stats().await);
+    let (view, queues) = (broker.metadata().projections().load(), broker.local_queue_stats(None).await);
+    let bindings: usize =
+        view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).map(|vhost| vhost.binding_count()).sum();
+    let classic = (queues.len() as u64).saturating_sub(host.groups.leading);
+    let (consumers, ready) = queues
+        .iter()
+        .fold((0, 0), |(consumers, ready), (_, queue)| (consumers + queue.consumers.len() as u64, ready + queue.ready));
+    let connections = broker.connections();
+    let mut objects = BTreeMap::from([
+        ("base", EMPTY_NODE),
+        ("metadata", metadata.memory_bytes + view.size().bytes + view.size().nodes * TREE_NODE),
+        ("queues", view.queue_count() as u64 * QUEUE + classic * CLASSIC_QUEUE + host.groups.groups * REPLICA),
+        ("bindings", bindings as u64 * BINDING),
+        ("connections", connections.len() as u64 * CONNECTION + connections.channel_count() as u64 * CHANNEL),
+        ("consumers", consumers * CONSUMER),
+        ("message_index", ready * READY_MESSAGE),
+    ]);
+    let accounted = objects.values().sum::<u64>() + budget.values().map(|part| part.used).sum::<u64>();
+    objects.insert("unaccounted", allocated.saturating_sub(accounted));
+    objects
 }

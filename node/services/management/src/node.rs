@@ -87,6 +87,8 @@ pub struct MemoryBreakdown {
     pub total: MemoryTotal,
     /// The parts of the memory budget, which are contained in the categories.
     pub budget: BTreeMap<&'static str, budget::Usage>,
+    /// Estimates of the allocated memory outside the budget. Empty where it was not asked for.
+    pub objects: BTreeMap<&'static str, u64>,
 }
 
 /// The memory of the process in bytes, by method of measurement.
@@ -96,6 +98,8 @@ pub struct MemoryTotal {
     pub rss: u64,
     pub allocated: u64,
     pub erlang: u64,
+    /// The number of allocations since the start.
+    pub allocations: u64,
 }
 
 /// The status of this node.
@@ -196,9 +200,10 @@ const CATEGORIES: &[&str] = &[
 ];
 
 /// Attributes resident memory to the databases, other allocations, the allocator and the system.
-pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> {
+pub async fn memory_categories(process: &dyn Process) -> Result<MemoryBreakdown> {
     let [metadata, queues] = process.broker()?.store_stats().await;
     let stats = process.allocator_stats();
+    let allocations = process.allocations();
     let stat = |name: &str| stats.iter().find(|(known, _)| *known == name).map_or(0, |(_, bytes)| *bytes);
     let (rss, allocated) = (process.resident_memory().unwrap_or_default(), stat("allocated"));
     let mut categories: BTreeMap<_, _> = CATEGORIES.iter().map(|name| (*name, 0)).collect();
@@ -215,5 +220,18 @@ pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> 
     // Resident memory outside the allocator: code and stacks.
     categories.insert("other_system", left);
     let budget = budget::usage(process.broker()?).await;
-    Ok(MemoryBreakdown { categories, budget, strategy: "rss", total: MemoryTotal { rss, allocated, erlang: 0 } })
+    Ok(MemoryBreakdown {
+        categories,
+        budget,
+        objects: BTreeMap::new(),
+        strategy: "rss",
+        total: MemoryTotal { rss, allocated, erlang: 0, allocations },
+    })
+}
+
+/// [`memory_categories`] with the estimates for objects, for which every queue of the node is asked.
+pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> {
+    let memory = memory_categories(process).await?;
+    let objects = budget::objects(process.broker()?, &memory.budget, memory.total.allocated).await;
+    Ok(MemoryBreakdown { objects, ..memory })
 }

@@ -49,6 +49,9 @@ pub trait Process: Send + Sync {
     fn resident_memory(&self) -> Option<u64>;
     /// The allocator's statistics in bytes, including `allocated` and `resident`.
     fn allocator_stats(&self) -> Vec<(&'static str, u64)>;
+
+    /// The number of allocations up to the latest [`allocator_stats`](Self::allocator_stats).
+    fn allocations(&self) -> u64;
     /// The open listeners.
     fn listeners(&self) -> Vec<Listening>;
     /// The protocol of the client listeners that also go by this name, which is in lower case.
