@@ -137,6 +137,7 @@ impl Faults {
         let mut has_changed = false;
         for (effect, _) in self.active.extract_if(.., |(_, until)| *until <= now()) {
             note!("repaired: {effect:?}");
+            stagger(&mut self.rng, world, &effect);
             has_changed = true;
         }
         for (_, effect, until) in self.scheduled.extract_if(.., |(at, ..)| *at <= now()) {
@@ -231,7 +232,7 @@ impl Faults {
         };
         self.count += 1;
         let is_unresponsive = matches!(fault, Fault::Pause | Fault::Isolate | Fault::Split);
-        if is_unresponsive && world.phase.get() == Phase::Faults && self.rng.u8(..5) == 0 {
+        if is_unresponsive && world.phase.get() == Phase::Faults && self.rng.u8(..4) == 0 {
             self.fence = Some((now() + lasts_ms - 1, a));
         }
         if let Some(effect) = effect {
@@ -298,6 +299,19 @@ impl Faults {
         if condition != *world.health.borrow().condition() {
             world.health.borrow_mut().set(condition);
         }
+    }
+}
+
+/// The connections that an effect has held up resume at different times, so that one lane can overtake another.
+fn stagger(rng: &mut Rng, world: &World, effect: &Effect) {
+    let links = match effect {
+        Effect::Paused(node) => (0..world.plan.nodes).flat_map(|peer| [(*node, peer), (peer, *node)]).collect(),
+        Effect::Cut(links) => links.clone(),
+        _ => Vec::new(),
+    };
+    let most = pick(rng, &[0, 20, 200]);
+    for (from, to) in links.into_iter().filter(|(from, to)| from != to) {
+        world.network.stagger(ip(from), ip(to), || Duration::from_millis(rng.u64(..=most)));
     }
 }
 

@@ -65,6 +65,12 @@ impl Network {
         });
     }
 
+    /// Holds each connection back in one direction, for its own time. After an outage TCP resumes connections one by one, as
+    /// their timers expire.
+    pub fn stagger(&self, from: IpAddr, to: IpAddr, wait: impl FnMut() -> Duration) {
+        self.with(|state| state.stagger(from, to, wait));
+    }
+
     /// Resets all connections between two hosts, at both ends at once. What is in flight is lost.
     pub fn reset(&self, a: IpAddr, b: IpAddr) {
         self.with(|state| state.reset_between(a, b));

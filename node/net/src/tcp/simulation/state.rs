@@ -74,6 +74,8 @@ pub(super) struct End {
     pub address: SocketAddr,
     /// Sent and not yet delivered, each with the time when it is due.
     in_flight: VecDeque<(Duration, Segment)>,
+    /// Nothing of that is delivered before this time.
+    held_until: Duration,
     /// How much more it may send.
     pub window: usize,
     pub received: VecDeque<u8>,
@@ -93,6 +95,7 @@ impl End {
             host,
             address,
             in_flight: VecDeque::new(),
+            held_until: Duration::ZERO,
             window: WINDOW,
             received: VecDeque::new(),
             established: false,
@@ -223,6 +226,16 @@ impl State {
         }
     }
 
+    pub fn stagger(&mut self, from: IpAddr, to: IpAddr, mut wait: impl FnMut() -> Duration) {
+        for ends in self.connections.values_mut() {
+            if let Some(side) =
+                [CLIENT, SERVER].into_iter().find(|side| (ends[*side].host, ends[1 - side].host) == (from, to))
+            {
+                ends[side].held_until = self.now + wait();
+            }
+        }
+    }
+
     pub fn deliver_all(&mut self) {
         let busy = self.connections.iter().filter(|(_, ends)| ends.iter().any(|end| !end.in_flight.is_empty()));
         for connection in busy.map(|(connection, _)| *connection).collect::<Vec<_>>() {
@@ -238,7 +251,7 @@ impl State {
     /// Only the oldest segment can arrive, so a shorter delay reorders nothing.
     fn deliver_one(&mut self, from: EndId) -> bool {
         let (now, to) = (self.now, from.peer());
-        if self.path(from).is_cut {
+        if self.path(from).is_cut || now < self.end(from).held_until {
             return false;
         }
         let Some((due, segment)) = self.end(from).in_flight.pop_front_if(|(due, _)| *due <= now) else { return false };
