@@ -102,6 +102,18 @@ fn delayed_segments_keep_their_order() {
 }
 
 #[test]
+fn a_staggered_connection_waits_in_one_direction() {
+    let (network, client, server) = connected();
+    network.stagger(A, B, || Duration::from_millis(10));
+    client.try_write(b"held").unwrap();
+    server.try_write(b"free").unwrap();
+    network.advance(Duration::from_millis(9));
+    assert_eq!((read(&server), read(&client).unwrap()), (Err(ErrorKind::WouldBlock), b"free".to_vec()));
+    network.advance(Duration::from_millis(1));
+    assert_eq!(read(&server).unwrap(), b"held");
+}
+
+#[test]
 fn a_cut_holds_one_direction_back_until_it_is_healed() {
     let (network, client, server) = connected();
     network.cut(A, B);
