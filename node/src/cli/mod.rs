@@ -14,6 +14,7 @@ mod eval;
 mod force_boot;
 mod format;
 mod limits;
+mod meanings;
 pub mod migrate;
 mod own;
 mod plugins;

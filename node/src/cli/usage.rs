@@ -1,8 +1,8 @@
 //! Usage texts and what is said about wrong command lines.
 
-use super::Tool;
 use super::arguments::takes_value;
 use super::commands::{self, Command, Kind};
+use super::{Tool, meanings};
 use crate::exit::Exit;
 
 /// A command's name, arguments and options.
@@ -17,15 +17,33 @@ pub fn synopsis(command: &Command) -> String {
         });
     }
     for option in command.options {
-        let value = if takes_value(option) { " <value>" } else { "" };
-        let shown = format!("--{option}{value}");
+        let shown = spelling(option);
         line.push_str(&if super::REQUIRED.contains(option) { format!(" {shown}") } else { format!(" [{shown}]") });
     }
     line
 }
 
+/// An option as it is typed.
+fn spelling(option: &str) -> String {
+    let value = if takes_value(option) { " <value>" } else { "" };
+    format!("--{option}{value}")
+}
+
 /// The help of a command.
 pub fn command(command: &Command) -> String {
+    let mut text = brief(command);
+    if let Some(width) = command.options.iter().copied().map(|option| spelling(option).len()).max() {
+        text.push_str("\n\nOptions:");
+        for option in command.options {
+            let meaning = meanings::describe(command, option).unwrap_or_default();
+            text.push_str(&format!("\n  {:<width$}  {meaning}", spelling(option)));
+        }
+    }
+    text
+}
+
+/// A command's usage line, columns and summary. The help begins with them, and scripts read them there.
+fn brief(command: &Command) -> String {
     let tool = if command.tools == [Tool::Plugins] { "plugins" } else { "ctl" };
     let mut line = format!(
         "Usage: warren {tool} [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}",
@@ -115,7 +133,7 @@ pub fn unknown(tool: Tool, name: &str) -> Exit {
 pub fn wrong(of: Option<&Command>, why: &str) -> Exit {
     complain!("Error (argument validation): {why}");
     if let Some(of) = of {
-        complain!("{}", command(of));
+        complain!("{}", brief(of));
     }
     Exit::Usage
 }

@@ -38,7 +38,8 @@ pub const COMMANDS: &[Command] = &[
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .options(&["offline"])
         .within(3600)
-        .about("Removes a stopped node from the cluster; `--offline` is refused"),
+        .about("Removes a stopped node from the cluster; `--offline` is refused")
+        .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")]),
     command(
         "force_standalone_boot",
         &[],

@@ -111,7 +111,8 @@ pub const COMMANDS: &[Command] = &[
     .defaults(&[("within", "4"), ("unit", "weeks")])
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Fails if a certificate in use expires soon"),
+    .about("Fails if a certificate in use expires soon")
+    .meanings(&[("unit", "Unit of `--within`: `days`, `weeks`, `months` or `years`")]),
     command(
         "check_port_listener",
         &["port"],

@@ -137,6 +137,8 @@ pub struct Command {
     pub options: &'static [&'static str],
     /// Values of options that were not given.
     pub defaults: &'static [(&'static str, &'static str)],
+    /// Descriptions of the options that mean something else here than in other commands.
+    pub meanings: &'static [(&'static str, &'static str)],
     /// Seconds that it may take unless `--timeout` says otherwise.
     pub timeout: Option<u64>,
     /// Printed before the reply.
@@ -146,7 +148,18 @@ pub struct Command {
 }
 
 const fn command(name: &'static str, parameters: &'static [&'static str], banner: &'static str, kind: Kind) -> Command {
-    Command { name, about: "", tools: &[], parameters, options: &[], defaults: &[], timeout: None, banner, kind }
+    Command {
+        name,
+        about: "",
+        tools: &[],
+        parameters,
+        options: &[],
+        defaults: &[],
+        meanings: &[],
+        timeout: None,
+        banner,
+        kind,
+    }
 }
 
 impl Command {
@@ -168,6 +181,10 @@ impl Command {
 
     const fn defaults(self, defaults: &'static [(&'static str, &'static str)]) -> Command {
         Command { defaults, ..self }
+    }
+
+    const fn meanings(self, meanings: &'static [(&'static str, &'static str)]) -> Command {
+        Command { meanings, ..self }
     }
 
     /// Its description for the help and the reference.

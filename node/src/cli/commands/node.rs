@@ -89,7 +89,8 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["all"])
-        .about("Prints where the node logs to"),
+        .about("Prints where the node logs to")
+        .meanings(&[("all", "Prints every place that the node logs to, not only the first")]),
     command("log_tail", &[], "Last {number} lines of the log on node {node} ...", Kind::Lines)
         .within(60)
         .of(DIAGNOSTICS)
@@ -130,7 +131,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .options(&["address-family", "offline"])
-    .about("Resolves a host name on the node"),
+    .about("Resolves a host name on the node")
+    .meanings(&[("offline", "Has no effect: the node always resolves the name")]),
     command("os_env", &[], "Listing environment variables of node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
@@ -147,7 +149,11 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["format", "all"])
-        .about("Lists all TLS cipher suites that the node supports; the only format is `openssl`"),
+        .about("Lists all TLS cipher suites that the node supports; the only format is `openssl`")
+        .meanings(&[
+            ("format", "Style of the names; the only one is `openssl`"),
+            ("all", "Has no effect: all suites are always listed"),
+        ]),
     command(
         "message_size_stats",
         &[],

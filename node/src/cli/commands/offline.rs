@@ -22,7 +22,12 @@ pub const COMMANDS: &[Command] = &[
         Kind::Own(Own::Secret(Secret::EncryptConfValue)),
     )
     .options(CIPHER)
-    .about("Encrypts a value for the configuration file"),
+    .about("Encrypts a value for the configuration file")
+    .meanings(&[
+        ("cipher", "Writes RabbitMQ's format, with `aes_128_cbc` (its default), `aes_192_cbc` or `aes_256_cbc`"),
+        ("hash", "Writes RabbitMQ's format, with `sha224`, `sha256` (its default), `sha384` or `sha512`"),
+        ("iterations", "Writes RabbitMQ's format, deriving the key in this many rounds (its default is 1)"),
+    ]),
     command(
         "decrypt_conf_value",
         &["value", "passphrase<"],

@@ -53,7 +53,8 @@ pub const COMMANDS: &[Command] = &[
         .about("Makes a shovel reconnect"),
     command("delete_shovel", &["name"], "Deleting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
         .options(&["force"])
-        .about("Deletes a dynamic shovel"),
+        .about("Deletes a dynamic shovel")
+        .meanings(&[("force", "Deletes the shovel even if it is marked `internal`")]),
     command("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
         .options(&["only-down"])
         .of(DIAGNOSTICS)

@@ -74,7 +74,8 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(&["force"])
         .within(600)
-        .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one"),
+        .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one")
+        .meanings(&[("force", "Discards them even if a replica that is down may have the data")]),
     command(
         "coordinator_status",
         &[],
@@ -174,5 +175,6 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
-        .about("Sets a consumer's stored offset to 0"),
+        .about("Sets a consumer's stored offset to 0")
+        .meanings(&[("reference", "Name under which the consumer's offset is stored")]),
 ];

@@ -66,7 +66,11 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .options(&["online", "offline", "local"])
     .of(DIAGNOSTICS)
-    .about("Lists queues"),
+    .about("Lists queues")
+    .meanings(&[
+        ("online", "Lists only the queues that are running"),
+        ("offline", "Lists only the queues that are not running"),
+    ]),
     command(
         "list_unresponsive_queues",
         &[],
@@ -121,7 +125,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["if-empty", "if-unused", "force"])
     .of(QUEUES)
-    .about("Deletes a queue"),
+    .about("Deletes a queue")
+    .meanings(&[("force", "Has no effect")]),
     command(
         "peek",
         &["queue", "position"],

@@ -108,5 +108,6 @@ pub const COMMANDS: &[Command] = &[
     command("clear_user_limits", &["user", "limit"], "Clearing \"{limit}\" limit for user \"{user}\" ...", Kind::Done(""))
     .about("Removes one of a user's limits, or `all`"),
     command("list_user_limits", &[], "", Kind::Own(Own::ListLimits)).options(&["user", "global"]).of(DIAGNOSTICS)
-    .about("Lists the limits of one user or all"),
+    .about("Lists the limits of one user or all")
+    .meanings(&[("global", "Lists the limits of all users")]),
 ];
