@@ -99,7 +99,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         return usage::unknown(tool, &name);
     };
     if arguments.globals.help {
-        say!("{}", usage::command(command));
+        say!("{}", usage::command(tool, command));
         return Exit::Ok;
     }
     match Call::new(command, arguments) {

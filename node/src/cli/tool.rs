@@ -31,6 +31,18 @@ impl Tool {
         }
     }
 
+    /// Its subcommand of `warren`.
+    pub fn subcommand(self) -> &'static str {
+        match self {
+            Tool::Ctl => "ctl",
+            Tool::Diagnostics => "diagnostics",
+            Tool::Plugins => "plugins",
+            Tool::Queues => "queues",
+            Tool::Streams => "streams",
+            Tool::Upgrade => "upgrade",
+        }
+    }
+
     /// The tool that a program of this name is.
     pub fn from_program(name: &str) -> Option<Self> {
         match name {

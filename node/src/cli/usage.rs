@@ -30,7 +30,7 @@ fn spelling(option: &str) -> String {
 }
 
 /// The help of a command.
-pub fn command(command: &Command) -> String {
+pub fn command(tool: Tool, command: &Command) -> String {
     let mut text = brief(command);
     if let Some(width) = command.options.iter().copied().map(|option| spelling(option).len()).max() {
         text.push_str("\n\nOptions:");
@@ -39,7 +39,16 @@ pub fn command(command: &Command) -> String {
             text.push_str(&format!("\n  {:<width$}  {meaning}", spelling(option)));
         }
     }
+    if command.is_listed(tool) {
+        text.push_str("\n\nExample:\n  ");
+        text.push_str(&example(tool, command));
+    }
     text
+}
+
+/// A command line to copy. It names the tool that was asked, because `grow` and `shrink` differ between tools.
+fn example(tool: Tool, command: &Command) -> String {
+    format!("warren {} {} {}", tool.subcommand(), command.name, command.example).trim_end().to_owned()
 }
 
 /// A command's usage line, columns and summary. The help begins with them, and scripts read them there.
@@ -113,7 +122,7 @@ pub fn help(tool: Tool, name: &str) -> Exit {
     }
     match commands::find(tool, name) {
         Some(found) => {
-            say!("{}", command(found));
+            say!("{}", command(tool, found));
             Exit::Ok
         }
         None => unknown(tool, name),
@@ -136,4 +145,79 @@ pub fn wrong(of: Option<&Command>, why: &str) -> Exit {
         complain!("{}", brief(of));
     }
     Exit::Usage
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{Call, Refused, arguments};
+
+    const TOOLS: [Tool; 6] = [Tool::Ctl, Tool::Diagnostics, Tool::Plugins, Tool::Queues, Tool::Streams, Tool::Upgrade];
+
+    /// Splits a line as a shell does. Whatever a shell could interpret must be in single quotes.
+    fn shell_words(line: &str) -> Vec<String> {
+        assert!(line.matches('\'').count().is_multiple_of(2), "a quote is not closed: {line}");
+        let mut words = vec![String::new()];
+        let mut quoted = false;
+        for c in line.chars() {
+            match c {
+                '\'' => quoted = !quoted,
+                ' ' if !quoted => words.push(String::new()),
+                _ => {
+                    assert!(quoted || c.is_ascii_alphanumeric() || "-_.,:@/".contains(c), "{c} needs quotes: {line}");
+                    words.last_mut().unwrap().push(c);
+                }
+            }
+        }
+        words
+    }
+
+    fn help_of(tool: Tool, name: &str) -> String {
+        command(tool, commands::find(tool, name).unwrap())
+    }
+
+    #[test]
+    fn every_listed_command_has_an_example_that_it_accepts() {
+        // The validation of `add_signing_key` reads the file.
+        let key = tempfile::NamedTempFile::new().unwrap();
+        let with_key = |word: String| if word == "key.pem" { key.path().display().to_string() } else { word };
+        for tool in TOOLS {
+            for listed in commands::all().filter(|command| command.is_listed(tool)) {
+                let text = help_of(tool, listed.name);
+                let (_, line) = text.split_once("\n\nExample:\n  ").expect(listed.name);
+                let mut words = shell_words(line).into_iter().map(with_key);
+                assert_eq!(words.next().as_deref(), Some("warren"), "{line}");
+                assert_eq!(Tool::from_subcommand(&words.next().unwrap()), Some(tool), "{line}");
+                let parsed = arguments::parse(words).unwrap_or_else(|error| panic!("{line}: {error}"));
+                assert_eq!(parsed.command.as_deref(), Some(listed.name), "{line}");
+                match Call::new(commands::find(tool, listed.name).unwrap(), parsed) {
+                    Ok(_) => {}
+                    Err(Refused::Usage(error)) => panic!("{line}: {error}"),
+                    Err(Refused::Data(error)) => panic!("{line}: {error}"),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn options_and_the_example_follow_the_usage_line_and_the_summary() {
+        let usage = "Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] log_tail \
+                     [--number <value>]\n\nPrints the last lines of the log file.";
+        let options = "Options:\n  --number <value>  Number of lines (default: 10)";
+        assert_eq!(brief(commands::find(Tool::Ctl, "log_tail").unwrap()), usage);
+        assert_eq!(
+            help_of(Tool::Ctl, "log_tail"),
+            format!("{usage}\n\n{options}\n\nExample:\n  warren ctl log_tail --number 50")
+        );
+    }
+
+    #[test]
+    fn a_command_without_arguments_is_its_own_example() {
+        assert!(help_of(Tool::Diagnostics, "ping").ends_with("responds.\n\nExample:\n  warren diagnostics ping"));
+    }
+
+    #[test]
+    fn a_command_that_is_not_listed_has_no_example() {
+        assert!(!help_of(Tool::Ctl, "rename_cluster_node").contains("Example:"));
+    }
 }

@@ -121,7 +121,8 @@ const LISTINGS: &[Command] = &[
 
 const CLOSING: &[Command] = &[
     command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
-        .about("Closes a connection"),
+        .about("Closes a connection")
+        .example("'<w1@host1.1.42>' 'stuck client'"),
     command(
         "close_all_connections",
         &["reason"],
@@ -130,12 +131,14 @@ const CLOSING: &[Command] = &[
     )
     .options(&["global", "limit", "per-connection-delay"])
     .defaults(&[("limit", "0")])
-    .about("Closes the connections to the virtual host, or all with `--global`"),
+    .about("Closes the connections to the virtual host, or all with `--global`")
+    .example("-p shop 'planned maintenance' --limit 100"),
     command(
         "close_all_user_connections",
         &["user", "reason"],
         "Closing all connections of user \"{user}\", reason: {reason} ...",
         Kind::Result("Closed {closed} connections"),
     )
-    .about("Closes a user's connections"),
+    .about("Closes a user's connections")
+    .example("app 'the password has changed'"),
 ];

@@ -8,7 +8,8 @@ pub const COMMANDS: &[Command] = &[
         .of(DIAGNOSTICS)
         .about("Shows the nodes, their listeners, alarms and feature flags"),
     command("set_cluster_name", &["name"], "Setting cluster name to {name} ...", Kind::Done(""))
-        .about("Renames the cluster"),
+        .about("Renames the cluster")
+        .example("production"),
     command("discover_peers", &[], "Discovering peers nodes ...", Kind::Result("{text}"))
         .of(DIAGNOSTICS)
         .within(60)
@@ -20,7 +21,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Own(Own::AwaitOnlineNodes),
     )
     .within(300)
-    .about("Waits until that many nodes are running"),
+    .about("Waits until that many nodes are running")
+    .example("3"),
     command(
         "has_reached_target_cluster_size",
         &[],
@@ -32,13 +34,15 @@ pub const COMMANDS: &[Command] = &[
     .about("Compares the number of nodes with the configured hint"),
     command("join_cluster", &["member"], "Clustering node {node} with {member}", Kind::Own(Own::Restart))
         .options(&["disc", "ram"])
-        .about("Deletes the node's data and joins another node's cluster; `--ram` is refused"),
+        .about("Deletes the node's data and joins another node's cluster; `--ram` is refused")
+        .example("w1@host1"),
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
         .about("Leaves the cluster and deletes the node's data; needs stop_app first"),
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .options(&["offline"])
         .within(3600)
         .about("Removes a stopped node from the cluster; `--offline` is refused")
+        .example("w3@host3")
         .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")]),
     command(
         "force_standalone_boot",
@@ -47,7 +51,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Own(Own::ForceStandalone),
     )
     .options(&["i-accept-data-loss"])
-    .about("Makes a stopped node a cluster of its own after a permanent loss of quorum"),
+    .about("Makes a stopped node a cluster of its own after a permanent loss of quorum")
+    .example("--i-accept-data-loss"),
     command(
         "force_standalone_khepri_boot",
         &[],
@@ -55,7 +60,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Own(Own::ForceStandalone),
     )
     .options(&["i-accept-data-loss"])
-    .about("Alias of force_standalone_boot"),
+    .about("Alias of force_standalone_boot")
+    .example("--i-accept-data-loss"),
     command("metadata_store_status", &[], "Status of the metadata store on node {node} ...", Kind::Grid(MEMBERS))
         .within(60)
         .of(DIAGNOSTICS)
@@ -63,7 +69,8 @@ pub const COMMANDS: &[Command] = &[
     command("metadata", &["action", "path?"], "", Kind::Lines)
         .of(DIAGNOSTICS)
         .within(60)
-        .about("Inspects the metadata tree; the action is get, list, tree, export or watch"),
+        .about("Inspects the metadata tree; the action is get, list, tree, export or watch")
+        .example("tree :vhosts"),
     command(
         "export_definitions",
         &["file"],
@@ -72,7 +79,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(300)
     .options(&["format"])
-    .about("Writes the definitions as JSON; `-` is standard output"),
+    .about("Writes the definitions as JSON; `-` is standard output")
+    .example("definitions.json"),
     command(
         "import_definitions",
         &["file?"],
@@ -81,5 +89,6 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(3600)
     .options(&["format", "skip-if-unchanged"])
-    .about("Imports definitions from a file or standard input"),
+    .about("Imports definitions from a file or standard input")
+    .example("definitions.json"),
 ];

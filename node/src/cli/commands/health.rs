@@ -112,6 +112,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Fails if a certificate in use expires soon")
+    .example("--within 2 --unit months")
     .meanings(&[("unit", "Unit of `--within`: `days`, `weeks`, `months` or `years`")]),
     command(
         "check_port_listener",
@@ -121,7 +122,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Checks that the node listens on a port"),
+    .about("Checks that the node listens on a port")
+    .example("5672"),
     command(
         "check_protocol_listener",
         &["protocol"],
@@ -130,7 +132,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Checks that the node has a listener for a protocol"),
+    .about("Checks that the node has a listener for a protocol")
+    .example("amqp"),
     command(
         "check_port_connectivity",
         &[],
@@ -167,7 +170,8 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .options(&["across-all-vhosts"])
     .within(60)
-    .about("Fails if a matching quorum queue has no leader"),
+    .about("Fails if a matching quorum queue has no leader")
+    .example("'^orders' --across-all-vhosts"),
     command(
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
         &[],
@@ -215,5 +219,6 @@ pub const COMMANDS: &[Command] = &[
     .about("Fails if a deprecated feature is in use"),
     command("eval", &["expression*"], "", Kind::Own(Own::Eval))
         .within(60)
-        .about("Answers the fixed Erlang expressions of common probes; any other exits with status 64"),
+        .about("Answers the fixed Erlang expressions of common probes; any other exits with status 64")
+        .example("'node().'"),
 ];

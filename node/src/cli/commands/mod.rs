@@ -139,6 +139,8 @@ pub struct Command {
     pub defaults: &'static [(&'static str, &'static str)],
     /// Descriptions of the options that mean something else here than in other commands.
     pub meanings: &'static [(&'static str, &'static str)],
+    /// What follows its name in the help's example, quoted for a shell. Empty if the name is enough.
+    pub example: &'static str,
     /// Seconds that it may take unless `--timeout` says otherwise.
     pub timeout: Option<u64>,
     /// Printed before the reply.
@@ -156,6 +158,7 @@ const fn command(name: &'static str, parameters: &'static [&'static str], banner
         options: &[],
         defaults: &[],
         meanings: &[],
+        example: "",
         timeout: None,
         banner,
         kind,
@@ -185,6 +188,10 @@ impl Command {
 
     const fn meanings(self, meanings: &'static [(&'static str, &'static str)]) -> Command {
         Command { meanings, ..self }
+    }
+
+    const fn example(self, example: &'static str) -> Command {
+        Command { example, ..self }
     }
 
     /// Its description for the help and the reference.

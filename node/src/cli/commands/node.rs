@@ -7,7 +7,8 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
-        .about("Shows the node's version, listeners, memory, disk space and totals"),
+        .about("Shows the node's version, listeners, memory, disk space and totals")
+        .example("--unit mb"),
     command("environment", &[], "Configuration of node {node} ...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
@@ -24,7 +25,8 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
-        .about("Shows resident memory by category"),
+        .about("Shows resident memory by category")
+        .example("--unit mb"),
     command("listeners", &[], "Asking node {node} to report its protocol listeners ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
@@ -40,7 +42,8 @@ pub const COMMANDS: &[Command] = &[
         .within(10)
         .of(DIAGNOSTICS)
         .options(&["pid"])
-        .about("Waits until the node of a pid file or process id has booted"),
+        .about("Waits until the node of a pid file or process id has booted")
+        .example("--pid 4711 --timeout 60"),
     command("stop", &["pidfile?"], "Stopping and halting node {node} ...", Kind::Own(Own::Stop))
         .options(&["idempotent"])
         .about("Stops the node, and waits for its process to exit if that is on this machine"),
@@ -72,7 +75,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .within(60)
-    .about("Sets the memory limit until the next restart: a fraction, or `absolute` and a size"),
+    .about("Sets the memory limit until the next restart: a fraction, or `absolute` and a size")
+    .example("absolute 4GiB"),
     command(
         "set_disk_free_limit",
         &["limit", "value?"],
@@ -80,11 +84,13 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .within(60)
-    .about("Sets the free disk space limit until the next restart: a size, or `mem_relative` and a factor"),
+    .about("Sets the free disk space limit until the next restart: a size, or `mem_relative` and a factor")
+    .example("2GB"),
     command("set_log_level", &["level"], "Setting log level to \"{level}\" on node {node} ...", Kind::Done(""))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Sets the log level until the next restart"),
+        .about("Sets the log level until the next restart")
+        .example("debug"),
     command("log_location", &[], "Log file location on node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
@@ -96,15 +102,18 @@ pub const COMMANDS: &[Command] = &[
         .of(DIAGNOSTICS)
         .options(&["number"])
         .defaults(&[("number", "10")])
-        .about("Prints the last lines of the log file"),
+        .about("Prints the last lines of the log file")
+        .example("--number 50"),
     command("log_tail_stream", &[], "Streaming logs from node {node} ...", Kind::Own(Own::FollowLog))
         .of(DIAGNOSTICS)
         .options(&["duration"])
-        .about("Follows the log file, for `--duration` seconds if given"),
+        .about("Follows the log file, for `--duration` seconds if given")
+        .example("--duration 60"),
     command("consume_event_stream", &[], "", Kind::Own(Own::FollowEvents))
         .of(DIAGNOSTICS)
         .options(&["duration", "pattern"])
-        .about("Prints the node's events as lines of JSON; `--pattern` selects them by name"),
+        .about("Prints the node's events as lines of JSON; `--pattern` selects them by name")
+        .example("--pattern '^queue' --duration 10"),
     command(
         "rotate_logs",
         &["words*"],
@@ -132,6 +141,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .options(&["address-family", "offline"])
     .about("Resolves a host name on the node")
+    .example("localhost --address-family ipv4")
     .meanings(&[("offline", "Has no effect: the node always resolves the name")]),
     command("os_env", &[], "Listing environment variables of node {node} ...", Kind::Result("{text}"))
         .within(60)

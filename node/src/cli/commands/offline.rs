@@ -6,15 +6,21 @@ use super::{Command, Kind, Own, Secret, command};
 const CIPHER: &[&str] = &["cipher", "hash", "iterations"];
 
 pub const COMMANDS: &[Command] = &[
-    command("help", &["command?"], "", Kind::Own(Own::Help)).about("Lists the commands, or explains one"),
+    command("help", &["command?"], "", Kind::Own(Own::Help))
+        .about("Lists the commands, or explains one")
+        .example("version"),
     command("autocomplete", &["prefix?"], "", Kind::Own(Own::Autocomplete))
-        .about("Lists the commands that start with a prefix"),
+        .about("Lists the commands that start with a prefix")
+        .example("list"),
     command("version", &[], "", Kind::Own(Own::Version))
         .about("Prints the RabbitMQ version that Warren reports to clients"),
-    command("check_config", &["file?"], "", Kind::Own(Own::CheckConfig)).about("Validates a configuration file"),
+    command("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
+        .about("Validates a configuration file")
+        .example("rabbitmq.conf"),
     command("hash_password", &["password<"], "Will hash password ****", Kind::Own(Own::HashPassword))
         .options(&["hashing-algorithm"])
-        .about("Hashes a password for definitions or `--pre-hashed-password`"),
+        .about("Hashes a password for definitions or `--pre-hashed-password`")
+        .example("'a password'"),
     command(
         "encrypt_conf_value",
         &["value", "passphrase<"],
@@ -23,6 +29,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(CIPHER)
     .about("Encrypts a value for the configuration file")
+    .example("'a password' 'the passphrase'")
     .meanings(&[
         ("cipher", "Writes RabbitMQ's format, with `aes_128_cbc` (its default), `aes_192_cbc` or `aes_256_cbc`"),
         ("hash", "Writes RabbitMQ's format, with `sha224`, `sha256` (its default), `sha384` or `sha512`"),
@@ -35,11 +42,14 @@ pub const COMMANDS: &[Command] = &[
         Kind::Own(Own::Secret(Secret::DecryptConfValue)),
     )
     .options(CIPHER)
-    .about("Decrypts a value of the configuration file"),
+    .about("Decrypts a value of the configuration file")
+    .example("'encrypted:v2:...' 'the passphrase'"),
     command("encode", &["value", "passphrase<"], "Encrypting value ...", Kind::Own(Own::Secret(Secret::Encode)))
         .options(CIPHER)
-        .about("Encrypts a value in RabbitMQ's Erlang term format"),
+        .about("Encrypts a value in RabbitMQ's Erlang term format")
+        .example(r#"'<<"a password">>' 'the passphrase'"#),
     command("decode", &["value", "passphrase<"], "Decrypting value...", Kind::Own(Own::Secret(Secret::Decode)))
         .options(CIPHER)
-        .about("Decrypts a value in RabbitMQ's Erlang term format"),
+        .about("Decrypts a value in RabbitMQ's Erlang term format")
+        .example(r#"'{encrypted,<<"...">>}' 'the passphrase'"#),
 ];

@@ -12,14 +12,19 @@ const fn plugins(name: &'static str, parameters: &'static [&'static str]) -> Com
 pub const COMMANDS: &[Command] = &[
     plugins("list", &["pattern?"])
         .options(&["enabled", "implicitly-enabled", "minimal", "verbose"])
-        .about("Lists plugins and their state"),
+        .about("Lists plugins and their state")
+        .example("mqtt --verbose"),
     plugins("enable", &["plugin*"])
         .options(&["online", "offline", "all"])
-        .about("Enables plugins and their dependencies"),
+        .about("Enables plugins and their dependencies")
+        .example("rabbitmq_mqtt"),
     plugins("disable", &["plugin*"])
         .options(&["online", "offline", "all"])
-        .about("Disables plugins and those that depend on them"),
-    plugins("set", &["plugin*"]).about("Enables these plugins and disables the rest"),
-    plugins("is_enabled", &["plugin*"]).about("Fails unless all these plugins are enabled"),
+        .about("Disables plugins and those that depend on them")
+        .example("rabbitmq_mqtt"),
+    plugins("set", &["plugin*"])
+        .about("Enables these plugins and disables the rest")
+        .example("rabbitmq_management rabbitmq_mqtt"),
+    plugins("is_enabled", &["plugin*"]).about("Fails unless all these plugins are enabled").example("rabbitmq_mqtt"),
     plugins("directories", &[]).about("Shows the path of the `enabled_plugins` file"),
 ];

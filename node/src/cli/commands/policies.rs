@@ -17,9 +17,11 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
-    .about("Creates or replaces a policy"),
+    .about("Creates or replaces a policy")
+    .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#),
     command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
-    .about("Removes a policy"),
+    .about("Removes a policy")
+    .example("backlog"),
     command(
         "list_policies",
         &[],
@@ -37,7 +39,8 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .options(&["object-type"])
     .defaults(&[("object-type", "queue")])
-    .about("Lists the policies that match a `queue` or an `exchange`; the first one applies"),
+    .about("Lists the policies that match a `queue` or an `exchange`; the first one applies")
+    .example("orders"),
     command(
         "set_operator_policy",
         &["name", "pattern", "definition"],
@@ -46,14 +49,16 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
-    .about("Creates or replaces an operator policy"),
+    .about("Creates or replaces an operator policy")
+    .example(r#"cap '.*' '{"max-length": 50000}' --apply-to queues"#),
     command(
         "clear_operator_policy",
         &["name"],
         "Clearing operator policy \"{name}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Removes an operator policy"),
+    .about("Removes an operator policy")
+    .example("cap"),
     command(
         "list_operator_policies",
         &[],
@@ -68,14 +73,16 @@ pub const COMMANDS: &[Command] = &[
         "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Sets a runtime parameter of the virtual host"),
+    .about("Sets a runtime parameter of the virtual host")
+    .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#),
     command(
         "clear_parameter",
         &["component", "name"],
         "Clearing runtime parameter \"{name}\" for component \"{component}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Removes a runtime parameter"),
+    .about("Removes a runtime parameter")
+    .example("federation-upstream east"),
     command(
         "list_parameters",
         &[],
@@ -90,9 +97,11 @@ pub const COMMANDS: &[Command] = &[
         "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
         Kind::Done(""),
     )
-    .about("Sets a parameter of the cluster"),
+    .about("Sets a parameter of the cluster")
+    .example(r#"owner '{"team": "payments"}'"#),
     command("clear_global_parameter", &["name"], "Clearing global runtime parameter \"{name}\" ...", Kind::Done(""))
-    .about("Removes a parameter of the cluster"),
+    .about("Removes a parameter of the cluster")
+    .example("owner"),
     command(
         "list_global_parameters",
         &[],

@@ -9,7 +9,8 @@ pub const COMMANDS: &[Command] = &[
     command("quorum_status", &["queue"], "Status of quorum queue {queue} on node {node} ...", Kind::Grid(MEMBERS))
         .of(&[Tool::Queues, Tool::Diagnostics])
         .within(60)
-        .about("Shows the Raft state of each replica"),
+        .about("Shows the Raft state of each replica")
+        .example("orders"),
     command(
         "add_member",
         &["queue", "member"],
@@ -19,7 +20,8 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["membership"])
     .within(60)
-    .about("Adds a replica on a node"),
+    .about("Adds a replica on a node")
+    .example("orders w3@host3"),
     command(
         "delete_member",
         &["queue", "member"],
@@ -28,7 +30,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(QUEUES)
     .within(60)
-    .about("Removes the replica on a node"),
+    .about("Removes the replica on a node")
+    .example("orders w3@host3"),
     command(
         "grow",
         &["member", "strategy"],
@@ -39,7 +42,8 @@ pub const COMMANDS: &[Command] = &[
     .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
-    .about("Adds a replica on a node to `all` matching queues, or those with an `even` number"),
+    .about("Adds a replica on a node to `all` matching queues, or those with an `even` number")
+    .example("w3@host3 all --queue-pattern '^orders'"),
     command(
         "grow_to_count",
         &["count", "strategy"],
@@ -50,7 +54,8 @@ pub const COMMANDS: &[Command] = &[
     .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
-    .about("Adds replicas until matching queues have that many"),
+    .about("Adds replicas until matching queues have that many")
+    .example("3 all"),
     command(
         "shrink",
         &["member"],
@@ -61,7 +66,8 @@ pub const COMMANDS: &[Command] = &[
     .defaults(&[("type", "quorum")])
     .options(&["vhost-pattern", "queue-pattern", "errors-only"])
     .within(3600)
-    .about("Removes a node's replicas"),
+    .about("Removes a node's replicas")
+    .example("w3@host3"),
     command(
         "rebalance",
         &["type"],
@@ -71,7 +77,8 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern"])
     .within(3600)
-    .about("Spreads leaders evenly; the type is `all`, `quorum` or `stream`"),
+    .about("Spreads leaders evenly; the type is `all`, `quorum` or `stream`")
+    .example("quorum"),
     command(
         "transfer_leadership",
         &["queue", "member"],
@@ -80,7 +87,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Streams])
     .within(60)
-    .about("Moves a queue's leader to a node"),
+    .about("Moves a queue's leader to a node")
+    .example("orders w2@host2"),
     command(
         "force_checkpoint",
         &[],
@@ -99,7 +107,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Makes a queue's running replicas take a snapshot"),
+    .about("Makes a queue's running replicas take a snapshot")
+    .example("orders"),
     command(
         "force_shrink",
         &[],
@@ -109,7 +118,8 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern", "errors-only", "i-accept-data-loss"])
     .within(600)
-    .about("Reduces queues without a quorum to their replica on this node"),
+    .about("Reduces queues without a quorum to their replica on this node")
+    .example("--queue-pattern '^orders$' --i-accept-data-loss"),
     command(
         "list_quarantined",
         &[],

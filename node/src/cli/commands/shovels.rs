@@ -50,15 +50,18 @@ pub const COMMANDS: &[Command] = &[
         .of(DIAGNOSTICS)
         .about("Lists the shovels of all virtual hosts"),
     command("restart_shovel", &["name"], "Restarting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
-        .about("Makes a shovel reconnect"),
+        .about("Makes a shovel reconnect")
+        .example("move"),
     command("delete_shovel", &["name"], "Deleting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
         .options(&["force"])
         .about("Deletes a dynamic shovel")
+        .example("move")
         .meanings(&[("force", "Deletes the shovel even if it is marked `internal`")]),
     command("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
         .options(&["only-down"])
         .of(DIAGNOSTICS)
         .about("Lists the federation links of all virtual hosts"),
     command("restart_federation_link", &["id"], "Restarting federation link {id} ...", Kind::Done(""))
-        .about("Makes a federation link reconnect"),
+        .about("Makes a federation link reconnect")
+        .example("3fa85f64"),
 ];

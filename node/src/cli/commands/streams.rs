@@ -30,7 +30,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Shows what each replica holds and lacks"),
+    .about("Shows what each replica holds and lacks")
+    .example("events"),
     command(
         "add_replica",
         &["queue", "member"],
@@ -39,7 +40,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(STREAMS)
     .within(60)
-    .about("Adds a replica, which copies the history in the background"),
+    .about("Adds a replica, which copies the history in the background")
+    .example("events w3@host3"),
     command(
         "delete_replica",
         &["queue", "member"],
@@ -48,33 +50,39 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(STREAMS)
     .within(60)
-    .about("Removes a replica if a majority of the others are complete"),
+    .about("Removes a replica if a majority of the others are complete")
+    .example("events w3@host3"),
     command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
         .of(STREAMS)
         .options(SELECTION)
         .defaults(&[("type", "stream")])
         .within(3600)
-        .about("Adds a replica on a node to `all` matching streams, or those with an `even` number"),
+        .about("Adds a replica on a node to `all` matching streams, or those with an `even` number")
+        .example("w3@host3 all --queue-pattern '^events'"),
     command("shrink", &["member"], "Shrinking streams on {member}...", CHANGED)
         .of(STREAMS)
         .options(SELECTION)
         .defaults(&[("type", "stream")])
         .within(3600)
-        .about("Removes a node's stream replicas"),
+        .about("Removes a node's stream replicas")
+        .example("w3@host3"),
     command("restart_stream", &["queue"], "Electing a new leader of stream {queue} ...", Kind::Done(""))
         .of(STREAMS)
         .options(&["preferred-leader-node"])
         .within(60)
-        .about("Moves a stream's leader, without disconnecting its clients"),
+        .about("Moves a stream's leader, without disconnecting its clients")
+        .example("events --preferred-leader-node w2@host2"),
     command("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
         .of(&[Tool::Diagnostics, Tool::Streams])
         .within(600)
-        .about("Lists the segments with a chunk that no running replica has"),
+        .about("Lists the segments with a chunk that no running replica has")
+        .example("events"),
     command("discard_lost_segments", &["queue"], "Discarding lost segments of stream {queue} ...", LOST)
         .of(STREAMS)
         .options(&["force"])
         .within(600)
         .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one")
+        .example("events")
         .meanings(&[("force", "Discards them even if a replica that is down may have the data")]),
     command(
         "coordinator_status",
@@ -95,11 +103,13 @@ pub const COMMANDS: &[Command] = &[
             "initial-cluster-size",
         ])
         .within(600)
-        .about("Creates an exchange and its partitions, three by default"),
+        .about("Creates an exchange and its partitions, three by default")
+        .example("invoices --partitions 5 --max-age 7D"),
     command("delete_super_stream", &["name"], "Deleting super stream {name} ...", Kind::Done(""))
         .of(STREAMS)
         .within(600)
-        .about("Deletes a super stream with its partitions"),
+        .about("Deletes a super stream with its partitions")
+        .example("invoices"),
     command(
         "list_stream_tracking",
         &["queue"],
@@ -108,7 +118,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
-    .about("Lists stored offsets and publishing ids"),
+    .about("Lists stored offsets and publishing ids")
+    .example("events"),
     command(
         "list_stream_connections",
         &[],
@@ -163,18 +174,21 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .options(CONSUMER)
     .within(60)
-    .about("Lists a group's consumers on running nodes"),
+    .about("Lists a group's consumers on running nodes")
+    .example("--stream events --reference billing"),
     command("activate_stream_consumer", &[], "Activating a consumer in the group ...", Kind::Result("OK"))
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
         .about(
             "If a group waits for a node that is down, passes over that node's consumers in all groups of the stream",
-        ),
+        )
+        .example("--stream events --reference billing"),
     command("reset_offset", &[], "Resetting stored offset ...", Kind::Done("Done"))
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
         .about("Sets a consumer's stored offset to 0")
+        .example("--stream events --reference billing")
         .meanings(&[("reference", "Name under which the consumer's offset is stored")]),
 ];

@@ -67,6 +67,7 @@ pub const COMMANDS: &[Command] = &[
     .options(&["online", "offline", "local"])
     .of(DIAGNOSTICS)
     .about("Lists queues")
+    .example("-p shop name type messages consumers")
     .meanings(&[
         ("online", "Lists only the queues that are running"),
         ("offline", "Lists only the queues that are not running"),
@@ -116,7 +117,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Result("Purged {messages} messages"),
     )
     .of(QUEUES)
-    .about("Drops a queue's ready messages"),
+    .about("Drops a queue's ready messages")
+    .example("-p shop orders"),
     command(
         "delete_queue",
         &["queue"],
@@ -126,6 +128,7 @@ pub const COMMANDS: &[Command] = &[
     .options(&["if-empty", "if-unused", "force"])
     .of(QUEUES)
     .about("Deletes a queue")
+    .example("-p shop orders --if-empty")
     .meanings(&[("force", "Has no effect")]),
     command(
         "peek",
@@ -135,5 +138,6 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(super::QUEUES)
     .within(60)
-    .about("Shows a ready message without taking it; the first has position 1"),
+    .about("Shows a ready message without taking it; the first has position 1")
+    .example("orders 1"),
 ];

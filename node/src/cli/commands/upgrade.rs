@@ -51,7 +51,8 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists feature flags"),
     command("enable_feature_flag", &["name"], "Enabling feature flag \"{name}\" ...", Kind::Done(""))
         .options(&["opt-in", "experimental"])
-    .about("Enables a flag, or `all` stable ones, on every node"),
+    .about("Enables a flag, or `all` stable ones, on every node")
+    .example("all"),
     command(
         "feature_flag_status",
         &["name"],
@@ -59,7 +60,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: &["node", "step"], default: &[] },
     )
     .within(60)
-    .about("Shows the progress of enabling a flag"),
+    .about("Shows the progress of enabling a flag")
+    .example("khepri_db"),
 command("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document).within(60).about("Shows the metadata store in use and the progress of its migration"),
 command("purge_legacy_store", &[], "Deleting the migrated legacy tables ...", Kind::Listing { columns: &["node", "deleted"], default: &[] }).within(60).about("Deletes the migrated legacy tables on all nodes"),
 command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot)).about("Lets a stopped node start from its own legacy tables; does nothing on the Raft store"),

@@ -15,43 +15,53 @@ pub const COMMANDS: &[Command] = &[
         ),
     )
     .options(&["pre-hashed-password"])
-    .about("Creates a user"),
+    .about("Creates a user")
+    .example("app 'a password'"),
     command("change_password", &["user", "password<"], "Changing password for user \"{user}\" ...", Kind::Done(""))
-    .about("Changes a user's password"),
+    .about("Changes a user's password")
+    .example("app 'a new password'"),
     command("clear_password", &["user"], "Clearing password for user \"{user}\" ...", Kind::Done(""))
-    .about("Disables a user's password login"),
+    .about("Disables a user's password login")
+    .example("app"),
     command("delete_user", &["user"], "Deleting user \"{user}\" ...", Kind::Done(""))
-    .about("Deletes a user and closes its connections"),
+    .about("Deletes a user and closes its connections")
+    .example("app"),
     command("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
-    .about("Checks a user's password"),
+    .about("Checks a user's password")
+    .example("app 'a password'"),
     command("clear_auth_backend_cache", &[], "Clearing the authentication cache of node {node} ...", Kind::Done(""))
     .about("Makes the node forget the answers that the `cache` backend holds"),
     command("add_signing_key", &["name"], "Adding OAuth signing key \"{name}\" ...", Kind::Done(""))
     .options(&["json", "pem", "pem-file"])
-    .about("Makes the node trust a key for OAuth 2.0 tokens until it restarts"),
+    .about("Makes the node trust a key for OAuth 2.0 tokens until it restarts")
+    .example("key-2 --pem-file key.pem"),
     command("set_user_tags", &["user", "tags*"], "Setting tags for user \"{user}\" to {tags} ...", Kind::Done(""))
-    .about("Replaces a user's tags"),
+    .about("Replaces a user's tags")
+    .example("alice administrator"),
     command(
         "set_permissions",
         &["user", "configure", "write", "read"],
         "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Sets a user's permissions in the virtual host"),
+    .about("Sets a user's permissions in the virtual host")
+    .example("-p shop app '^orders' '.*' '.*'"),
     command(
         "set_permissions_globally",
         &["user", "configure", "write", "read"],
         "Setting permissions for user \"{user}\" in all virtual hosts ...",
         Kind::Done(""),
     )
-    .about("Sets a user's permissions in every virtual host that exists"),
+    .about("Sets a user's permissions in every virtual host that exists")
+    .example("app '^orders' '.*' '.*'"),
     command(
         "clear_permissions",
         &["user"],
         "Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Revokes a user's permissions in the virtual host"),
+    .about("Revokes a user's permissions in the virtual host")
+    .example("-p shop app"),
     command(
         "list_permissions",
         &[],
@@ -67,21 +77,24 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: &["vhost", "configure", "write", "read"], default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists a user's permissions"),
+    .about("Lists a user's permissions")
+    .example("app"),
     command(
         "set_topic_permissions",
         &["user", "exchange", "write", "read"],
         "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Restricts a user's routing keys on a topic exchange"),
+    .about("Restricts a user's routing keys on a topic exchange")
+    .example("-p shop app amq.topic '^orders' '.*'"),
     command(
         "clear_topic_permissions",
         &["user", "exchange?"],
         "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Removes a user's topic permissions on one exchange or all"),
+    .about("Removes a user's topic permissions on one exchange or all")
+    .example("-p shop app amq.topic"),
     command(
         "list_topic_permissions",
         &[],
@@ -97,17 +110,21 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: &["vhost", "exchange", "write", "read"], default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists a user's topic permissions"),
+    .about("Lists a user's topic permissions")
+    .example("app"),
     command(
         "set_user_limits",
         &["user", "definition"],
         "Setting user limits to \"{definition}\" for user \"{user}\" ...",
         Kind::Done(""),
     )
-    .about("Sets `max-connections` and `max-channels` from a JSON object"),
+    .about("Sets `max-connections` and `max-channels` from a JSON object")
+    .example(r#"app '{"max-connections": 50, "max-channels": 200}'"#),
     command("clear_user_limits", &["user", "limit"], "Clearing \"{limit}\" limit for user \"{user}\" ...", Kind::Done(""))
-    .about("Removes one of a user's limits, or `all`"),
+    .about("Removes one of a user's limits, or `all`")
+    .example("app max-channels"),
     command("list_user_limits", &[], "", Kind::Own(Own::ListLimits)).options(&["user", "global"]).of(DIAGNOSTICS)
     .about("Lists the limits of one user or all")
+    .example("--user app")
     .meanings(&[("global", "Lists the limits of all users")]),
 ];

@@ -25,26 +25,31 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists virtual hosts"),
     command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
         .options(&["description", "tags", "default-queue-type"])
-        .about("Creates a virtual host unless it exists"),
+        .about("Creates a virtual host unless it exists")
+        .example("shop --description 'Orders and carts' --default-queue-type quorum"),
     command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
         .options(&["description", "tags", "default-queue-type"])
-        .about("Changes the given settings of a virtual host"),
+        .about("Changes the given settings of a virtual host")
+        .example("shop --tags production,eu"),
     command("set_vhost_tags", &["name", "tags*"], "Setting tags for vhost \"{name}\" to {tags} ...", Kind::Done(""))
-        .about("Replaces a virtual host's tags"),
+        .about("Replaces a virtual host's tags")
+        .example("shop production eu"),
     command(
         "enable_vhost_deletion_protection",
         &["name"],
         "Enabling deletion protection for vhost \"{name}\" ...",
         Kind::Done(""),
     )
-    .about("Makes delete_vhost fail for a virtual host"),
+    .about("Makes delete_vhost fail for a virtual host")
+    .example("shop"),
     command(
         "disable_vhost_deletion_protection",
         &["name"],
         "Disabling deletion protection for vhost \"{name}\" ...",
         Kind::Done(""),
     )
-    .about("Allows a virtual host to be deleted"),
+    .about("Allows a virtual host to be deleted")
+    .example("shop"),
     command(
         "trace_on",
         &[],
@@ -60,14 +65,16 @@ pub const COMMANDS: &[Command] = &[
     )
     .about("Stops tracing the virtual host"),
     command("delete_vhost", &["name"], "Deleting vhost \"{name}\" ...", Kind::Done(""))
-        .about("Deletes a virtual host with its contents and closes its connections"),
+        .about("Deletes a virtual host with its contents and closes its connections")
+        .example("shop"),
     command(
         "set_vhost_limits",
         &["definition"],
         "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .about("Sets `max-connections` and `max-queues` from a JSON object"),
+    .about("Sets `max-connections` and `max-queues` from a JSON object")
+    .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#),
     command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))
         .about("Removes the virtual host's limits"),
     command("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
