@@ -230,6 +230,8 @@ impl EventReceiver {
         let bytes = event.body_bytes();
         if let SessionEvent::Queue(to) = &event
             && bytes > 0
+            // A direct reply is in no queue, so this is its only copy.
+            && to.group != crate::direct_reply::NO_QUEUE
             && self.deferred_bytes >= INBOX_RESERVE
             && let mut inbox = self.inbox.lock()
             && inbox.is_budget_spent()
@@ -550,6 +552,28 @@ mod tests {
         assert!(matches!(receiver.recv().await, Some(SessionEvent::Close(_))));
         receiver.pause_deliveries(false);
         assert_eq!(std::iter::from_fn(|| receiver.try_recv()).filter_map(id_of).collect::<Vec<_>>(), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_paused_connection_keeps_a_reserve_of_a_spent_budget_and_all_its_direct_replies() {
+        let (sessions, (sender, mut receiver)) = (Sessions::new(NodeId(1), 1), Sessions::channel(Arc::new(NoLog)));
+        let budget = &sessions.budget().deliveries;
+        sessions.register(sender.clone());
+        receiver.pause_for_output(OUTPUT_RESERVE, usize::MAX);
+        assert!(!receiver.deliveries_paused);
+        let others = budget.charge(budget.limit());
+        receiver.pause_for_output(OUTPUT_RESERVE, usize::MAX);
+
+        let SessionEvent::Queue(reply) = delivery(9, 1) else { unreachable!() };
+        (0..4).for_each(|msg_id| assert!(sender.send(delivery(msg_id, INBOX_RESERVE))));
+        sender.send(SessionEvent::Queue(ToSession { group: crate::direct_reply::NO_QUEUE, ..reply }));
+        (0..5).for_each(|_| assert!(receiver.try_recv().is_none()));
+        assert_eq!(budget.used() - others.bytes(), OUTPUT_RESERVE + INBOX_RESERVE + 1);
+
+        receiver.pause_for_output(0, usize::MAX);
+        assert_eq!([(); 2].map(|()| receiver.try_recv().and_then(id_of)), [Some(0), Some(9)]);
+        assert!(matches!(receiver.try_recv(), Some(SessionEvent::Missed { group: GROUP, .. })));
+        assert_eq!(budget.used(), others.bytes());
     }
 
     #[test]
