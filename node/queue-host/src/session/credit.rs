@@ -109,6 +109,12 @@ impl Credit {
         (self.single_active && self.active.replace(active) != Some(active)).then_some(active)
     }
 
+    /// Whether the next request would only give the queue more credit, so that no client waits for its reply.
+    pub fn only_tops_up(&self, next_msg_id: u64) -> bool {
+        let is_reduced = u64::from(self.wanted.credit) < self.limit.saturating_sub(next_msg_id);
+        !(self.wanted.drain || self.wanted.echo || self.stale || is_reduced)
+    }
+
     /// The request that is due, if any; the caller reports it as [`sent`](Self::sent).
     pub fn next_request(&mut self, key: Reference, next_msg_id: u64) -> Option<QueueRequest> {
         let (credit, left) = (self.wanted.credit.min(self.batch), self.limit.saturating_sub(next_msg_id));

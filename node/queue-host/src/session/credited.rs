@@ -88,7 +88,8 @@ impl Session {
             let number = self.credit_due[at] as usize;
             if let Some(consumer) = self.consumers.get_mut(number).filter(|c| c.attaching.is_none() && !c.cancelled)
                 && let (Some(credit), group) = (&mut consumer.credit, consumer.group)
-                && !self.overdraft.holds_back(number as u32, consumer.unsettled)
+                && !(credit.only_tops_up(consumer.next_msg_id)
+                    && self.overdraft.holds_back(number as u32, consumer.unsettled))
                 && let Some(request) = credit.next_request(consumer.handle.key, consumer.next_msg_id)
                 && let Some(correlation) = self.command_in_order(group, request)
                 && let Some(credit) = &mut self.consumers[number].credit
