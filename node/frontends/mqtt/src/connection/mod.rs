@@ -8,6 +8,7 @@ mod deliver;
 mod fencing;
 mod open;
 mod oversized;
+mod pacing;
 mod publish;
 mod queues;
 mod replay;
@@ -76,8 +77,7 @@ struct Connection {
 
     publisher: Publisher,
     has_published: bool,
-    /// Complete packets wait in the input until the session has sent its publishes on.
-    has_unhandled_input: bool,
+    pacing: pacing::Pacing,
     /// The client's topic aliases, from 1.
     aliases: Vec<Option<Arc<str>>>,
     last_publish: Option<Box<publish::Prepared>>,

@@ -231,7 +231,7 @@ impl Connection {
             session,
             events,
             has_published: false,
-            has_unhandled_input: false,
+            pacing: Default::default(),
             aliases: Vec::new(),
             last_publish: None,
             acks: Default::default(),

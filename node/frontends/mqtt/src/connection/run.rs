@@ -14,6 +14,7 @@ use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
 
 use super::Connection;
+use super::pacing::Pacing;
 use super::queues::queue_deleted;
 use crate::fault::{End, Fault};
 use crate::transport::write_or_mute;
@@ -54,8 +55,8 @@ impl Connection {
                 (throttled || self.transport.has_output(), !self.has_room() || self.replay.is_some());
             let (transport, mailbox) = (&self.transport, &self.mailbox);
             let wake = tokio::select! {
-                () = std::future::ready(()), if self.has_unhandled_input && reading => Wake::Read,
-                ready = transport.readable(reading), if !self.has_unhandled_input => ready.map(|()| Wake::Read).map_err(End::Lost)?,
+                () = std::future::ready(()), if self.pacing.is_waiting() && reading => Wake::Read,
+                ready = transport.readable(reading), if !(self.pacing.has_just_paused() && self.session.is_saturated()) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
                 ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
@@ -90,27 +91,30 @@ impl Connection {
 
     async fn read(&mut self) -> Result<(), End> {
         self.pause = Duration::ZERO;
-        if self.has_unhandled_input {
-            // The end of the stream must not be seen before the packets that precede it.
+        let result = if self.pacing.is_waiting() {
             self.transport.last_read = tokio::time::Instant::now();
-            return self.handle_input().await;
-        }
-        let result = self.transport.try_read();
+            let result = self.pacing.resume();
+            // Only a hangup ends the wait of a session that is still saturated.
+            if self.session.is_saturated() {
+                self.pacing = Pacing::Ending;
+            }
+            result
+        } else {
+            self.transport.try_read().map(drop)
+        };
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
-        result.map(drop).map_err(End::Lost)
+        self.pacing.defer(result).map_err(End::Lost)
     }
 
     /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
-        self.has_unhandled_input = false;
         while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
                 Packet::Publish(publish) => {
                     self.publish(&publish, &frame.body)?;
-                    if self.session.is_saturated() || self.staged.is_full() {
-                        self.has_unhandled_input = true;
+                    if (self.session.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
                         break;
                     }
                 }
@@ -143,6 +147,7 @@ impl Connection {
     }
 
     async fn taken_over(&mut self, order: Option<Takeover>) -> End {
+        self.pacing = Pacing::Ending;
         // A client that reconnects at once can overtake its own last packets, and its DISCONNECT.
         for _ in 0..TAKEOVER_READS {
             // They would follow what a successor that did not wait has published.
@@ -223,7 +228,7 @@ impl Connection {
     fn apply_back_pressure(&mut self, alarm: bool) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
         let admitted =
-            self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, !self.has_unhandled_input);
+            self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, !self.pacing.is_waiting());
         let hold = match self.has_published {
             true if alarm => Hold::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
