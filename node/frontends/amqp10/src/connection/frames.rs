@@ -1,6 +1,9 @@
 //! Dispatches the client's frames, and begins and ends sessions.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_proto::amqp10::{self, Begin, Frame, FrameError, FrameKind, Performative, condition};
 
 use super::End;
@@ -9,12 +12,16 @@ use super::transport::take_frames;
 use crate::fault::Fault;
 use crate::session::Session;
 
+/// How long a connection waits for its queues without looking whether the client is still there.
+const HANGUP_DELAY: Duration = Duration::from_secs(2);
+
 /// Frames that wait until a session has sent its publishes on. Nothing is read meanwhile.
 pub struct Unhandled {
     buffer: Bytes,
     /// What is wrong with the input behind them.
     framing: Result<(), FrameError>,
     channel: u16,
+    since: Instant,
 }
 
 /// Why the handling of frames stopped.
@@ -28,13 +35,10 @@ impl Running {
     /// Handles the complete frames that have arrived, until a session can take no more publishes.
     pub(super) async fn handle_frames(&mut self) -> Result<(), End> {
         self.note_activity();
-        let Unhandled { buffer, framing, .. } = self.unhandled.take().map_or_else(
-            || {
-                let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
-                Unhandled { buffer, framing, channel: 0 }
-            },
-            |unhandled| *unhandled,
-        );
+        let (buffer, framing) = match self.unhandled.take() {
+            Some(unhandled) => (unhandled.buffer, unhandled.framing),
+            None => take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size),
+        };
         let mut rest = &buffer[..];
         loop {
             match self.handle_some(&mut rest, &buffer)? {
@@ -44,8 +48,14 @@ impl Running {
                     let admitted = Box::pin(self.cx.broker.admit_channel(&self.cx.caller.user.name)).await;
                     admitted.map_err(|error| self.cx.fault(error))?;
                 }
+                Stop::Saturated(_) if self.has_hung_up => {}
                 Stop::Saturated(channel) => {
-                    self.unhandled = Some(Box::new(Unhandled { buffer: buffer.slice_ref(rest), framing, channel }));
+                    self.unhandled = Some(Box::new(Unhandled {
+                        buffer: buffer.slice_ref(rest),
+                        framing,
+                        channel,
+                        since: Instant::now(),
+                    }));
                     return Ok(());
                 }
             }
@@ -55,6 +65,11 @@ impl Running {
     /// Whether frames wait for a session that can take them now.
     pub(super) fn can_resume(&self) -> bool {
         self.unhandled.as_ref().is_some_and(|unhandled| !self.is_saturated(unhandled.channel))
+    }
+
+    /// Whether frames have begun to wait a moment ago. A client that has published and left keeps its pace meanwhile.
+    pub(super) fn has_just_paused(&self) -> bool {
+        self.unhandled.as_ref().is_some_and(|unhandled| unhandled.since.elapsed() < HANGUP_DELAY)
     }
 
     fn is_saturated(&self, channel: u16) -> bool {

@@ -51,6 +51,8 @@ pub struct Running {
     /// Channels to flush at the end of the batch.
     touched: Vec<u16>,
     pub(super) unhandled: Option<Box<Unhandled>>,
+    /// The client left while frames waited, so they wait no more.
+    pub(super) has_hung_up: bool,
     pub(super) alarm: bool,
     events: EventReceiver,
     idle_timeout: Option<Duration>,
@@ -82,6 +84,7 @@ impl Running {
             sessions: FxHashMap::default(),
             touched: Vec::new(),
             unhandled: None,
+            has_hung_up: false,
             alarm: false,
             events,
             idle_timeout,
@@ -112,9 +115,13 @@ impl Running {
             let transport = &self.io.transport;
             tokio::select! {
                 () = std::future::ready(()), if resumes => self.handle_frames().await?,
-                ready = transport.readable(reading), if self.unhandled.is_none() => {
+                ready = transport.readable(reading), if !self.has_just_paused() => {
                     ready.map_err(End::Lost)?;
-                    self.io.transport.try_read().map_err(End::Lost)?;
+                    if self.unhandled.is_some() {
+                        self.has_hung_up = true;
+                    } else {
+                        self.io.transport.try_read().map_err(End::Lost)?;
+                    }
                     self.handle_frames().await?;
                 }
                 ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
@@ -223,6 +230,7 @@ impl Running {
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted
             || self.unhandled.is_some()
+            || self.live().any(|(_, session)| session.is_saturated())
             || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
         self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
