@@ -8,7 +8,7 @@ use warren_proto::ids::Reference;
 use super::stored::{self, Invalid, Record, Stored, Unknown};
 use super::{layout, vhost};
 use crate::machine::{Reply, Write};
-use crate::tree::{AbortCode, Comparison, Condition, Guard, Op, OpResult, Path, Payload, Tree, Watch};
+use crate::tree::{AbortCode, Comparison, Condition, Guard, Op, OpResult, Path, Pattern, Payload, Step, Tree, Watch};
 
 /// How an exchange routes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Hash)]
@@ -168,7 +168,14 @@ pub enum DeleteExchange {
 impl Exchange {
     /// Aborts with `LIMIT_REACHED` if it is new and its vhost has `limit` exchanges.
     pub fn require_room(&self, limit: usize) -> Write {
-        stored::require_room(layout::exchange(&self.vhost, &self.name), limit)
+        // A topic permission may leave a placeholder among the exchanges, so they are counted once their number may be reached.
+        let (all, limit) = (layout::exchanges(&self.vhost), limit as u64);
+        let is_full = Guard::All(vec![
+            Guard::Not(Box::new(present(layout::exchange(&self.vhost, &self.name)))),
+            Guard::Test(all.clone(), Condition::ChildListLength(Comparison::Ge, limit)),
+            Guard::Count(Pattern::from(all).join([Step::Where(Condition::HasPayload(true))]), Comparison::Ge, limit),
+        ]);
+        Op::If(is_full, vec![Op::Abort(AbortCode::LIMIT_REACHED)], Vec::new()).into()
     }
 
     /// A durable exchange without arguments.
