@@ -12,7 +12,7 @@ use super::Session;
 
 /// Copies of messages, one for each queue, that a session gathers before it sends them. One read of a socket holds thousands
 /// of messages, and each may go to thousands of queues.
-const MAX_GATHERED: usize = 8192;
+const MAX_GATHERED: usize = 32_768;
 /// Copies without a reply. Those for queues without a leader are not sent, and so count in no budget.
 const MAX_PENDING: usize = 65_536;
 
