@@ -141,6 +141,7 @@ impl Connection {
                 .transport
                 .check_progress(admitted)
                 .map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
+            self.subscriptions.release_written(self.wire.transport.output.len());
             let delivers = self.wire.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {

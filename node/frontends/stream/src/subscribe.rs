@@ -1,6 +1,6 @@
 //! The connection's side of subscriptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -17,7 +17,7 @@ use warren_proto::stream::{ChunkFilter, Code, FrameWriter, OffsetSpec, Propertie
 use crate::connection::Connection;
 use crate::context::{Context, MAX_REFERENCE, code};
 use crate::registration::Registration;
-use crate::subscription::{Event, Notice, Subscription, WINDOW_BYTES};
+use crate::subscription::{Event, Notice, Room, Subscription, WINDOW_BYTES};
 
 /// A subscription. Dropping it ends the task.
 pub struct Handle {
@@ -54,16 +54,30 @@ pub struct Subscriptions {
     pub deliver_v2: bool,
     last_serial: u32,
     window: Arc<Semaphore>,
+    /// Of the chunks in the output, oldest first, and their bytes.
+    unwritten: VecDeque<Room>,
+    unwritten_bytes: usize,
     notify: mpsc::Sender<Notice>,
 }
 
 impl Subscriptions {
+    /// Frees the room of the chunks that no longer fit in an output of `output_len` bytes, and so have been written.
+    pub fn release_written(&mut self, output_len: usize) {
+        while let Some(room) =
+            self.unwritten.pop_front_if(|room| self.unwritten_bytes - room.charge.bytes() >= output_len)
+        {
+            self.unwritten_bytes -= room.charge.bytes();
+        }
+    }
+
     pub fn new(notify: mpsc::Sender<Notice>) -> Self {
         Subscriptions {
             by_id: BTreeMap::new(),
             deliver_v2: false,
             last_serial: 0,
             window: Arc::new(Semaphore::new(WINDOW_BYTES)),
+            unwritten: VecDeque::new(),
+            unwritten_bytes: 0,
             notify,
         }
     }
@@ -126,6 +140,7 @@ impl Connection {
             filter: filter(&properties),
             credit: Arc::clone(&credit),
             window: Arc::clone(&all.window),
+            budget: cx.broker.sessions().budget().deliveries.clone(),
             notify: all.notify.clone(),
         };
         let task = tokio::spawn(subscription.run(correlation, Registration::new(&cx.broker, &target, consumer)))
@@ -188,7 +203,9 @@ impl Connection {
                     self.subscriptions.by_id.remove(&id);
                 }
             }
-            Event::Chunk { chunk, committed, .. } => {
+            Event::Chunk { chunk, committed, room } => {
+                self.subscriptions.unwritten_bytes += room.charge.bytes();
+                self.subscriptions.unwritten.push_back(room);
                 let (head, bytes) = match self.subscriptions.deliver_v2 {
                     true => (FrameWriter::versioned(key::DELIVER, 2).u8(id).u64(committed), chunk.delivered()),
                     false => (FrameWriter::new(key::DELIVER).u8(id), chunk.delivered()),

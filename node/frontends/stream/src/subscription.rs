@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use warren_broker::meter::{Charge, Meter};
 use warren_broker::stream::Reader;
 use warren_broker::{BrokerError, QueueRouter};
 use warren_metastore::projections::QueueTarget;
@@ -14,8 +15,15 @@ use crate::registration::Registration;
 
 /// A client that does not reply to `ConsumerUpdate` for so long loses its subscription, so that its group goes on.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of chunks on their way to one connection, unless a single one is larger.
-pub const WINDOW_BYTES: usize = 1 << 20;
+/// Bytes of chunks that one connection has yet to write, unless a single one is larger. While the node's budget is spent it has
+/// one chunk.
+pub const WINDOW_BYTES: usize = 2 << 20;
+
+/// A chunk's place in its connection's window and in the node's budget.
+pub struct Room {
+    _window: OwnedSemaphorePermit,
+    pub charge: Charge,
+}
 
 /// What a subscription has for its connection.
 pub struct Notice {
@@ -26,7 +34,7 @@ pub struct Notice {
 
 pub enum Event {
     Subscribed { correlation: u32, code: Code },
-    Chunk { chunk: Chunk, committed: u64, _room: OwnedSemaphorePermit },
+    Chunk { chunk: Chunk, committed: u64, room: Room },
     Update { active: bool, reply: oneshot::Sender<Option<OffsetSpec>> },
     Ended,
 }
@@ -42,6 +50,7 @@ pub struct Subscription {
     pub credit: Arc<Semaphore>,
     /// One permit for each of [`WINDOW_BYTES`].
     pub window: Arc<Semaphore>,
+    pub budget: Meter,
     pub notify: mpsc::Sender<Notice>,
 }
 
@@ -116,7 +125,8 @@ impl Subscription {
                     reader.pop();
                     continue;
                 }
-                let bytes = next.stored().len().min(WINDOW_BYTES) as u32;
+                let bytes =
+                    if self.budget.is_spent() { WINDOW_BYTES } else { next.stored().len().min(WINDOW_BYTES) } as u32;
                 let turn = async {
                     let credit = self.credit.acquire().await.ok()?;
                     let room = Arc::clone(&self.window).acquire_many_owned(bytes).await.ok()?;
@@ -124,7 +134,8 @@ impl Subscription {
                 };
                 let (credit, room, slot) = reader.wait_for(turn).await?;
                 let Some(chunk) = reader.pop() else { break };
-                let event = Event::Chunk { committed: committed.max(chunk.first_offset()), chunk, _room: room };
+                let room = Room { _window: room, charge: self.budget.charge(chunk.stored().len()) };
+                let event = Event::Chunk { committed: committed.max(chunk.first_offset()), chunk, room };
                 slot.send(Notice { id: self.id, serial: self.serial, event });
                 credit.forget();
             }
