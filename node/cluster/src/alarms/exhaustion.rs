@@ -21,9 +21,21 @@ impl Exhaustion {
     }
 }
 
-/// Halfway between the watermark and all the memory that the process can have, but low enough to leave a `reserve`.
-pub(super) fn threshold(watermark: u64, available: u64, reserve: u64) -> u64 {
-    watermark.midpoint(available).max(watermark).min(available.saturating_sub(reserve))
+/// Resident sizes above which the node is short.
+#[derive(Clone, Copy)]
+pub(super) struct Thresholds {
+    /// Counts once it has been passed for [`MIN_DURATION`].
+    pub lasting: u64,
+    /// Counts at once: in that time a client can add more than is left.
+    immediate: u64,
+}
+
+impl Thresholds {
+    /// Halfway between the watermark and all the memory that the process can have, and an eighth below what leaves a `reserve`.
+    pub fn new(watermark: u64, available: u64, reserve: u64) -> Self {
+        let immediate = (available / 8 * 7).max(watermark).saturating_sub(reserve);
+        Thresholds { lasting: watermark.midpoint(available).max(watermark).min(immediate), immediate }
+    }
 }
 
 /// Keeps an [`Exhaustion`] up to date.
@@ -37,10 +49,11 @@ impl Watch {
         Watch { exhaustion, above_since: None }
     }
 
-    /// Takes a measurement. The node is short if it is above `threshold`.
-    pub fn observe(&mut self, resident: u64, threshold: u64, now: Instant) {
+    /// Takes a measurement.
+    pub fn observe(&mut self, resident: u64, Thresholds { lasting: threshold, immediate }: Thresholds, now: Instant) {
         self.above_since = self.above_since.or(Some(now)).filter(|_| resident > threshold);
-        let is_near = self.above_since.is_some_and(|since| now.duration_since(since) >= MIN_DURATION);
+        let is_near =
+            resident > immediate || self.above_since.is_some_and(|since| now.duration_since(since) >= MIN_DURATION);
         match (self.exhaustion.0.swap(is_near, Ordering::Relaxed), is_near) {
             (false, true) => {
                 tracing::error!(resident, threshold, "memory is nearly exhausted: new objects are refused")
@@ -56,14 +69,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_peak_refuses_nothing_and_a_lasting_one_does_until_it_ends() {
+    fn only_a_lasting_or_a_very_high_peak_refuses_objects() {
         let (exhaustion, start) = (Exhaustion::default(), Instant::now());
         let mut watch = Watch::new(exhaustion.clone());
-        let seen = [(0, 90), (100, 80), (200, 90), (300, 90), (400, 81), (500, 80)].map(|(ms, resident)| {
-            watch.observe(resident, threshold(60, 100, 10), start + Duration::from_millis(ms));
-            exhaustion.is_near()
-        });
-        assert_eq!(seen, [false, false, false, false, true, false]);
-        assert_eq!(threshold(60, 100, 30), 70);
+        let seen =
+            [(0, 650), (100, 600), (200, 650), (300, 650), (400, 601), (500, 600), (501, 691)].map(|(ms, resident)| {
+                watch.observe(resident, Thresholds::new(400, 800, 10), start + Duration::from_millis(ms));
+                exhaustion.is_near()
+            });
+        assert_eq!(seen, [false, false, false, false, true, false, true]);
+        assert_eq!(Thresholds::new(400, 800, 300).lasting, 400);
     }
 }

@@ -70,9 +70,9 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
         let target = memory::trim_target(watermark, available);
         drop(alarms);
         let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
-        let threshold = exhaustion::threshold(watermark, available, reserve());
-        watch.observe(resident, threshold, warren_env::time::Instant::now());
-        let nearest = target.min(threshold);
+        let thresholds = exhaustion::Thresholds::new(watermark, available, reserve());
+        watch.observe(resident, thresholds, warren_env::time::Instant::now());
+        let nearest = target.min(thresholds.lasting);
         tokio::time::sleep(memory::pause(resident.min(nearest), nearest).min(interval)).await;
     }
 }
