@@ -16,7 +16,7 @@ use crate::machine::{State, StateMachine};
 const STATE_PER_MS: u64 = 1024;
 /// A snapshot is due only if it frees this many times its own size, so that what is written grows with the log and not with
 /// the state.
-const MIN_GAIN: u64 = 2;
+const MIN_GAIN: u64 = 4;
 /// A snapshot skips the pause only if it frees this many times its own size.
 const EAGER_GAIN: u64 = 32;
 
