@@ -6,8 +6,8 @@ use serde::Serialize;
 use warren_broker::Broker;
 use warren_broker::budget::Part;
 
-// What objects cost in bytes, from the growth of a node in the test `growth`.
-const EMPTY_NODE: u64 = 8 << 20;
+// Estimates in bytes. The test `growth` prints what they leave unaccounted for.
+const EMPTY_NODE: u64 = 15 << 20;
 const TREE_NODE: u64 = 300;
 const QUEUE: u64 = 600;
 const CLASSIC_QUEUE: u64 = 1500;
