@@ -18,7 +18,7 @@ WARREN_TEST_SEED=$seed cargo test --locked --workspace --features warren/tested 
   --ignored --test-threads=1 forwarding::rabbitmq differential::rabbitmq streams::idle_streams_cost_little
 # A faster node fills its buffers faster.
 make release
-WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget::
+WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget:: growth::
 cluster-tests/setup.sh containers
 # Status 77 means that it was skipped without root.
 cluster-tests/containers/run.sh "$CARGO_TARGET_DIR/release/warren" || [ $? = 77 ]

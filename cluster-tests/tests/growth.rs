@@ -1,0 +1,58 @@
+//! Each thing that a client can create, grown on a small node. The table is `clients/python/growth/rows.py`.
+//! `WARREN_TEST_FULL_SIZE=1` doubles the node and the rows.
+
+use serde_json::json;
+use warren_cluster_tests::{Claim, Program, Setup};
+
+fn grow(rows: &str) {
+    grow_at(1 + u64::from(std::env::var_os("WARREN_TEST_FULL_SIZE").is_some()), rows);
+}
+
+fn grow_at(scale: u64, rows: &str) {
+    let ports = Claim::new();
+    let (total, mqtt, stream) = (256 * scale, ports.amqp(0), ports.amqp(1));
+    let lines = format!(
+        "total_memory_available_override_value = {total}MiB
+         mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
+         stream.listeners.tcp.1 = 127.0.0.1:{stream}"
+    );
+    let mut cluster = Setup::new().http().shovels().line(&lines).lay_out(1);
+    // Threads with a cache report their allocations late, and to another step.
+    cluster[0].set_variable("MALLOC_CONF", "tcache:false");
+    cluster.start_all();
+    let (pid, amqp, http) = (cluster[0].pid(), cluster[0].amqp_port(), cluster.http_port(0));
+    let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt, "stream": stream});
+    let program = Program::python("growth_suite.py").arg("--ports", amqp).arg("--limit", 900).arg("--node", node);
+    program.arg("--total", total).arg("--scale", scale).arg("--rows", rows).pass();
+}
+
+#[test]
+fn queues_and_exchanges_grow_within_bounds() {
+    grow("classic,quorum,exchanges");
+}
+
+#[test]
+fn bindings_and_filters_grow_within_bounds() {
+    grow("topic,header,filters");
+}
+
+#[test]
+fn consumers_and_their_deliveries_grow_within_bounds() {
+    grow("consumers,links,gets,unacknowledged");
+}
+
+#[test]
+fn fanouts_grow_within_bounds() {
+    grow("fanout");
+}
+
+#[test]
+fn stored_sessions_and_retained_messages_grow_within_bounds() {
+    grow("sessions,retained,limits");
+}
+
+#[test]
+fn stalled_readers_and_shovels_grow_within_bounds() {
+    // These rows must raise no alarm, and on the smaller node the test binary and full caches alone reach the watermark.
+    grow_at(2, "stalled,shovels,before");
+}
