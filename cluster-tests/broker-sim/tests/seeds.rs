@@ -98,12 +98,17 @@ fn a_node_that_is_stale_behind_one_cut_link_is_found() {
 
 #[test]
 fn a_confirm_into_a_deleted_queue_is_found() {
-    is_found("confirm-deleted", "are lost", 1628, "[Redeclare]");
+    is_found("confirm-deleted", "are lost", 5783, "[Redeclare]");
+}
+
+#[test]
+fn a_consumer_that_stalls_after_a_pause_is_found() {
+    is_found("former-leader", "has got none", 8045, "Quorum,[Pause]");
 }
 
 #[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
-    is_found("drop-last-copy", "are lost", 16026, "[MqttSessions],Stop,Classic");
+    is_found("drop-last-copy", "are lost", 75114, "[MqttSessions],Stop,Classic");
 }
 
 #[test]
