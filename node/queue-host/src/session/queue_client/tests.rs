@@ -296,7 +296,7 @@ fn publishes_count_against_the_budget_from_sending_until_their_outcome() {
     f.client.charge(&meter);
     f.publish(4..=4);
     f.enqueued(1, 1, EnqueueOutcome::Enqueued);
-    assert_eq!(meter.used(), 4);
+    assert_eq!(meter.used(), 4 + 2 * PUBLISH_OVERHEAD, "the second and the third are under way");
     f.client.refused(None, A, false, Some(2), f.now);
     assert_eq!(meter.used(), 0);
 }
