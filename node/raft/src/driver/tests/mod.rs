@@ -268,7 +268,7 @@ fn a_snapshot_takes_no_more_of_the_network_than_it_may() {
     let behind = (leader + 1) % 3;
     churn(&mut c, 10, 0);
     c.cut_off(behind);
-    churn(&mut c, 60, 1000);
+    churn(&mut c, 150, 1000);
     c.heal();
     c.record_sent = true;
     c.run_until(60_000, |c| c.sent.iter().any(|(.., m)| is_offer(m)));
