@@ -19,7 +19,7 @@ pub enum Loss {
     Disk(Option<usize>),
     /// Its home lost power, and does not sync before it confirms.
     Unsynced(Option<usize>),
-    /// The queue was deleted after the message was sent.
+    /// The queue was deleted or purged after the message was sent.
     Deletion,
     /// Nodes that are cut off go on by the metadata that they have, so a deleted queue confirms if they are its majority.
     CutOff,

@@ -38,7 +38,8 @@ fn open_ledger(world: &World, name: &str, first: &Queue, losses: Vec<Loss>) -> R
     )
 }
 
-/// A chain of two or three queues of any types. Messages leave each but the last by expiry, overflow or rejection.
+/// A chain of two or three queues of any types. Messages leave each but the last by expiry, overflow, rejection or
+/// their delivery limit.
 pub async fn start_dead_letters(world: &Rc<World>, name: &str) {
     let last = Queue::new(&format!("{name}-last"), any_kind(world), 3);
     let mut target_home = last.set_up(world).await;
@@ -59,6 +60,10 @@ pub async fn start_dead_letters(world: &Rc<World>, name: &str) {
             }
         }
         if world.one_in(3) {
+            // What a consumer held when it was lost then dies too. Clients cannot know when, so nothing may excuse its loss.
+            if at_least_once && world.one_in(2) {
+                queue = queue.with("x-delivery-limit", 0_i64);
+            }
             rejected.push(queue.clone());
         } else {
             queue = queue.with("x-message-ttl", world.pick(&[0_i64, 100, 2_000]));

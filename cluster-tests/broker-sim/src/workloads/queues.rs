@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::QueueDelete;
+use warren_proto::amqp091::{QueueDelete, QueuePurge};
 
 use crate::clients::consumer::{self, Settlement};
 use crate::clients::{Queue, connect, publisher, short};
@@ -98,11 +98,21 @@ async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
 
 async fn delete(world: &Rc<World>, node: usize, queue: &Queue, ledger: &Rc<Ledger>) -> Attempt {
     let mut client = connect(node).await?;
-    note!("{} is being deleted at {}", queue.name, HOSTS[node]);
+    // A purge may take the same messages as a deletion.
+    let purges = world.one_in(4);
+    if purges {
+        // An earlier deletion may have taken effect late, or its disk is lost.
+        queue.declare(&mut client).await?;
+    }
+    let verb = if purges { "purged" } else { "deleted" };
+    note!("{} is being {verb} at {}", queue.name, HOSTS[node]);
     let (deletion, began) = (ledger.begin_deletion(), now());
-    let result = client.call(QueueDelete { queue: short(&queue.name), ..Default::default() }).await;
+    let result = match purges {
+        true => client.call(QueuePurge { queue: short(&queue.name), ..Default::default() }).await,
+        false => client.call(QueueDelete { queue: short(&queue.name), ..Default::default() }).await,
+    };
     if result.is_ok() {
-        note!("{} is deleted", queue.name);
+        note!("{} is {verb}", queue.name);
         ledger.end_deletion(deletion);
     } else {
         // Without a reply it may take effect until the cluster has been stable for long enough to do anything.
