@@ -19,7 +19,9 @@ pub fn draw(rng: &mut Rng, world: &World) -> (Order, u64) {
     let node = any_leader(rng, world).filter(|_| rng.bool()).unwrap_or_else(|| rng.usize(..world.plan.nodes));
     let due_at = now() + pick(rng, &[0, RUSH_MS]);
     world.rush_ends_at.set(due_at);
-    (Order { fault, node, lasts_ms: rng.u64(most / 10..most) }, due_at)
+    let lasts_ms = rng.u64(most / 10..most);
+    world.fault_ends_at.set(due_at + lasts_ms);
+    (Order { fault, node, lasts_ms }, due_at)
 }
 
 /// The leader or home of some queue, as some node knows it.

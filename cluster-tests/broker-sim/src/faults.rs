@@ -19,6 +19,8 @@ pub enum Fault {
     /// All nodes lose power at once.
     Blackout,
     Stop,
+    /// The nodes are stopped or killed one after another, so the last goes down with work that no majority could take.
+    Cascade,
     Pause,
     /// At most once in a run: two could hold the only copies of a message.
     DiskLoss,
@@ -42,6 +44,7 @@ impl Fault {
         Fault::PowerLoss,
         Fault::Blackout,
         Fault::Stop,
+        Fault::Cascade,
         Fault::Pause,
         Fault::DiskLoss,
         Fault::Isolate,
@@ -94,8 +97,8 @@ pub struct Faults {
     scheduled: Vec<(u64, Effect, u64)>,
     next_at: Option<u64>,
     aimed: Option<(Order, u64)>,
-    /// When an operator gives a node up that does not respond, and restarts it.
-    fence: Option<(u64, usize)>,
+    /// Faults that an earlier one brings about, with the time when each strikes.
+    consequences: Vec<(u64, Order)>,
     /// Each directed link's delay without a fault, in ms.
     latency: [[u64; HOSTS.len()]; HOSTS.len()],
     has_lost_a_disk: bool,
@@ -113,7 +116,7 @@ impl Faults {
             scheduled: Vec::new(),
             next_at: None,
             aimed: None,
-            fence: None,
+            consequences: Vec::new(),
             latency,
             has_lost_a_disk: false,
             count: 0,
@@ -129,7 +132,7 @@ impl Faults {
     /// Repairs all, for good.
     pub fn end(&mut self, world: &World) {
         note!("all faults end");
-        (self.next_at, self.aimed, self.fence, self.active, self.scheduled) = Default::default();
+        (self.next_at, self.aimed, self.consequences, self.active, self.scheduled) = Default::default();
         self.apply(world);
     }
 
@@ -156,11 +159,8 @@ impl Faults {
         if let Some((order, _)) = self.aimed.take_if(|(_, at)| *at <= now()) {
             world.order.set(Some(order));
         }
-        if let Some((_, node)) = self.fence.take_if(|(at, _)| *at <= now()) {
-            self.inject(world, Order { fault: Fault::Kill, node, lasts_ms: 500 });
-            has_changed = true;
-        }
-        if let Some(order) = world.order.take() {
+        let due: Vec<_> = self.consequences.extract_if(.., |(at, _)| *at <= now()).map(|(_, order)| order).collect();
+        for order in due.into_iter().chain(world.order.take()) {
             self.inject(world, order);
             has_changed = true;
         }
@@ -188,6 +188,7 @@ impl Faults {
                 node.borrow_mut().stop();
                 Some(Effect::Down(a))
             }
+            Fault::Cascade => return self.cascade(nodes, a, lasts_ms),
             Fault::DiskLoss if self.has_lost_a_disk => return,
             Fault::DiskLoss => {
                 self.has_lost_a_disk = true;
@@ -233,11 +234,22 @@ impl Faults {
         self.count += 1;
         let is_unresponsive = matches!(fault, Fault::Pause | Fault::Isolate | Fault::Split);
         if is_unresponsive && world.phase.get() == Phase::Faults && self.rng.u8(..4) == 0 {
-            self.fence = Some((now() + lasts_ms - 1, a));
+            // An operator gives the node up, and restarts it.
+            self.consequences.push((now() + lasts_ms - 1, Order { fault: Fault::Kill, node: a, lasts_ms: 500 }));
         }
         if let Some(effect) = effect {
             note!("for {lasts_ms} ms: {effect:?}");
             self.active.push((effect, now() + lasts_ms));
+        }
+    }
+
+    /// Takes all nodes down in turn, ending with `last`. Each comes back within `lasts_ms` after that.
+    fn cascade(&mut self, nodes: usize, last: usize, lasts_ms: u64) {
+        let interval = self.rng.u64(50..1_500);
+        for turn in 0..nodes {
+            let (fault, node) = (pick(&mut self.rng, &[Fault::Stop, Fault::Kill]), (last + 1 + turn) % nodes);
+            let lasts_ms = (nodes - 1 - turn) as u64 * interval + self.rng.u64(1..=lasts_ms);
+            self.consequences.push((now() + turn as u64 * interval, Order { fault, node, lasts_ms }));
         }
     }
 

@@ -38,6 +38,8 @@ pub struct Plan {
     /// How long faults go on.
     pub duration_ms: u64,
     pub workloads: Vec<Workload>,
+    /// How many queues or chains each workload of messages has. One fault then meets them in different states.
+    pub instances: usize,
     pub upgrade: Option<Upgrade>,
     pub classic_fsync: bool,
     pub consumer_disconnected_timeout_ms: u64,
@@ -80,7 +82,7 @@ impl Plan {
         // The legacy store lets the sides of a partition diverge, and forgets what one of them has confirmed.
         let is_allowed = |fault: &Fault| upgrade != Some(Upgrade::Khepri) || !fault.can_split_the_cluster();
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
-        let (fault_kinds, workloads) = (pick(rng, &[1, 2, 2, 3, 4, 6, 16]), pick(rng, &[1, 2, 3, 4]));
+        let (fault_kinds, workloads) = (pick(rng, &[1, 2, 2, 3, 4, 6, Fault::ALL.len()]), pick(rng, &[1, 2, 3, 4]));
         let faults = some_of(rng, &faults, fault_kinds);
         // A session whose classic queue is lost begins anew, without its subscriptions.
         let is_replicated = faults.contains(&Fault::DiskLoss) || rng.bool();
@@ -92,6 +94,7 @@ impl Plan {
             fault_interval_ms: pick(rng, &[2_000, 6_000, 14_000]),
             duration_ms: rng.u64(20_000..50_000),
             workloads: some_of(rng, Workload::ALL, workloads),
+            instances: if workloads == 1 { pick(rng, &[1, 4, 4]) } else { 1 },
             upgrade,
             classic_fsync: rng.bool(),
             consumer_disconnected_timeout_ms: pick(rng, &[1_000, 5_000, 60_000]),

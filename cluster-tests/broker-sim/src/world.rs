@@ -51,6 +51,8 @@ pub struct World {
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
     /// Until then clients hurry, because a fault is about to strike.
     pub rush_ends_at: Cell<u64>,
+    /// When that fault will be repaired.
+    pub fault_ends_at: Cell<u64>,
     /// The fault that a script wants next.
     pub order: Cell<Option<Order>>,
     /// All feature flags are enabled.
@@ -72,6 +74,7 @@ impl World {
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
             rush_ends_at: Cell::new(0),
+            fault_ends_at: Cell::new(0),
             order: Cell::new(None),
             duties: Cell::new(0),
             rng: RefCell::new(rng),

@@ -178,7 +178,9 @@ impl Session {
                 let result = self.receive(&mut connection, leaves_at, &mut unreleased).await;
                 if result.is_ok() && (self.world.is_rush() || self.world.one_in(3)) {
                     // A client that hangs before it goes has messages in its socket that it never sees.
-                    self.world.sleep(0..6_000).await;
+                    let outlasts_fault = self.world.fault_ends_at.get().saturating_sub(now());
+                    let least = self.world.pick(&[0, outlasts_fault, outlasts_fault]);
+                    self.world.sleep(least..least + 5_000).await;
                 }
                 self.end(connection, node, result);
                 (connection, node, leaves_at) = self.resume().await;

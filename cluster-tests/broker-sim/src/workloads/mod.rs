@@ -57,7 +57,15 @@ impl Workload {
 /// Returns once all workloads of the plan are set up.
 pub async fn start(world: Rc<World>) {
     let world = &world;
-    for (number, workload) in world.plan.workloads.iter().enumerate() {
+    let instances = |workload: &Workload| {
+        // These use fixed names, or would undo each other's work.
+        let is_single = matches!(
+            workload,
+            Workload::Bindings | Workload::Users | Workload::Operator | Workload::MqttRetained | Workload::MqttWills
+        );
+        std::iter::repeat_n(*workload, if is_single { 1 } else { world.plan.instances })
+    };
+    for (number, workload) in world.plan.workloads.iter().flat_map(instances).enumerate() {
         let name = &format!("{workload:?}{number}").to_lowercase();
         match workload {
             Workload::Quorum => queues::start(world, name, QueueKind::Quorum).await,
