@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ureq::http::StatusCode;
 use url::{Position, Url};
 use warren_net::{TlsConnector, TlsOptions};
 
@@ -12,11 +13,26 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of a response. Key sets with certificate chains reach some tens of kilobytes.
 const MAX_RESPONSE: u64 = 1 << 20;
 const IDLE_CONNECTIONS: usize = 16;
+const FORM: &str = "application/x-www-form-urlencoded";
 
 pub struct Fetcher(ureq::Agent);
 
 impl Fetcher {
     pub fn new(tls: Option<&TlsOptions>, connect: Duration, request: Duration) -> Result<Self, SettingError> {
+        Self::with_pool(tls, connect, request, IDLE_CONNECTIONS)
+    }
+
+    /// For [`post_once`](Self::post_once), which would fail on a connection that the server has just closed.
+    pub fn unpooled(tls: Option<&TlsOptions>) -> Result<Self, SettingError> {
+        Self::with_pool(tls, TIMEOUT, 2 * TIMEOUT, 0)
+    }
+
+    fn with_pool(
+        tls: Option<&TlsOptions>,
+        connect: Duration,
+        request: Duration,
+        idle: usize,
+    ) -> Result<Self, SettingError> {
         let config = ureq::Agent::config_builder()
             .timeout_connect(Some(connect))
             .timeout_global(Some(request))
@@ -24,15 +40,15 @@ impl Fetcher {
             .max_redirects(0)
             .proxy(None)
             .user_agent("warren")
-            .max_idle_connections(IDLE_CONNECTIONS)
-            .max_idle_connections_per_host(IDLE_CONNECTIONS);
+            .max_idle_connections(idle)
+            .max_idle_connections_per_host(idle);
         Ok(Fetcher(warren_net::http_agent(config, tls.map(TlsConnector::new).transpose()?)))
     }
 
     /// POSTs the form if there is one, else GETs. Blocks the thread.
     pub fn fetch(&self, url: &Url, form: Option<&str>) -> Result<String, AuthError> {
         let send = || match form {
-            Some(form) => self.0.post(url.as_str()).content_type("application/x-www-form-urlencoded").send(form),
+            Some(form) => self.0.post(url.as_str()).content_type(FORM).send(form),
             None => self.0.get(url.as_str()).call(),
         };
         let response = match send() {
@@ -40,12 +56,29 @@ impl Fetcher {
             Err(ureq::Error::Io(_)) => send(),
             response => response,
         };
-        let mut response = response.map_err(|error| unavailable(url, error))?;
+        let response = response.map_err(|error| unavailable(url, error))?;
         if !response.status().is_success() {
             return Err(unavailable(url, response.status()));
         }
-        response.body_mut().with_config().limit(MAX_RESPONSE).read_to_string().map_err(|error| unavailable(url, error))
+        read(url, response.into_body())
     }
+
+    /// POSTs a form that must not be repeated, and returns the reply whatever its status. Blocks the thread.
+    pub fn post_once(
+        &self,
+        url: &Url,
+        headers: &[(&str, String)],
+        form: &str,
+    ) -> Result<(StatusCode, String), AuthError> {
+        let request = self.0.post(url.as_str()).content_type(FORM);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let response = request.send(form).map_err(|error| unavailable(url, error))?;
+        Ok((response.status(), read(url, response.into_body())?))
+    }
+}
+
+fn read(url: &Url, mut body: ureq::Body) -> Result<String, AuthError> {
+    body.with_config().limit(MAX_RESPONSE).read_to_string().map_err(|error| unavailable(url, error))
 }
 
 pub fn unavailable(url: &Url, reason: impl ToString) -> AuthError {

@@ -22,5 +22,8 @@ pub use chain::{Authority, Chain, Login};
 pub use error::{AuthError, SettingError};
 pub use http::HttpSession;
 pub use oauth2::Token;
+pub use oauth2::sign_in::{
+    Attempt, Grant, RelyingParty, SignIn, SignInError, SignInResource, SignInSettings, SignInWarning,
+};
 pub use question::{Client, Question, Resource, permission_name};
 pub use settings::ChainSettings;

@@ -6,6 +6,7 @@ mod keys;
 mod provider;
 mod scope;
 mod settings;
+pub mod sign_in;
 
 use std::fmt;
 use std::sync::Arc;

@@ -13,13 +13,14 @@ use warren_net::{Applied, TlsOptions};
 use super::MALFORMED;
 use super::jwk::SigningKey;
 use super::keys::{KeySet, Location, UNKNOWN_KEY};
+use super::sign_in::EndpointSettings;
 use crate::fetch::{Fetcher, TIMEOUT};
 use crate::{AuthError, SettingError, tls, value};
 
 #[derive(Clone, Default)]
 pub struct ProviderSettings {
     /// As it was written, which is how tokens name it.
-    issuer: Option<String>,
+    pub(super) issuer: Option<String>,
     verify_issuer: bool,
     discovery_path: Option<String>,
     discovery_params: BTreeMap<String, String>,
@@ -27,7 +28,8 @@ pub struct ProviderSettings {
     keys: BTreeMap<String, Arc<SigningKey>>,
     default_key: Option<String>,
     algorithms: BTreeMap<String, Algorithm>,
-    tls: TlsOptions,
+    pub(super) tls: TlsOptions,
+    pub(super) endpoints: EndpointSettings,
 }
 
 impl ProviderSettings {
@@ -53,8 +55,8 @@ impl ProviderSettings {
                 self.algorithms.insert(index.to_owned(), algorithm);
             }
             ["https", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
-            ["token_endpoint" | "authorization_endpoint" | "end_session_endpoint"] => {
-                return Ok(Applied::NoEffect("the node verifies tokens and never requests one"));
+            [name @ ("token_endpoint" | "authorization_endpoint" | "end_session_endpoint")] => {
+                self.endpoints.insert(name.to_owned(), text.to_owned());
             }
             _ => return Err(SettingError::UnknownKey),
         }
@@ -66,7 +68,7 @@ impl ProviderSettings {
         self.issuer.is_some() || self.jwks_uri.is_some() || !self.keys.is_empty()
     }
 
-    /// Why this provider makes no use of one of its keys, given the others.
+    /// Why the check of tokens makes no use of one of its keys, given the others.
     pub fn ignores(&self, option: &str) -> Option<&'static str> {
         let (discovers, downloads) = (self.jwks_uri.is_none() && self.issuer.is_some(), self.jwks_uri.is_some());
         match option {
@@ -77,6 +79,7 @@ impl ProviderSettings {
                 Some("discovery needs issuer, and jwks_uri replaces it")
             }
             "https" if !discovers && !downloads => Some("no keys are downloaded without issuer or jwks_uri"),
+            _ if self.endpoints.contains_key(option) => Some("the web UI does not sign in at this provider"),
             _ => None,
         }
     }
@@ -99,7 +102,7 @@ impl ProviderSettings {
         Ok(Provider::new(self, prefix, Some(KeySet::new(location, fetcher))))
     }
 
-    fn discovery_url(&self, issuer: &str) -> Result<url::Url, SettingError> {
+    pub(super) fn discovery_url(&self, issuer: &str) -> Result<url::Url, SettingError> {
         let path = self.discovery_path.as_deref().unwrap_or(".well-known/openid-configuration");
         let mut url = value::url(&format!("{}/{}", issuer.trim_end_matches('/'), path.trim_start_matches('/')))?;
         for (name, value) in &self.discovery_params {
@@ -117,7 +120,9 @@ const MAX_ADDED_KEYS: usize = 256;
 pub struct Provider {
     /// Keys that an operator has added. As in RabbitMQ, only the root provider takes any.
     added: Option<parking_lot::RwLock<BTreeMap<String, Arc<SigningKey>>>>,
-    settings: ProviderSettings,
+    /// That of its keys.
+    pub(super) prefix: String,
+    pub(super) settings: ProviderSettings,
     published: Option<KeySet>,
 }
 
@@ -158,7 +163,12 @@ impl Provider {
     }
 
     fn new(settings: &ProviderSettings, prefix: &str, published: Option<KeySet>) -> Self {
-        Provider { added: (prefix == ROOT).then(Default::default), settings: settings.clone(), published }
+        Provider {
+            added: (prefix == ROOT).then(Default::default),
+            prefix: prefix.to_owned(),
+            settings: settings.clone(),
+            published,
+        }
     }
 
     /// Returns whether this provider takes keys.

@@ -1,0 +1,53 @@
+use serde_json::json;
+
+use super::discovery::Discovery;
+use super::*;
+use crate::ChainSettings;
+
+const BASE: &str = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq
+    auth_oauth2.issuer = http://user:hidden@127.0.0.1\nmanagement.oauth_enabled = true
+    management.oauth_client_id = ui\nmanagement.oauth_client_secret = hidden/1";
+
+fn sign_in(lines: &str) -> SignIn {
+    let (mut chain, mut settings) = (ChainSettings::default(), SignInSettings::default());
+    for (key, text) in BASE.lines().chain(lines.lines()).filter_map(|line| line.split_once('=')) {
+        match &key.trim().split('.').collect::<Vec<_>>()[..] {
+            ["management", key @ ..] => settings.set(key, text.trim()).unwrap(),
+            key => chain.set(key, text.trim()).unwrap(),
+        };
+    }
+    settings.build(&chain.build().unwrap(), &mut Vec::new()).unwrap()
+}
+
+#[test]
+fn resource_servers_inherit_from_the_root_and_listed_ones_come_first() {
+    let sign_in = sign_in(
+        "auth_oauth2.resource_servers.1.id = off\nauth_oauth2.resource_servers.2.id = dev
+        management.oauth_resource_servers.off.disabled = true\nmanagement.oauth_resource_servers.7.id = dev
+        management.oauth_resource_servers.7.oauth_scopes = a\nmanagement.oauth_resource_servers.7.oauth_client_secret =",
+    );
+    let offered = sign_in.resources.iter().map(|resource| {
+        let party = resource.relying_party.as_ref().unwrap();
+        (&*resource.id, &*party.client_id, &*party.scopes, party.secret.is_some())
+    });
+    assert_eq!(Vec::from_iter(offered), [("dev", "ui", "a", false), ("mq", "ui", "openid profile", true)]);
+    assert!(!format!("{sign_in:?}").contains("hidden"));
+}
+
+#[test]
+fn a_refusal_quotes_no_secret() {
+    let party = sign_in("").resources.remove(0).relying_party.unwrap();
+    let refusal = party.refusal("invalid_grant", "hidden/1 hidden%2F1\nr3fresh", &[("refresh_token", "r3fresh")]);
+    assert_eq!(refusal.to_string(), "the identity provider answered invalid_grant: *** *** ***");
+}
+
+#[test]
+fn discovered_endpoints_need_tls_and_configured_ones_replace_them() {
+    let configured = [("authorization_endpoint".to_owned(), "https://own.invalid/".to_owned())];
+    let discovery = Discovery::new("https://login.invalid".parse().unwrap(), configured.into());
+    let parse = |url: &str| discovery.parse(&json!({"authorization_endpoint": url, "token_endpoint": url}).to_string());
+    assert_eq!(parse("https://login.invalid/").unwrap().authorization.as_str(), "https://own.invalid/");
+    for url in ["http://login.invalid/", "http://127.0.0.1/", "javascript:alert(1)", ""] {
+        assert!(parse(url).is_err(), "{url}");
+    }
+}
