@@ -27,6 +27,7 @@ mod prometheus;
 pub mod protective;
 pub mod section;
 pub mod settings;
+mod sign_in;
 mod syntax;
 pub mod tls;
 pub mod value;
@@ -127,6 +128,8 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     }
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), problems, warnings);
     (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, problems, warnings);
+    let http_chain = settings.auth.http_backends.as_ref().unwrap_or(&settings.auth.backends);
+    settings.management.api.sign_in = sign_in::read(&assignments, http_chain, problems, warnings);
     if let Some(size) = auth::token_frame_max(&assignments) {
         settings.handshake.initial_frame_max = size;
     }

@@ -24,7 +24,7 @@ impl Assignment {
 
     /// A line that says the same, but for passwords and keys.
     pub fn redacted(&self) -> String {
-        let is_password = ["pass", "password", "passphrase"].iter().any(|word| self.name().ends_with(word));
+        let is_password = ["pass", "password", "passphrase", "secret"].iter().any(|word| self.name().ends_with(word));
         let is_key = self.key.iter().any(|part| part == "signing_keys") && !self.value.starts_with('/');
         let has_credentials = self.value.contains("://") && self.value.contains(['@', '?']);
         let value = self.value.replace("$(", "\\$(");

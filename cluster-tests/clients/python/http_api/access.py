@@ -14,6 +14,7 @@ TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
 RULES = [
     (r"GET /(auth|openapi.json)$|\w+ /login$|GET /health/checks/(is-in-|below-|ready-|reached-)", "anyone"),
     (r"GET /health/checks/metadata-store/leader$", "anyone"),
+    (r"POST /oauth/(authorize|callback|refresh|logout)$", "anyone"),
     (r"GET /(nodes|cluster$|cluster/|raft|auth/attempts|shovels|federation-links)", "monitoring"),
     (r"GET /(policies|operator-policies|users/.*/queues)", "management"),
     (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),

@@ -14,12 +14,13 @@ use warren_net::Handler;
 
 use crate::auth::{self, Tokens};
 use crate::reply::with_header;
+use crate::sign_in::{code_flow, landing};
 use crate::{ApiError, Call, Peer, Result, Role, Route, ServeOptions, Settings, body, browser, serve, ui, v1, v2};
 
 /// Longest wait for a handler. Most have shorter timeouts of their own.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes of a body from a client that has not logged in.
-const MAX_ANONYMOUS_BODY: usize = 64 << 10;
+pub const MAX_ANONYMOUS_BODY: usize = 64 << 10;
 
 /// What all requests share.
 pub struct Api {
@@ -38,7 +39,7 @@ pub fn handler(
     options: ServeOptions,
     more: Vec<Route>,
 ) -> Handler {
-    let routes = [v1::routes(), v2::routes(), more].into_iter().flatten().collect();
+    let routes = [v1::routes(), v2::routes(), code_flow::routes(), more].into_iter().flatten().collect();
     let (cors, tokens) = (browser::cors(&settings), Tokens::new(&broker.config().secret));
     let router =
         Router::new().fallback(respond).with_state(Arc::new(Api { process, broker, settings, routes, tokens }));
@@ -55,13 +56,20 @@ async fn respond(State(api): State<Arc<Api>>, Extension(peer): Extension<Peer>, 
     let (uri, prefix) = (request.uri().clone(), &api.settings.path_prefix);
     let mut response = match uri.path().strip_prefix(prefix) {
         Some(path) if path.starts_with("/api/") => route(&api, peer, &path["/api/".len()..], request).await,
-        Some(path) if path.starts_with('/') => ui::file(&path[1..], &request),
+        Some(path) if path.starts_with('/') => match &api.settings.sign_in {
+            Some(sign_in) if landing::serves(path, request.method()) => {
+                landing::page(&api, sign_in, peer, request).await.unwrap_or_else(|error| error.response())
+            }
+            _ => ui::file(&path[1..], &request),
+        },
         _ if uri.path() == "/" || uri.path() == prefix => {
             with_header(StatusCode::FOUND.into_response(), "location", &format!("{prefix}/"))
         }
         _ => ApiError::not_found().response(),
     };
-    response.headers_mut().extend(api.settings.headers.clone());
+    for (name, value) in &api.settings.headers {
+        response.headers_mut().entry(name).or_insert_with(|| value.clone());
+    }
     response
 }
 

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aes_gcm::aead::Aead;
+use aes_gcm::aead::{Aead, Payload};
 use aes_gcm::{Aes256Gcm, KeyInit};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use warren_broker::access::{Client, Principal};
 use warren_broker::stats::Protocol;
@@ -33,19 +35,49 @@ impl Tokens {
     }
 
     pub fn issue(&self, name: &str, password: &str, lifetime: Duration) -> Result<String> {
-        let mut nonce = [0; NONCE_BYTES];
-        warren_env::random::fill(&mut nonce).map_err(Error::internal)?;
-        let claims = serde_json::json!([now_s().saturating_add(lifetime.as_secs()), name, password]).to_string();
-        let sealed = self.0.encrypt(&nonce.into(), claims.as_bytes()).map_err(Error::internal)?;
-        Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())))
+        self.seal(Purpose::Login, &(now_s().saturating_add(lifetime.as_secs()), name, password))
     }
 
     fn open(&self, token: &str) -> Option<(String, String)> {
+        let (expiry, name, password): (u64, String, String) = self.unseal(Purpose::Login, token)?;
+        (now_s() < expiry).then_some((name, password))
+    }
+
+    /// Makes a text that only the nodes of this cluster can read, and that nobody can change.
+    pub fn seal(&self, purpose: Purpose, claims: &impl Serialize) -> Result<String> {
+        let mut nonce = [0; NONCE_BYTES];
+        warren_env::random::fill(&mut nonce).map_err(Error::internal)?;
+        let claims = serde_json::to_vec(claims).map_err(Error::internal)?;
+        let sealed = self.0.encrypt(&nonce.into(), purpose.payload(&claims)).map_err(Error::internal)?;
+        Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())))
+    }
+
+    pub fn unseal<T: DeserializeOwned>(&self, purpose: Purpose, token: &str) -> Option<T> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.strip_prefix(TOKEN_PREFIX)?).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk::<NONCE_BYTES>()?;
-        let claims = self.0.decrypt(&(*nonce).into(), sealed).ok()?;
-        let (expiry, name, password): (u64, String, String) = serde_json::from_slice(&claims).ok()?;
-        (now_s() < expiry).then_some((name, password))
+        serde_json::from_slice(&self.0.decrypt(&(*nonce).into(), purpose.payload(sealed)).ok()?).ok()
+    }
+}
+
+/// What a sealed text is for. It opens for nothing else.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    Login,
+    /// A single sign-on that has begun.
+    Attempt,
+    /// The refresh and the logout of a single sign-on.
+    Session,
+}
+
+impl Purpose {
+    fn payload(self, msg: &[u8]) -> Payload<'_, 'static> {
+        let aad: &[u8] = match self {
+            // As in 0.2, whose nodes accept these tokens too.
+            Purpose::Login => b"",
+            Purpose::Attempt => b"attempt",
+            Purpose::Session => b"session",
+        };
+        Payload { msg, aad }
     }
 }
 
@@ -112,6 +144,6 @@ pub fn require(user: &Principal, role: Role) -> Result<()> {
     }
 }
 
-fn unauthenticated(reason: &str) -> ApiError {
+pub fn unauthenticated(reason: &str) -> ApiError {
     ApiError::new(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED, reason)
 }

@@ -18,6 +18,7 @@ mod reply;
 mod route;
 mod serve;
 mod settings;
+mod sign_in;
 mod ui;
 mod v1;
 mod v2;

@@ -1,8 +1,10 @@
 //! The settings of the API (`management.*`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use warren_auth::SignIn;
 
 const CONTENT_SECURITY_POLICY: &str =
     "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
@@ -20,6 +22,8 @@ pub struct Settings {
     pub login_session_timeout: Duration,
     /// Accept no passwords, only OAuth 2 tokens.
     pub disable_basic_auth: bool,
+    /// The web UI's single sign-on.
+    pub sign_in: Option<Arc<SignIn>>,
     /// Origins whose pages may call the API; `*` is any.
     pub cors_origins: Vec<String>,
     /// How long a browser may cache a preflight.
@@ -55,6 +59,7 @@ impl Default for Settings {
             max_message_size: 16 << 20,
             login_session_timeout: Duration::from_secs(8 * 3600),
             disable_basic_auth: false,
+            sign_in: None,
             cors_origins: Vec::new(),
             cors_max_age: Duration::from_secs(1800),
             headers: headers.into_iter().collect(),

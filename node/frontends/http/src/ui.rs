@@ -9,10 +9,11 @@ use sha2::{Digest, Sha256};
 use crate::ApiError;
 use crate::reply::with_header;
 
+const INDEX: &str = "index.html";
 static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/ui/public");
 
 pub fn file(path: &str, request: &Request) -> Response {
-    let path = if path.is_empty() { "index.html" } else { path };
+    let path = if path.is_empty() { INDEX } else { path };
     let Some(file) = FILES.get_file(path) else { return ApiError::not_found().response() };
     if !request.method().is_safe() {
         return with_header(StatusCode::METHOD_NOT_ALLOWED.into_response(), "allow", "GET, HEAD");
@@ -24,6 +25,15 @@ pub fn file(path: &str, request: &Request) -> Response {
         ([("content-type", media_type(path))], file.contents()).into_response()
     };
     with_header(response, "etag", &etag)
+}
+
+/// The first page, with values for its script. Their encoding leaves no character that could end the attribute.
+pub fn index_with(values: &[(&str, String)]) -> Response {
+    let content =
+        url::form_urlencoded::Serializer::new(String::new()).extend_pairs(values).finish().replace('&', "&amp;");
+    let page = FILES.get_file(INDEX).and_then(|file| file.contents_utf8()).unwrap_or_default();
+    let page = page.replacen("</head>", &format!(r#"<meta name="handover" content="{content}" /></head>"#), 1);
+    ([("content-type", media_type(INDEX)), ("cache-control", "no-store")], page).into_response()
 }
 
 fn media_type(path: &str) -> &'static str {

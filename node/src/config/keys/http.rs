@@ -1,7 +1,7 @@
 //! Keys for the HTTP API and the Prometheus endpoint.
 
 use super::{Apply, set};
-use crate::config::{management, prometheus, value};
+use crate::config::{auth, management, prometheus, value};
 
 pub(super) const KEYS: &[(&str, Apply)] = &[
     ("management.tcp|ssl.port|ip|compress|idle_timeout|max_connections", management::endpoint),
@@ -23,6 +23,23 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("management.disable_basic_auth", |d, _, v| {
         set(&mut d.settings.management.api.disable_basic_auth, value::boolean(v))
     }),
+    ("management.oauth_enabled|oauth_disable_basic_auth", auth::deferred),
+    ("management.oauth_client_id|oauth_client_secret|oauth_scopes|oauth_response_type", auth::deferred),
+    ("management.oauth_provider_url|oauth_metadata_url|oauth_initiated_logon_type", auth::deferred),
+    ("management.oauth_authorization_endpoint_params|oauth_token_endpoint_params.*", auth::deferred),
+    ("management.oauth_resource_servers.*.id|label|disabled", auth::deferred),
+    (
+        "management.oauth_resource_servers.*.oauth_client_id|oauth_client_secret|oauth_scopes|oauth_response_type",
+        auth::deferred,
+    ),
+    (
+        "management.oauth_resource_servers.*.oauth_provider_url|oauth_metadata_url|oauth_initiated_logon_type",
+        auth::deferred,
+    ),
+    (
+        "management.oauth_resource_servers.*.oauth_authorization_endpoint_params|oauth_token_endpoint_params.*",
+        auth::deferred,
+    ),
     ("management.cors.allow_origins.*", management::allow_origin),
     ("management.cors.max_age", |d, _, v| {
         set(&mut d.settings.management.api.cors_max_age, value::duration(v, std::time::Duration::from_secs(1)))

@@ -7,15 +7,19 @@ use warren_broker::access::Principal;
 
 use crate::Role::{Anyone, Management};
 use crate::body::missing;
-use crate::{Call, Result, Route, auth, cookie, no_content, ok};
+use crate::{Call, Result, Route, auth, cookie, no_content, ok, sign_in};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::new("GET /auth", Anyone, "How the web UI logs in", |_| async { ok(json!({"oauth_enabled": false})) }),
+        Route::new("GET /auth", Anyone, "How the web UI logs in", methods),
         Route::new("POST /login", Anyone, "Exchange the form fields username and password for a bearer token", login),
         Route::new("DELETE /login", Anyone, "Clear the login cookie", logout),
         Route::new("GET /whoami", Management, "The current user", whoami),
     ]
+}
+
+async fn methods(call: Call) -> Result {
+    ok(sign_in::describe(call.api.settings.sign_in.as_deref()))
 }
 
 async fn login(call: Call) -> Result {

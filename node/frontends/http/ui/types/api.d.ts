@@ -24,6 +24,25 @@ declare namespace Api {
     messages_unacknowledged?: number;
   }
 
+  interface SignInResource {
+    id: string;
+    index: number;
+    label?: string;
+    oauth_provider_url: string;
+    oauth_initiated_logon_type: "sp_initiated" | "idp_initiated";
+  }
+
+  interface Auth {
+    oauth_disable_basic_auth?: boolean;
+    oauth_resource_servers?: Record<string, SignInResource>;
+  }
+
+  interface Grant {
+    token: string;
+    session: string;
+    refresh_in: number | null;
+  }
+
   interface Overview {
     cluster_name: string;
     product_name: string;

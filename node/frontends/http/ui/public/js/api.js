@@ -1,7 +1,8 @@
 // The HTTP API client. It sends a bearer token, because clusters on different ports of one host share the login cookie.
 
+import { bearerToken, isRenewalDue, renew } from "./credentials.js";
 import { textOrJson } from "./format.js";
-import { selectedVhost, stored } from "./state.js";
+import { selectedVhost } from "./state.js";
 
 const READ_TIMEOUT_MS = 30_000;
 const CACHE_MS = 30_000;
@@ -41,14 +42,13 @@ export function scoped(collection) {
 }
 
 /**
- * Throws an `ApiError` unless the reply is a success.
  * @param {string} resource
  * @param {RequestInit} options
+ * @param {string} [token]
  */
-export async function request(resource, options = {}) {
+async function send(resource, options, token) {
   // Browsers resolve these segments even when they are encoded, so the request would act on another object.
   if (/\/\.\.?([/?]|$)/.test(resource)) throw new Error('Browsers cannot address the names "." and "..".');
-  const token = stored("token");
   const headers = {
     "x-requested-with": "warren-ui",
     ...(token && { authorization: `Bearer ${token}` }),
@@ -60,6 +60,51 @@ export async function request(resource, options = {}) {
   if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => ({})));
   for (const node of response.headers.get("x-warren-missing-nodes")?.split(",") ?? []) missingNodes.add(node);
   return response;
+}
+
+/** A step of single sign-on. @type {<T>(step: string, body: object) => Promise<T>} */
+export const signInStep = async (step, body) => {
+  const response = await send(`oauth/${step}`, {
+    method: "POST",
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify(body),
+    signal: AbortSignal.timeout(READ_TIMEOUT_MS),
+  });
+  return response.json();
+};
+
+/** @type {import("./credentials.js").Refresh} */
+const refreshSession = async (session) => {
+  try {
+    return await signInStep("refresh", { session });
+  } catch (error) {
+    if (ApiError.is(error, 400) || ApiError.is(error, 401)) return null;
+    throw error;
+  }
+};
+
+/** Nothing waits for this: the token is still valid, and a failure shows once it is not. */
+export function renewIfDue() {
+  if (isRenewalDue()) renew(bearerToken(), refreshSession).catch(() => {});
+}
+
+/**
+ * Throws an `ApiError` unless the reply is a success.
+ * @param {string} resource
+ * @param {RequestInit} options
+ */
+export async function request(resource, options = {}) {
+  const token = bearerToken();
+  renewIfDue();
+  try {
+    return await send(resource, options, token);
+  } catch (error) {
+    if (!(error instanceof ApiError && error.needsLogin)) throw error;
+    await renew(token, refreshSession);
+    if (["", token].includes(bearerToken())) throw error;
+    // The node refused the request before it acted, so even a write can be repeated.
+    return send(resource, options, bearerToken());
+  }
 }
 
 /** @type {<T>(resource: string, query?: Api.Query) => Promise<T>} */

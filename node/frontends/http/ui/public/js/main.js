@@ -1,16 +1,19 @@
 // Loads the current page and keeps it up to date.
 
-import { ApiError, clearCache, missingNodes } from "./api.js";
+import { ApiError, clearCache, missingNodes, renewIfDue } from "./api.js";
 import { closeDialogs } from "./components/dialog.js";
 import { empty, heading, notice, when } from "./components/display.js";
 import { errorText } from "./format.js";
 import { onKeyDown } from "./keyboard.js";
-import { loginPage } from "./pages/login.js";
+import { loadLoginPage, loginPage, reportSignInFailure } from "./pages/login.js";
 import { currentSection, loadPage } from "./routes.js";
 import { invalidateSession, isLoggedIn, loadSession, logOut, session } from "./session.js";
 import { refreshSeconds, shell } from "./shell.js";
+import { finishSignIn } from "./sign-in.js";
 import { stored } from "./state.js";
 import { html, keyed, render } from "./vendor.js";
+
+const RENEWAL_CHECK_MS = 10_000;
 
 /** The last successful load of the current page. @type {{view: View, time: Date} | null} */
 let loaded = null;
@@ -54,11 +57,17 @@ function load() {
   update();
 }
 
+async function showLogin() {
+  draw();
+  await loadLoginPage();
+  if (!isLoggedIn()) draw();
+}
+
 async function update() {
   const id = ++latestLoad;
   clearTimeout(timer);
   missingNodes.clear();
-  if (!isLoggedIn()) return draw();
+  if (!isLoggedIn()) return showLogin();
   try {
     await loadSession();
     const view = await loadPage();
@@ -68,8 +77,11 @@ async function update() {
   } catch (error) {
     if (id !== latestLoad) return;
     loginExpired = error instanceof ApiError && error.needsLogin;
-    // The cookie is as invalid as the token, so it may stay.
-    if (loginExpired) logOut().catch(() => {});
+    if (loginExpired) {
+      // The cookie is as invalid as the token, so it may stay.
+      logOut().catch(() => {});
+      return showLogin();
+    }
     if (error instanceof ApiError && error.status < 500) loaded = null;
     draw(error);
   }
@@ -86,11 +98,14 @@ function enterPage() {
   load();
 }
 
+await finishSignIn().catch(reportSignInFailure);
+// Refresh tokens lapse unless they are used, so a hidden or paused tab renews too. Without locks, such tabs would race.
+if (navigator.locks) setInterval(renewIfDue, RENEWAL_CHECK_MS);
 addEventListener("hashchange", enterPage);
 addEventListener("refresh", load);
 addEventListener("keydown", onKeyDown);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", load);
-// Another tab logged in or out, or changed a preference.
+// Another tab logged in or out, renewed the token, or changed a preference.
 addEventListener("storage", () => {
   invalidateSession();
   load();

@@ -1,7 +1,8 @@
 // The user who is logged in, and the virtual hosts that they see.
 
 import { get, request } from "./api.js";
-import { selectedVhost, selectVhost, store, stored } from "./state.js";
+import { bearerToken, setCredentials } from "./credentials.js";
+import { selectedVhost, selectVhost } from "./state.js";
 
 const MAX_AGE_MS = 60_000;
 
@@ -20,7 +21,7 @@ let loadedAt = 0;
 /** Decides what is offered; the API enforces access. @param {Role} role */
 export const hasRole = (role) => TAGS_WITH_ROLE[role].some((tag) => session.user?.tags.includes(tag));
 
-export const isLoggedIn = () => Boolean(stored("token"));
+export const isLoggedIn = () => Boolean(bearerToken());
 
 export function invalidateSession() {
   loadedAt = 0;
@@ -43,13 +44,13 @@ export async function loadSession() {
 /** @param {Record<string, string>} credentials `username` and `password`. */
 export async function logIn(credentials) {
   const response = await request("login", { method: "POST", body: new URLSearchParams(credentials) });
-  store("token", (await response.json()).token.value);
+  setCredentials((await response.json()).token.value);
   invalidateSession();
 }
 
 /** Fails if the node cannot be reached: only its reply can clear the cookie. */
 export async function logOut() {
-  store("token", "");
+  setCredentials("");
   session.user = null;
   await request("login", { method: "DELETE", keepalive: true });
 }

@@ -3,9 +3,11 @@
 import { toast } from "./components/dialog.js";
 import { button, note, when } from "./components/display.js";
 import { picker } from "./components/fields.js";
+import { signOn } from "./credentials.js";
 import { allowedSections, currentSection, GROUPS } from "./routes.js";
 import { openSearch } from "./search.js";
 import { logOut, session } from "./session.js";
+import { signOut } from "./sign-in.js";
 import { href, refresh, selectedVhost, selectVhost, setPreference, stored } from "./state.js";
 import { html } from "./vendor.js";
 
@@ -28,6 +30,7 @@ function navigation() {
 }
 
 function leave() {
+  signOut(signOn()).catch(() => toast("You may still be logged in at the identity provider. Log out there too."));
   logOut().catch(() => toast("The node did not clear the login cookie. Delete it if others use this browser."));
   refresh();
 }

@@ -1,5 +1,8 @@
 // View state: the route and query in the URL's fragment, and preferences in local storage.
 
+/** The UI's address in front of any proxy, with a trailing slash. */
+export const HOME = location.origin + new URL("..", import.meta.url).pathname;
+
 /** Reloads the current page's data. */
 export function refresh() {
   dispatchEvent(new Event("refresh"));
@@ -26,7 +29,7 @@ export function navigate(...segments) {
 }
 
 /** Clusters behind one proxy differ only in their path. @param {string} name */
-const storageKey = (name) => `warren:${new URL(".", location.href).pathname}:${name}`;
+const storageKey = (name) => `warren:${new URL(HOME).pathname}:${name}`;
 
 /** @param {string} name */
 export const stored = (name) => localStorage.getItem(storageKey(name));
@@ -39,6 +42,16 @@ export const setPreference = (name, value) => {
   store(name, value);
   refresh();
 };
+
+/** Leaves a value for a later page in this tab. @type {(name: string, value: string) => void} */
+export const keepForTab = (name, value) => sessionStorage.setItem(storageKey(name), value);
+
+/** Returns such a value, once. @param {string} name */
+export function takeFromTab(name) {
+  const value = sessionStorage.getItem(storageKey(name));
+  sessionStorage.removeItem(storageKey(name));
+  return value;
+}
 
 /** The virtual host that lists are limited to; empty for all. */
 export const selectedVhost = () => query().get("vhost") ?? sessionStorage.getItem(storageKey("vhost")) ?? "";
