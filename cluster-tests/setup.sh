@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what is missing, and nothing else; quick where nothing is.
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
-#   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV
+#   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV; slapd
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
@@ -31,6 +31,10 @@ packages() {
   fi
   have apt-get || die "missing: $* (names of Debian's packages); install them and run this again"
   say "installing $*"
+  if [[ " $* " = *" slapd "* ]]; then
+    # Without a configuration the system's service cannot start, now or at boot. The tests bring their own.
+    echo 'slapd slapd/no_configuration boolean true' | "${sudo[@]}" debconf-set-selections
+  fi
   "${sudo[@]}" apt-get update -q </dev/null >/dev/null
   "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@" </dev/null >/dev/null
 }
@@ -75,6 +79,7 @@ missing_for() {
       have xz || echo xz-utils
       have node || echo nodejs
       have mosquitto_pub || echo mosquitto-clients
+      have slapd || have /usr/sbin/slapd || echo slapd
       # python-qpid-proton is built from source, with TLS only if it finds OpenSSL.
       have cc || echo gcc
       have pkg-config || echo pkg-config
