@@ -1,6 +1,7 @@
 //! The arguments of the Erlang runtime, as in `RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS`.
 
-use super::term::{self, Term, Value};
+use warren_terms::{Term, Value};
+
 use super::{Origin, Problem, Setting, twins};
 
 /// The name of a [`Flag`] that stands for words in quotes before the first flag. They may hold secrets.
@@ -40,7 +41,7 @@ pub fn parse(text: &str, origin: &Origin) -> Result<(Vec<Setting>, Vec<Flag>), P
         for pair in flag.values.chunks(2) {
             let [key, value] = pair else { return Err(wrong(format!("expected `-{app} key value`"))) };
             // Whether a value that is no term matters depends on its key.
-            let term = term::parse(value).ok().flatten().unwrap_or(Term { line: 1, value: Value::Opaque });
+            let term = warren_terms::parse(value).ok().flatten().unwrap_or(Term { line: 1, value: Value::Opaque });
             let key = key.trim_matches('\'').to_owned();
             settings.push(Setting { app: app.to_owned(), key, term, source: origin.clone() });
         }

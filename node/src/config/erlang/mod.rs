@@ -6,16 +6,16 @@
 pub mod arguments;
 mod shovels;
 mod signing_keys;
-mod term;
 mod translation;
 mod twins;
 
 use std::path::Path;
 
+use warren_terms::Term;
+
 use super::pattern;
 use super::problem::{Origin, Problem};
 use super::syntax::Assignment;
-use term::Term;
 pub use translation::{Ignored, translate};
 pub use twins::Shape;
 
@@ -56,7 +56,7 @@ pub fn is_terms(file: &Path, text: &str) -> bool {
 /// The settings of a file such as `[{rabbit, [{heartbeat, 30}]}].`
 pub fn parse_file(file: &Path, text: &str) -> Result<Vec<Setting>, Problem> {
     let wrong = |line: usize, text: &str| Problem::new(Origin::line(file, line), text);
-    let top = term::parse(text).map_err(|error| wrong(error.line, &format!("invalid Erlang term: {error}")))?;
+    let top = warren_terms::parse(text).map_err(|error| wrong(error.line, &format!("invalid Erlang term: {error}")))?;
     let Some(top) = top else { return Ok(Vec::new()) };
     let shape = "expected the form `[{rabbit, [{key, value}]}].`";
     let mut settings = Vec::new();

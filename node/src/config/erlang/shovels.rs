@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value as Json};
 
-use super::term::{Term, Value};
+use warren_terms::{Term, Value};
+
 use super::translation::{Place, Translation};
 
 const SOURCE: &str = "source";

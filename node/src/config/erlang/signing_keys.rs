@@ -3,8 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Map, Value};
-
-use super::term::Term;
+use warren_terms::Term;
 
 /// The value for `signing_keys.ID`: a path, or the key itself in PEM format or as a JWK.
 pub fn value(term: &Term) -> Option<String> {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::term::{Term, Value};
+use warren_terms::{Term, Value};
+
 use super::twins::{self, Shape};
 use super::{Assignment, Problem, Setting, pattern, shovels, signing_keys};
 
