@@ -117,8 +117,10 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let _ = source.read();
     (source.variable, source.file) = (None, text.to_string().into());
     source.load(true, &mut Vec::new(), &mut Vec::new());
-    for line in text.lines() {
-        let Ok(syntax::Line::Setting(_, text)) = syntax::parse_line(line, &|name| Ok(name.repeat(2))) else { continue };
+    for (_, line) in syntax::lines(&text) {
+        let Ok(syntax::Line::Setting(_, text)) = syntax::parse_line(&line, &|name| Ok(name.repeat(2))) else {
+            continue;
+        };
         let _ = (value::bytes(&text), value::limit(&text), value::number(&text, 1.0), value::listener(&text));
         let _ = (value::milliseconds_or_infinity(&text), value::duration(&text, std::time::Duration::from_secs(1)));
         let _ = log_rotation::Schedule::parse(&text);

@@ -130,9 +130,9 @@ impl Files {
             return;
         }
         let directory = path.parent().unwrap_or(path);
-        for (index, line) in text.lines().enumerate() {
-            let origin = Origin::line(path, index + 1);
-            let parsed = syntax::parse_line(line, &|name| self.substitute(name, directory, environment));
+        for (number, line) in syntax::lines(&text) {
+            let origin = Origin::line(path, number);
+            let parsed = syntax::parse_line(&line, &|name| self.substitute(name, directory, environment));
             match parsed {
                 Ok(Line::Blank) => {}
                 Ok(Line::Setting(key, value)) => self.assignments.push(Assignment { key, value, origin }),

@@ -4,6 +4,8 @@ use super::problem::Origin;
 
 /// Longest line that is read; longer ones are an error rather than a surprise in memory.
 const MAX_LINE: usize = 64 * 1024;
+/// Encloses a value that may span lines and hold quotes.
+const TRIPLE_QUOTE: &str = "'''";
 
 /// One assignment, with where it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +32,7 @@ impl Assignment {
         let value = self.value.replace("$(", "\\$(");
         let value = match value.as_str() {
             _ if is_password || is_key || has_credentials => "[redacted]".to_owned(),
+            text if text.contains('\n') => format!("{TRIPLE_QUOTE}\n{text}\n{TRIPLE_QUOTE}"),
             text if text.is_empty() || text.trim() != text => format!("'{text}'"),
             text => text.replace('#', "\\#"),
         };
@@ -67,6 +70,8 @@ pub enum SyntaxError {
     ValueTooLong,
     #[error("text follows the closing quote")]
     TextAfterQuote,
+    #[error("the closing {TRIPLE_QUOTE} is missing")]
+    UnclosedQuote,
     #[error("value is missing")]
     MissingValue,
     #[error("environment variable `{name}` is not set")]
@@ -78,7 +83,23 @@ pub enum SyntaxError {
 /// Gives the value of `$(NAME)`.
 type Substitute<'a> = &'a dyn Fn(&str) -> Result<String, SyntaxError>;
 
-/// Parses one line.
+/// The lines of a file, with their numbers. A value in triple quotes continues its line until they close.
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, String)> {
+    let mut physical = (1..).zip(text.lines());
+    std::iter::from_fn(move || {
+        let (number, first) = physical.next()?;
+        let value = first.split_once('=').filter(|(key, _)| !key.contains('#')).map_or("", |(_, value)| value);
+        let mut is_open = value.trim().strip_prefix(TRIPLE_QUOTE).is_some_and(|rest| !rest.contains(TRIPLE_QUOTE));
+        let mut line = first.to_owned();
+        while is_open && let Some((_, next)) = physical.next() {
+            line.extend(["\n", next]);
+            is_open = !next.contains(TRIPLE_QUOTE);
+        }
+        Some((number, line))
+    })
+}
+
+/// Parses one of the [`lines`].
 pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, SyntaxError> {
     if line.len() > MAX_LINE {
         return Err(SyntaxError::LineTooLong);
@@ -153,9 +174,13 @@ fn parse_value(text: &str, substitute: Substitute<'_>) -> Result<String, SyntaxE
 
 /// Quotes count only around a whole value.
 fn unquote(text: &str) -> Result<String, SyntaxError> {
-    if let Some((quoted, rest)) = text.strip_prefix('\'').and_then(|text| text.split_once('\'')) {
+    let quoted = match text.strip_prefix(TRIPLE_QUOTE) {
+        Some(text) => Some(text.split_once(TRIPLE_QUOTE).ok_or(SyntaxError::UnclosedQuote)?),
+        None => text.strip_prefix('\'').and_then(|text| text.split_once('\'')),
+    };
+    if let Some((quoted, rest)) = quoted {
         return match rest.trim_start().chars().next() {
-            None | Some('#') => Ok(quoted.to_owned()),
+            None | Some('#') => Ok(quoted.trim_matches('\n').to_owned()),
             Some(_) => Err(SyntaxError::TextAfterQuote),
         };
     }
@@ -209,6 +234,14 @@ mod tests {
         assert_eq!(value("k = ' padded '"), " padded ");
         assert_eq!(value("k = a\\#b"), "a#b");
         assert_eq!(value("k = a=b"), "a=b");
+    }
+
+    #[test]
+    fn a_value_in_triple_quotes_spans_lines() {
+        let text = "# a = '''\nb = '''\r\n'x' # y\r\nz\r\n''' # note\nc = '''w'''\nd = 1";
+        let values: Vec<_> = lines(text).map(|(number, line)| format!("{number}:{}", value(&line))).collect();
+        assert_eq!(values, ["1:", "2:'x' # y\nz", "6:w", "7:1"]);
+        assert!(matches!(one("a = '''\nb = 1"), Err(SyntaxError::UnclosedQuote)));
     }
 
     #[test]
