@@ -1,8 +1,9 @@
-//! Replies of the HTTP backend, kept for a fixed time.
+//! Replies of the backends' servers, kept for a fixed time.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use warren_env::time::Instant;
 
@@ -10,9 +11,51 @@ use warren_env::time::Instant;
 pub type Key = [u8; 32];
 /// Bytes that an entry takes besides its reply.
 const ENTRY_OVERHEAD: usize = 128;
+const NODE_CACHE_BYTES: usize = 16 << 20;
+/// A connection remembers what it was allowed, or it would ask for every message.
+const SESSION_CACHE_BYTES: usize = 32 << 10;
+const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 
-pub fn key(url: &str, form: &str) -> Key {
-    Sha256::new().chain_update(url).chain_update([0]).chain_update(form).finalize().into()
+pub fn key(kind: &str, request: &str) -> Key {
+    Sha256::new().chain_update(kind).chain_update([0]).chain_update(request).finalize().into()
+}
+
+/// What the `cache` backend keeps.
+#[derive(Clone, Copy)]
+pub struct Caching {
+    pub ttl: Duration,
+    pub refusals: bool,
+}
+
+impl Default for Caching {
+    fn default() -> Self {
+        Caching { ttl: Duration::from_secs(15), refusals: false }
+    }
+}
+
+/// The replies that connections share. It keeps none unless its backend is behind the `cache` backend.
+pub struct NodeCache(Option<(Caching, Mutex<Cache>)>);
+
+impl NodeCache {
+    pub fn new(caching: Option<Caching>) -> Self {
+        NodeCache(caching.map(|caching| (caching, Mutex::new(Cache::new(caching.ttl, NODE_CACHE_BYTES)))))
+    }
+
+    pub fn get(&self, key: &Key) -> Option<String> {
+        self.0.as_ref()?.1.lock().get(key, Instant::now())
+    }
+
+    pub fn insert(&self, key: Key, reply: &str, allowed: bool) {
+        if let Some((_, cache)) = self.0.as_ref().filter(|(caching, _)| allowed || caching.refusals) {
+            cache.lock().insert(key, reply, Instant::now());
+        }
+    }
+
+    pub fn clear(&self) {
+        if let Some((_, cache)) = &self.0 {
+            cache.lock().clear();
+        }
+    }
 }
 
 pub struct Cache {
@@ -27,6 +70,10 @@ pub struct Cache {
 impl Cache {
     pub fn new(ttl: Duration, max_bytes: usize) -> Self {
         Cache { ttl, max_bytes, bytes: 0, replies: HashMap::new(), inserted: VecDeque::new() }
+    }
+
+    pub fn of_session() -> Self {
+        Cache::new(SESSION_CACHE_TTL, SESSION_CACHE_BYTES)
     }
 
     pub fn get(&mut self, key: &Key, now: Instant) -> Option<String> {

@@ -10,14 +10,10 @@ use warren_env::time::Instant;
 use warren_net::{Applied, TlsOptions};
 
 use crate::blocking::{self, LoginPool};
-use crate::cache::{self, Cache};
+use crate::cache::{self, Cache, Caching, NodeCache};
 use crate::fetch::{Fetcher, TIMEOUT, unavailable};
 use crate::{AuthError, Client, Question, SettingError, permission_name, tls, value};
 
-const NODE_CACHE_BYTES: usize = 16 << 20;
-/// A connection remembers what it was allowed, or it would ask for every message.
-const SESSION_CACHE_BYTES: usize = 32 << 10;
-const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 /// Bytes of a reply: a word, and tags or a reason.
 const MAX_RESPONSE_BYTES: usize = 4096;
 
@@ -36,19 +32,6 @@ pub struct HttpSettings {
     connection_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
     tls: TlsOptions,
-}
-
-/// What the `cache` backend keeps.
-#[derive(Clone, Copy)]
-pub struct Caching {
-    pub ttl: Duration,
-    pub refusals: bool,
-}
-
-impl Default for Caching {
-    fn default() -> Self {
-        Caching { ttl: Duration::from_secs(15), refusals: false }
-    }
 }
 
 impl HttpSettings {
@@ -81,7 +64,7 @@ impl HttpSettings {
             method: self.method,
             paths: self.paths.clone(),
             fetcher: Fetcher::new(tls, self.connection_timeout.unwrap_or(timeout), timeout)?,
-            cache: caching.map(|caching| (caching, Mutex::new(Cache::new(caching.ttl, NODE_CACHE_BYTES)))),
+            cache: NodeCache::new(caching),
             logins: LoginPool::default(),
         })
     }
@@ -91,7 +74,7 @@ pub struct HttpBackend {
     method: Method,
     paths: BTreeMap<String, Url>,
     fetcher: Fetcher,
-    cache: Option<(Caching, Mutex<Cache>)>,
+    cache: NodeCache,
     logins: LoginPool,
 }
 
@@ -126,13 +109,11 @@ impl HttpBackend {
 
     /// Forgets the replies that connections share.
     pub fn clear_cache(&self) {
-        if let Some((_, cache)) = &self.cache {
-            cache.lock().clear();
-        }
+        self.cache.clear();
     }
 
     fn cached(&self, path: &str, form: &str) -> Option<String> {
-        self.cache.as_ref()?.1.lock().get(&cache::key(path, form), Instant::now())
+        self.cache.get(&cache::key(path, form))
     }
 
     /// Returns a reply that starts with `allow` or `deny`. Failures are never cached.
@@ -147,9 +128,7 @@ impl HttpBackend {
         if reply.len() > MAX_RESPONSE_BYTES || !(allowed || starts_with_word(&reply, "deny")) {
             return Err(unavailable(url, "the body is neither allow nor deny"));
         }
-        if let Some((_, cache)) = self.cache.as_ref().filter(|(caching, _)| allowed || caching.refusals) {
-            cache.lock().insert(cache::key(path, form), &reply, Instant::now());
-        }
+        self.cache.insert(cache::key(path, form), &reply, allowed);
         Ok(reply)
     }
 }
@@ -164,7 +143,7 @@ pub struct HttpSession {
 
 impl HttpSession {
     pub(crate) fn new(backend: Arc<HttpBackend>, user: &str, tags: &[String]) -> Self {
-        let allowed = Mutex::new(Cache::new(SESSION_CACHE_TTL, SESSION_CACHE_BYTES));
+        let allowed = Mutex::new(Cache::of_session());
         HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
     }
 

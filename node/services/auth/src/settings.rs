@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use warren_net::Applied;
 
+use crate::cache::Caching;
 use crate::chain::{Backend, Entry};
-use crate::http::{Caching, HttpSettings};
+use crate::http::HttpSettings;
 use crate::oauth2::OAuth2Settings;
 use crate::value::{self, List};
 use crate::{Chain, SettingError};
